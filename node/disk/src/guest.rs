@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | [`partition`] | MBR with logical partitions, GPT with both copies, disks without a table |
 //! | [`recognise`] | identifies the file system (or other content) of a volume by its signatures |
-//! | [`ntfs`], [`fat`], [`exfat`], [`ext`], [`xfs`] | the supported file systems |
+//! | [`ntfs`], [`fat`], [`exfat`], [`ext`], [`xfs`], [`btrfs`] | the supported file systems |
 //! | [`lvm`] | logical volumes, which may span several disks |
 //! | [`resolve`] | a path with its symbolic links |
 //! | [`swap`] | the header of a Linux swap area |
@@ -21,6 +21,7 @@
 //! guessed. Journals and logs are not replayed, except that [`GuestDisk::replayed`] replays those
 //! of ext, XFS and NTFS on request. A file system that needs a replay reports it ([`FileSystem::doubt`]).
 
+pub mod btrfs;
 mod bytes;
 pub mod disk;
 pub mod error;

@@ -20,13 +20,15 @@ use outrider_disk::guest::{FileKind, GuestError, Name, path};
 use crate::error::FilesError;
 use crate::volumes::{GuestFile, Volume, path_of};
 use device::Device;
-use table::MountEntry;
+use table::{MountEntry, MountTable};
 
 /// The mounts of one Linux installation.
 #[derive(Debug)]
 pub(crate) struct Mounts {
     /// Index of the volume at `/`.
     pub(crate) root: usize,
+    /// The directory of that volume that is `/`.
+    base: ResolvedPath,
     /// By the mount point, with its links resolved.
     points: BTreeMap<Vec<Name>, Mount>,
     /// Why the guest's table of mounts could not be read.
@@ -76,29 +78,35 @@ impl Mount {
 impl Mounts {
     /// The Linux installations on the volumes; usually one or none.
     pub(crate) fn read(volumes: &[Volume]) -> Vec<Self> {
-        let tables = volumes.iter().enumerate().filter_map(|(at, v)| Some((at, table::read(v)?)));
+        let tables = volumes.iter().enumerate().flat_map(|(at, volume)| {
+            table::installations(volume).into_iter().map(move |(base, table)| ((at, base), table))
+        });
         let mut tables: Vec<_> = tables.collect();
         // A copy of the root volume has an `fstab`, too. It names another volume as the root, or is
         // mounted by the true one.
-        let named = |table: &Result<Vec<MountEntry>, String>, as_root: bool| -> Vec<usize> {
+        let named = |table: &MountTable, as_root: bool| -> Vec<usize> {
             let entries = table.iter().flatten().filter(|entry| (entry.depth() == 0) == as_root);
             let of =
                 |device: Device| (0..volumes.len()).filter(move |at| device.names(&volumes[*at]));
             entries.map(Device::of).flat_map(of).collect()
         };
-        retain_some(&mut tables, |(at, table)| {
+        retain_some(&mut tables, |((at, _), table)| {
             let roots = named(table, true);
             roots.is_empty() || roots.contains(at)
         });
-        let mounted: Vec<usize> =
-            tables.iter().flat_map(|(_, table)| named(table, false)).collect();
-        retain_some(&mut tables, |(at, _)| !mounted.contains(at));
+        let mounted: Vec<usize> = tables
+            .iter()
+            .flat_map(|((own, _), table)| {
+                named(table, false).into_iter().filter(move |at| at != own)
+            })
+            .collect();
+        retain_some(&mut tables, |((at, _), _)| !mounted.contains(at));
         tables.into_iter().map(|(root, table)| Self::build(volumes, root, table)).collect()
     }
 
-    fn build(volumes: &[Volume], root: usize, table: Result<Vec<MountEntry>, String>) -> Self {
+    fn build(volumes: &[Volume], (root, base): Node, table: MountTable) -> Self {
         let unreadable = table.as_ref().err().cloned();
-        let mut mounts = Self { root, points: BTreeMap::new(), unreadable };
+        let mut mounts = Self { root, base, points: BTreeMap::new(), unreadable };
         let entries = table.unwrap_or_default();
         let identified = device::identify(volumes, root, &entries);
         let mut entries: Vec<_> = entries.iter().zip(identified).collect();
@@ -136,7 +144,7 @@ impl Mounts {
             ))
         } else {
             let root = volume
-                .and_then(|at| Ok((at, volumes[at].root().map_err(|e| e.to_string())?.found)));
+                .and_then(|at| Ok((at, entry.source(&volumes[at]).map_err(|e| e.to_string())?)));
             root.map_or_else(MountSource::Unknown, MountSource::Volume)
         };
         if entry.is_manual() {
@@ -162,7 +170,7 @@ impl Mounts {
         }
         let is_inferred = matches!(Device::of(entry), Device::Hardware { .. })
             && !entry.is_bind()
-            && matches!(&source, MountSource::Volume((at, _)) if !device::was_mounted(&volumes[*at], entry));
+            && matches!(&source, MountSource::Volume((at, _)) if *at != self.root && !device::was_mounted(&volumes[*at], entry));
         self.points.insert(point, Mount { device: entry.device.clone(), source, is_inferred });
         self.points.extend(carried);
     }
@@ -218,10 +226,13 @@ impl Mounts {
             }
             _ => None,
         });
-        let Some(base) = (self.root == volume).then_some(&[][..]).or_else(|| mounted.next()) else {
+        let in_root = names.strip_prefix(&self.base.names[..]).filter(|_| self.root == volume);
+        let Some(whole) =
+            in_root.map(|it| [&[][..], it]).or_else(|| Some([mounted.next()?, names]))
+        else {
             return Vec::new();
         };
-        let whole = [base, names].concat();
+        let (base, whole) = (whole[0], whole.concat());
         let above = self.covering(&whole).filter(|(point, _)| point.len() > base.len());
         let below =
             self.below(&whole).filter(|(_, m)| !matches!(m.source, MountSource::NotOnDisk(_)));
@@ -239,12 +250,8 @@ impl Mounts {
         path: &[u8],
         follow: bool,
     ) -> (Vec<Name>, Result<Node, FilesError>) {
-        let root = match volumes[self.root].root() {
-            Ok(place) => (self.root, place.found),
-            Err(error) => return (Vec::new(), Err(error)),
-        };
         // For the root and each name: the file, or the index of the error that hides it.
-        let mut nodes: Vec<Result<Node, usize>> = vec![Ok(root)];
+        let mut nodes: Vec<Result<Node, usize>> = vec![Ok((self.root, self.base.clone()))];
         let (mut names, mut errors, mut links) = (Vec::new(), Vec::new(), 0);
         let mut parts = reversed_parts(path);
         while let Some(name) = parts.pop() {

@@ -14,6 +14,8 @@ use crate::point_disk::PointDisk;
 pub struct GuestSource {
     /// The file name of the disk, for display.
     pub name: String,
+    /// For a volume of a machine, this is its mount point.
+    pub slot: String,
     /// Its bytes.
     pub disk: Arc<dyn ReadDisk>,
     /// Ranges that the backup omitted. They read as zeros, although the guest stored other data
@@ -32,6 +34,7 @@ pub fn sources(
     let opened = disks(backend, sealer, manifest, memory).into_iter();
     let sources = opened.zip(&manifest.disks).map(|(source, disk)| GuestSource {
         name: disk.file_name.clone(),
+        slot: disk.slot.clone(),
         disk: Arc::new(source),
         left_out: disk.excluded.iter().map(|(at, len)| ByteRange::new(*at, *len)).collect(),
     });

@@ -40,6 +40,8 @@ pub struct Volume {
     pub label: String,
     /// Set for a logical volume; empty for a partition within one.
     pub(crate) lvm_id: Option<String>,
+    /// That of its disk, if it takes all of it.
+    pub(crate) slot: Option<String>,
     disk_of_guest: Arc<GuestDisk>,
     found: guest::Volume,
     /// A description that replaces the one derived from its content.
@@ -93,6 +95,7 @@ impl Volumes {
             for found in &disk.volumes {
                 let mut volume =
                     Volume::new(number, found.number.to_string(), &disk, found, &source.left_out);
+                volume.slot = found.partition.is_none().then(|| source.slot.clone());
                 match PhysicalVolume::open(number, &disk, found) {
                     Ok(Some(member)) => {
                         volume.instead = Some("LVM: see its logical volumes".into());
@@ -246,6 +249,7 @@ impl Volume {
             disk_of_guest: disk_of_guest.clone(),
             found: found.clone(),
             lvm_id: None,
+            slot: None,
             instead: None,
             left_out: left_out.clone(),
             file_system: OnceLock::new(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::partition::{self, Partition, PartitionType, TableKind};
 use super::recognise::{self, Content, Family};
 use super::window::{Limits, Window};
-use super::{FileSystem, GuestError, exfat, ext, fat, ntfs, xfs};
+use super::{FileSystem, GuestError, btrfs, exfat, ext, fat, ntfs, xfs};
 use crate::{ByteRange, ReadDisk};
 
 /// A volume of a disk.
@@ -35,6 +35,7 @@ impl Volume {
             Content::FileSystem(Family::Ext) => "ext2/3/4".into(),
             Content::FileSystem(Family::ExFat) => "exFAT".into(),
             Content::FileSystem(Family::Xfs) => "XFS".into(),
+            Content::FileSystem(Family::Btrfs) => "Btrfs".into(),
             Content::Swap(_) => "Linux swap".into(),
             Content::SwapInUse { what } => format!("not readable: {what}"),
             Content::NotReadable { what, reason } => format!("not readable: {what}: {reason}"),
@@ -158,6 +159,7 @@ impl GuestDisk {
             Content::FileSystem(Family::Ext) => Box::new(ext::Ext::open(window)?),
             Content::FileSystem(Family::ExFat) => Box::new(exfat::ExFat::open(window)?),
             Content::FileSystem(Family::Xfs) => Box::new(xfs::Xfs::open(window)?),
+            Content::FileSystem(Family::Btrfs) => Box::new(btrfs::Btrfs::open(window)?),
             _ => {
                 let description = volume.describe();
                 let reason = description.strip_prefix("not readable: ").unwrap_or(&description);

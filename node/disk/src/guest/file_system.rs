@@ -140,6 +140,14 @@ pub trait FileSystem: Send + Sync {
         None
     }
 
+    /// The path of the subvolume with this id, or of the one that is mounted by default.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn subvolume(&self, _id: Option<u64>) -> Result<Vec<u8>, GuestError> {
+        Ok(Vec::new())
+    }
+
     /// Whether two names may differ only in case.
     fn case_sensitive(&self) -> bool;
 

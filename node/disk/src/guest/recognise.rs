@@ -29,6 +29,8 @@ pub enum FileSystemKind {
     ExFat,
     /// XFS.
     Xfs,
+    /// Btrfs.
+    Btrfs,
 }
 
 impl fmt::Display for FileSystemKind {
@@ -43,6 +45,7 @@ impl fmt::Display for FileSystemKind {
             Self::Ext4 => "ext4",
             Self::ExFat => "exFAT",
             Self::Xfs => "XFS",
+            Self::Btrfs => "Btrfs",
         })
     }
 }
@@ -85,6 +88,8 @@ pub enum Family {
     ExFat,
     /// XFS.
     Xfs,
+    /// Btrfs.
+    Btrfs,
 }
 
 /// The description of a physical volume of LVM.
@@ -119,6 +124,9 @@ pub(crate) fn recognise(
     // The label of a physical volume is in one of the first four sectors.
     if (0..4).any(|s| slice(&head, s * 512, 8) == Some(b"LABELONE")) {
         return known(LVM, MANY_DISKS);
+    }
+    if slice(&head, 0x10040, 8) == Some(b"_BHRfS_M") {
+        return Ok(Content::FileSystem(Family::Btrfs));
     }
     match swap::recognise(&head, volume.len()) {
         Some(SwapContent::Pages(area)) => return Ok(Content::Swap(area)),
@@ -172,12 +180,11 @@ type Signature = (usize, &'static [u8], &'static str, &'static str);
 /// FAT.
 const BITLOCKER: [u8; 16] = *b"\x3b\xd6\x67\x49\x29\x2e\xd8\x4a\x83\x99\xf6\xa3\x39\xe3\xd0\x01";
 
-const SIGNATURES: [Signature; 14] = [
+const SIGNATURES: [Signature; 13] = [
     (3, b"-FVE-FS-", "a BitLocker volume", ENCRYPTED),
     (424, &BITLOCKER, "a BitLocker volume", ENCRYPTED),
     (0, b"LUKS\xba\xbe", "a LUKS volume", ENCRYPTED),
     (3, b"ReFS\0\0\0\0", "ReFS", NO_READER),
-    (0x10040, b"_BHRfS_M", "btrfs", NO_READER),
     (32, b"NXSB", "APFS", NO_READER),
     (1024, b"H+\0\x04", "HFS+", NO_READER),
     (1024, b"\x10\x20\xf5\xf2", "F2FS", NO_READER),

@@ -2,6 +2,7 @@
 
 #![cfg(unix)]
 
+mod btrfs;
 mod damage;
 mod exfat;
 mod ext;

@@ -144,12 +144,11 @@ fn what_is_not_read_is_named() {
         bytes[at..at + magic.len()].copy_from_slice(magic);
         GuestDisk::open(Arc::new(MemoryDisk::new(bytes)), Limits::default()).expect("readable")
     };
-    let cases: [(usize, &[u8], &str); 7] = [
+    let cases: [(usize, &[u8], &str); 6] = [
         (3, b"-FVE-FS-", "BitLocker"),
         (0, b"LUKS\xba\xbe\0\x02", "LUKS"),
         (512, b"LABELONE", "LVM"),
         (3, b"ReFS\0\0\0\0", "ReFS"),
-        (0x10040, b"_BHRfS_M", "btrfs"),
         (424, b"\x3b\xd6\x67\x49\x29\x2e\xd8\x4a\x83\x99\xf6\xa3\x39\xe3\xd0\x01", "BitLocker"),
         (4086, b"S1SUSPEND", "hibernation"),
     ];
@@ -195,18 +194,4 @@ fn dynamic_disks_are_named_and_not_read() {
     let found = disk(&image).expect("readable");
     assert!(matches!(found.volumes[0].content, Content::NotReadable { .. }));
     assert!(found.volumes[0].describe().contains("LDM"), "{}", found.volumes[0].describe());
-}
-
-#[test]
-fn real_tools_make_what_is_recognised_and_not_read() {
-    if !have(&["mkfs.btrfs"]) {
-        return;
-    }
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let image = dir.path().join("image");
-    blank(&image, 320);
-    run("mkfs.btrfs", &["-q", text(&image)]);
-    let found = disk(&image).expect("readable");
-    let text = found.volumes[0].describe();
-    assert!(text.starts_with("not readable: ") && text.contains("btrfs"), "{text}");
 }

@@ -135,6 +135,17 @@ pub(super) fn identify(
         .iter()
         .map(|device| all().filter(|at| device.names(&volumes[*at])).collect())
         .collect();
+    // Subvolumes share the device of the root, whatever its name.
+    if let Some(own) = entries.iter().position(|it| it.depth() == 0 && it.kind == "btrfs") {
+        (0..entries.len())
+            .filter(|at| devices[*at] == devices[own])
+            .for_each(|at| found[at] = vec![root]);
+    }
+    for (entry, found) in entries.iter().zip(&mut found) {
+        if let Some(at) = all().find(|at| was_backed_up_at(&volumes[*at], entry)) {
+            *found = vec![at];
+        }
+    }
     let taken: Vec<usize> = found.iter().flatten().copied().chain([root]).collect();
     let root_position = entries.iter().zip(&devices).find_map(|(entry, device)| match device {
         Device::Hardware { disk, .. } if entry.depth() == 0 => *disk,
@@ -145,6 +156,9 @@ pub(super) fn identify(
     let mut unproven = vec![false; entries.len()];
     for (at, (entry, device)) in entries.iter().zip(&devices).enumerate() {
         let Device::Hardware { disk, partition } = device else { continue };
+        if !found[at].is_empty() {
+            continue;
+        }
         let beside_root = disk.zip(root_position).map(|(own, root)| own == root);
         let fits = |at: &usize| {
             let volume = &volumes[*at];
@@ -191,6 +205,12 @@ pub(super) fn identify(
 pub(super) fn was_mounted(volume: &Volume, entry: &MountEntry) -> bool {
     let last = volume.file_system().ok().and_then(|fs| fs.last_mounted());
     last == Some(entry.point.strip_suffix(b"/").unwrap_or(&entry.point))
+        || was_backed_up_at(volume, entry)
+}
+
+/// A machine's agent names each volume by its mount point.
+fn was_backed_up_at(volume: &Volume, entry: &MountEntry) -> bool {
+    volume.slot.as_ref().is_some_and(|slot| slot.as_bytes() == entry.point)
 }
 
 /// Whether `mount -t kind` may accept the volume.
@@ -201,6 +221,7 @@ fn may_have_type(volume: &Volume, kind: &str) -> bool {
             &["ext2", "ext3", "ext4"]
         }
         FileSystemKind::Xfs => &["xfs"],
+        FileSystemKind::Btrfs => &["btrfs"],
         FileSystemKind::Ntfs => &["ntfs", "ntfs3", "ntfs-3g"],
         _ => &["vfat", "msdos", "exfat"],
     };

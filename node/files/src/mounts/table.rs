@@ -1,8 +1,9 @@
 //! Reads what a Linux guest mounts: its `/etc/fstab`, and the mount units of systemd.
 
-use outrider_disk::guest::{FileKind, path};
+use outrider_disk::guest::resolve::ResolvedPath;
+use outrider_disk::guest::{FileKind, FileSystemKind, GuestError, path};
 
-use crate::volumes::Volume;
+use crate::volumes::{Volume, path_of};
 
 /// Maximum size in bytes of an `fstab` or a unit.
 const MAX_FILE: u64 = 256 << 10;
@@ -24,6 +25,18 @@ impl MountEntry {
         self.options.split(',').any(|given| given == option)
     }
 
+    /// The directory of the volume that it mounts: the root, or a subvolume.
+    pub(super) fn source(&self, volume: &Volume) -> Result<ResolvedPath, GuestError> {
+        let value = |name: &str| self.options.rsplit(',').find_map(|it| it.strip_prefix(name));
+        let path = match value("subvol=") {
+            Some(path) => path.as_bytes().to_vec(),
+            None => {
+                volume.readable()?.subvolume(value("subvolid=").and_then(|it| it.parse().ok()))?
+            }
+        };
+        Ok(volume.locate(&path, true)?.found)
+    }
+
     pub(super) fn is_bind(&self) -> bool {
         self.has_option("bind") || self.has_option("rbind") || self.kind == "bind"
     }
@@ -39,11 +52,38 @@ impl MountEntry {
     }
 }
 
-/// The mounts that a volume configures, or why they cannot be read. `None` if the volume is not the
-/// root of a Linux guest.
-pub(super) fn read(volume: &Volume) -> Option<Result<Vec<MountEntry>, String>> {
-    volume.file_system().ok().filter(|fs| fs.case_sensitive())?;
-    let (fstab, units) = (file(volume, "/etc/fstab"), units(volume));
+/// The mounts that an installation configures, or why they cannot be read.
+pub(super) type MountTable = Result<Vec<MountEntry>, String>;
+
+/// The root directories of the Linux installations on a volume. On Btrfs, that is the default
+/// subvolume or one at the top level; the `fstab` in a snapshot names another root.
+pub(super) fn installations(volume: &Volume) -> Vec<(ResolvedPath, MountTable)> {
+    let Some(fs) = volume.file_system().ok().filter(|fs| fs.case_sensitive()) else {
+        return Vec::new();
+    };
+    let at = |path: &[u8]| {
+        let root = volume.locate(path, false).ok()?.found;
+        let table = read(volume, path_of(&root.names).trim_end_matches('/'))?;
+        Some((root, table))
+    };
+    let default = fs.subvolume(None).ok().and_then(|path| at(&path));
+    let mut found = Vec::new();
+    if fs.facts().kind == FileSystemKind::Btrfs {
+        let top = path::readable(fs, fs.root()).0.into_iter();
+        let top = top.filter(|it| it.kind == FileKind::Directory).take(MAX_MOUNTS);
+        found.extend(top.filter_map(|it| at(it.name.as_bytes())));
+        found.extend(default.clone().filter(|it| it.0.names.len() != 1));
+        found.retain(|(root, table): &(ResolvedPath, MountTable)| {
+            let mut roots = table.iter().flatten().filter(|it| it.depth() == 0);
+            roots.any(|it| it.source(volume).is_ok_and(|source| source == *root))
+        });
+    }
+    if found.is_empty() { Vec::from_iter(default) } else { found }
+}
+
+/// `None` if this directory is not the root of a Linux guest.
+fn read(volume: &Volume, root: &str) -> Option<MountTable> {
+    let (fstab, units) = (file(volume, &format!("{root}/etc/fstab")), units(volume, root));
     if fstab.is_none() && units.is_empty() {
         return None;
     }
@@ -78,7 +118,7 @@ fn file(volume: &Volume, path: &str) -> Option<Result<Vec<u8>, String>> {
     (place.found.kind == FileKind::File).then(|| read().map_err(|why| format!("{path}: {why}")))
 }
 
-fn units(volume: &Volume) -> Vec<Result<MountEntry, String>> {
+fn units(volume: &Volume, root: &str) -> Vec<Result<MountEntry, String>> {
     let names = |directory: &str| -> Vec<String> {
         let place = volume.locate(directory.as_bytes(), true).ok();
         let entries = place.map(|place| path::readable(place.fs, place.found.id).0);
@@ -88,7 +128,7 @@ fn units(volume: &Volume) -> Vec<Result<MountEntry, String>> {
             .map(|entry| String::from_utf8_lossy(entry.name.as_bytes()).into_owned())
             .collect()
     };
-    let all = names(UNIT_FOLDER);
+    let all = names(&format!("{root}{UNIT_FOLDER}"));
     let mounts: Vec<&str> = all.iter().filter_map(|name| name.strip_suffix(".mount")).collect();
     if mounts.is_empty() {
         return Vec::new();
@@ -96,12 +136,12 @@ fn units(volume: &Volume) -> Vec<Result<MountEntry, String>> {
     let links =
         all.iter().filter(|name| matches!(name.rsplit_once('.'), Some((_, "wants" | "requires"))));
     let enabled: Vec<String> =
-        links.flat_map(|name| names(&format!("{UNIT_FOLDER}/{name}"))).collect();
+        links.flat_map(|name| names(&format!("{root}{UNIT_FOLDER}/{name}"))).collect();
     let unit = |stem: &str| {
         let is_enabled = enabled
             .iter()
             .any(|name| matches!(name.strip_prefix(stem), Some(".mount" | ".automount")));
-        file(volume, &format!("{UNIT_FOLDER}/{stem}.mount"))?
+        file(volume, &format!("{root}{UNIT_FOLDER}/{stem}.mount"))?
             .map(|text| parse_unit(&text, is_enabled))
             .transpose()
     };

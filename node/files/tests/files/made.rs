@@ -56,8 +56,12 @@ pub(crate) fn ext4(root: &Path, image: &Path, mib: u64) {
 
 pub(crate) fn open(image: &Path) -> Volumes {
     let disk = RawDisk::open(image).expect("just made");
-    let source =
-        GuestSource { name: "disk".into(), disk: Arc::new(disk), left_out: RangeSet::new() };
+    let source = GuestSource {
+        slot: String::new(),
+        name: "disk".into(),
+        disk: Arc::new(disk),
+        left_out: RangeSet::new(),
+    };
     Volumes::open(vec![source])
 }
 

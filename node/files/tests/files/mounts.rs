@@ -62,6 +62,7 @@ fn data(dir: &TempDir) -> PathBuf {
 
 fn open(images: &[&Path]) -> Volumes {
     let source = |image: &&Path| GuestSource {
+        slot: String::new(),
         name: "disk".into(),
         disk: Arc::new(RawDisk::open(image).expect("just made")),
         left_out: RangeSet::new(),

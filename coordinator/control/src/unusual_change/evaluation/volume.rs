@@ -153,6 +153,7 @@ impl Volume {
         let [before, after] = [backup, self.backups.len() - 1].map(|number| {
             let disk = self.backups[number].clone();
             Volumes::open(vec![GuestSource {
+                slot: String::new(),
                 name: String::new(),
                 disk,
                 left_out: RangeSet::new(),
