@@ -1,15 +1,18 @@
-//! Blocks the writes to a volume. A process of its own freezes and thaws it, so that it is thawed when
-//! the agent dies or hangs.
+//! Blocks the writes to a volume. A process of its own thaws it when the agent dies or hangs.
 
 use std::cmp::Reverse;
-use std::io::Read;
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
 
 use super::command::failed;
 use super::error::MachineError;
+use super::snapshot::cannot_open;
 use super::volume::Volume;
 
 /// Arguments: the tool, its two verbs, the volume, seconds. Exits with 0 only if the volume stayed
@@ -23,6 +26,34 @@ held=$?
 "$0" "$2" "$3" && exit $held
 "#;
 
+/// Arguments: seconds, the tool that thaws, its verb, the mount points. A line on standard input
+/// ends it. It repeats after the timeout, because a freeze may still have been under way.
+const WATCHDOG: &str = r#"
+trap '' HUP INT TERM PIPE
+seconds=$0 tool=$1 verb=$2
+shift 2
+command -v "$tool" >/dev/null || { echo "it is not installed" >&2; exit 1; }
+until timeout -s KILL "$seconds" sh -c 'echo; read line'; do
+    status=$? seconds=1
+    exec 2>/dev/null
+    for mount; do "$tool" "$verb" "$mount"; done
+    [ $status = 124 ] || [ $status -gt 128 ] || exit
+done
+"#;
+const FIFREEZE: Opcode = opcode::read_write::<i32>(b'X', 119);
+const FITHAW: Opcode = opcode::read_write::<i32>(b'X', 120);
+
+/// Starts a shell, and waits for its first line. Fails with its error output.
+fn start_shell(shell: &mut Command) -> Result<Child, String> {
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    let mut process = shell.spawn().map_err(|error| error.to_string())?;
+    if process.stdout.as_mut().is_some_and(|ready| ready.read_exact(&mut [0]).is_ok()) {
+        return Ok(process);
+    }
+    let output = process.wait_with_output().map_err(|error| error.to_string())?;
+    Err(String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
 /// A frozen volume. Dropping it thaws it.
 pub(crate) struct Freeze {
     process: Child,
@@ -31,10 +62,6 @@ pub(crate) struct Freeze {
 }
 
 impl Freeze {
-    fn file_system(mount: &Path, timeout: Duration) -> Result<Self, MachineError> {
-        Self::start(["fsfreeze", "--freeze", "--unfreeze"], mount, timeout)
-    }
-
     /// Freezes its file system, too. LVM fails to take a snapshot of one that `fsfreeze` has frozen.
     pub(crate) fn logical_volume(device: &Path, timeout: Duration) -> Result<Self, MachineError> {
         Self::start(["dmsetup", "suspend", "resume"], device, timeout)
@@ -45,13 +72,8 @@ impl Freeze {
             |output: String| failed(tool[0], &[tool[1], &volume.to_string_lossy()], output);
         let mut shell = Command::new("sh");
         shell.args(["-c", SCRIPT]).args(tool).arg(volume).arg(timeout.as_secs().max(1).to_string());
-        shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-        let mut process = shell.spawn().map_err(|error| failed(error.to_string()))?;
-        if process.stdout.as_mut().is_some_and(|frozen| frozen.read_exact(&mut [0]).is_ok()) {
-            return Ok(Self { process, volume: volume.to_owned(), timeout });
-        }
-        let output = process.wait_with_output().map_err(|error| failed(error.to_string()))?;
-        Err(failed(String::from_utf8_lossy(&output.stderr).into_owned()))
+        let process = start_shell(&mut shell).map_err(failed)?;
+        Ok(Self { process, volume: volume.to_owned(), timeout })
     }
 
     /// Fails unless the volume was frozen until now.
@@ -78,33 +100,92 @@ impl Drop for Freeze {
 /// Frozen file systems. Freezing and thawing an image writes to the volume with its file, so it is
 /// frozen before that volume and thawed after it, also on drop.
 #[derive(Default)]
-pub(crate) struct FreezeStack(Vec<Freeze>);
+pub(crate) struct FreezeStack {
+    frozen: Vec<(PathBuf, File)>,
+    /// It starts before the first freeze, so that writes wait for no program.
+    watchdog: Option<Watchdog>,
+}
 
 impl FreezeStack {
     pub(crate) fn of<'v>(
         volumes: impl IntoIterator<Item = &'v Volume>,
         timeout: Duration,
     ) -> Result<Self, MachineError> {
-        let (mut volumes, mut stack) = (Vec::from_iter(volumes), Self::default());
-        volumes.sort_by_key(|it| (Reverse(it.loop_depth), it.blocks_lvm()));
-        for mount in volumes.into_iter().filter_map(Volume::freezable) {
-            stack.0.push(Freeze::file_system(mount, timeout)?);
+        let mut volumes = Vec::from_iter(volumes);
+        volumes.sort_by_key(|it| (Reverse(it.loop_depth), it.blocks_lvm(), it.number));
+        volumes.dedup_by_key(|it| it.number);
+        let mounts = Vec::from_iter(volumes.iter().filter_map(|it| Some((*it, it.freezable()?))));
+        let last_first = mounts.iter().rev().map(|it| it.1);
+        let watchdog = Watchdog::start(["fsfreeze", "--unfreeze"], last_first, timeout)?;
+        let mut stack = Self { frozen: Vec::new(), watchdog: Some(watchdog) };
+        for (volume, mount) in mounts {
+            let folder = File::open(mount).map_err(cannot_open(volume))?;
+            control::<FIFREEZE>(&folder)
+                .map_err(|it| failed("fsfreeze", &["--freeze", &mount.to_string_lossy()], it))?;
+            stack.frozen.push((mount.to_owned(), folder));
         }
         Ok(stack)
     }
 
     /// Fails unless all were frozen until now.
     pub(crate) fn thaw(&mut self) -> Result<(), MachineError> {
-        while let Some(freeze) = self.0.pop() {
-            freeze.thaw()?;
+        let Some(watchdog) = &mut self.watchdog else { return Ok(()) };
+        let (timeout, mut result) = (watchdog.timeout, Ok(()));
+        let is_late = watchdog.started.elapsed() >= timeout;
+        while let Some((volume, folder)) = self.frozen.pop() {
+            if control::<FITHAW>(&folder).is_err() || is_late {
+                result = Err(MachineError::Thawed { volume, timeout });
+            }
         }
-        Ok(())
+        if result.is_ok() {
+            watchdog.dismiss();
+        }
+        result
     }
 }
 
 impl Drop for FreezeStack {
     fn drop(&mut self) {
-        self.0.reverse();
+        let _ = self.thaw();
+    }
+}
+
+#[expect(unsafe_code, reason = "an ioctl")]
+fn control<const REQUEST: Opcode>(folder: &File) -> io::Result<()> {
+    // SAFETY: FIFREEZE and FITHAW ignore their argument.
+    Ok(unsafe { ioctl(folder, NoArg::<REQUEST>::new()) }?)
+}
+
+/// Thaws file systems after a timeout, or when it is dropped without being dismissed.
+struct Watchdog {
+    process: Child,
+    started: Instant,
+    timeout: Duration,
+}
+
+impl Watchdog {
+    fn start<'p>(
+        tool: [&str; 2],
+        mounts: impl IntoIterator<Item = &'p Path>,
+        timeout: Duration,
+    ) -> Result<Self, MachineError> {
+        let (seconds, started) = (timeout.as_secs().max(1), Instant::now());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", WATCHDOG, &seconds.to_string()]).args(tool).args(mounts);
+        let process = start_shell(&mut shell).map_err(|why| failed(tool[0], &tool[1..], why))?;
+        Ok(Self { process, started, timeout: Duration::from_secs(seconds) })
+    }
+
+    fn dismiss(&mut self) {
+        if let Some(mut input) = self.process.stdin.take() {
+            let _ = input.write_all(b"\n");
+        }
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        let _ = self.process.wait();
     }
 }
 
@@ -121,6 +202,23 @@ mod tests {
 
     fn is_frozen(file: &Path) -> bool {
         file.metadata().expect("a file").permissions().mode() & 0o777 == 0o400
+    }
+
+    #[test]
+    fn a_watchdog_thaws_when_its_owner_is_gone_or_late_and_not_otherwise() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let watch = |seconds| {
+            file.as_file().set_permissions(PermissionsExt::from_mode(0o400)).expect("frozen");
+            Watchdog::start(["chmod", "600"], [file.path()], Duration::from_secs(seconds))
+                .expect("it runs")
+        };
+        watch(600).dismiss();
+        assert!(is_frozen(file.path()));
+        drop(watch(600));
+        assert!(!is_frozen(file.path()));
+        let mut late = watch(1);
+        late.process.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it repeats");
+        assert!(!is_frozen(file.path()));
     }
 
     #[test]
