@@ -2,12 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_node::config::HypervisorKind;
+use outrider_setup::config::{ProcessRole, load};
+
 use crate::InstallError;
 use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
 use crate::paths::InstallPaths;
 use crate::plan::InstallStep;
 
 const UNIT: &str = "outrider-node.service";
+/// What `ProtectSystem=full` makes read-only.
+const SYSTEM_FOLDERS: [&str; 7] = ["/etc", "/usr", "/boot", "/efi", "/bin", "/sbin", "/lib"];
+/// Puts the program on the path, unless a package has done that.
+const COMMAND_LINK: &str = "/usr/local/bin/outrider";
 
 /// This machine, or an image of one below another root folder. In an image the service is enabled
 /// but not started.
@@ -35,14 +42,26 @@ impl Linux {
         self.root.join("etc/systemd/system/multi-user.target.wants").join(UNIT)
     }
 
+    /// `restore_in_place`, if the agent is that of a machine.
+    fn in_place_folders(&self) -> Option<Vec<PathBuf>> {
+        let config: outrider_node::Config = load(ProcessRole::Node, &self.paths.config).ok()?;
+        matches!(config.hypervisor, HypervisorKind::None).then_some(config.machine.restore_in_place)
+    }
+
     fn systemctl(&self, args: &[&str]) -> Result<String, InstallError> {
         machine::run("systemctl", args)
     }
 }
 
 /// The unit file. The service may read every disk and write where restores need it, but it cannot
-/// change the system itself.
-pub(crate) fn unit(program: &Path, config: &Path) -> String {
+/// change the system itself. A machine's agent restores files with all their permissions, and
+/// `in_place` may name folders of the system.
+fn unit(program: &Path, config: &Path, in_place: Option<&[PathBuf]>) -> String {
+    let is_system = |folder: &PathBuf| {
+        folder == Path::new("/") || SYSTEM_FOLDERS.iter().any(|it| folder.starts_with(it))
+    };
+    let protect = if in_place.unwrap_or_default().iter().any(is_system) { "no" } else { "full" };
+    let restrict = if in_place.is_some() { "no" } else { "yes" };
     let quote = |path: &Path| {
         let text = path.display().to_string().replace('\\', "\\\\").replace('"', "\\\"");
         // Escapes specifiers and variables.
@@ -69,7 +88,7 @@ pub(crate) fn unit(program: &Path, config: &Path) -> String {
          LimitNOFILE=65536\n\
          OOMScoreAdjust=200\n\
          NoNewPrivileges=yes\n\
-         ProtectSystem=full\n\
+         ProtectSystem={protect}\n\
          # For the hook that keeps reverts to snapshots working.\n\
          ReadWritePaths=-/etc/libvirt\n\
          ProtectKernelTunables=yes\n\
@@ -79,7 +98,7 @@ pub(crate) fn unit(program: &Path, config: &Path) -> String {
          # Not ProtectClock, which on older systemd also denies access to block devices.\n\
          CapabilityBoundingSet=~CAP_SYS_TIME CAP_WAKE_ALARM\n\
          ProtectHostname=yes\n\
-         RestrictSUIDSGID=yes\n\
+         RestrictSUIDSGID={restrict}\n\
          RestrictRealtime=yes\n\
          RestrictNamespaces=yes\n\
          RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK\n\
@@ -176,12 +195,17 @@ impl Machine for Linux {
                 let outcome = machine::program(from, to)?;
                 std::fs::set_permissions(to, std::fs::Permissions::from_mode(0o755))
                     .map_err(InstallError::file("set the permissions of", to))?;
+                if self.is_live() && !Path::new("/usr/bin/outrider").exists() {
+                    // Whatever has that name stays, and the service does not need it.
+                    let _ = std::os::unix::fs::symlink(to, COMMAND_LINK);
+                }
                 Ok(outcome)
             }
             InstallStep::Config { path, content } => machine::config(path, content),
             InstallStep::Service { .. } => {
                 let inside = self.paths_inside();
-                let text = unit(&inside.program, &inside.config);
+                let text =
+                    unit(&inside.program, &inside.config, self.in_place_folders().as_deref());
                 let file = self.unit_file();
                 let same = std::fs::read_to_string(&file).is_ok_and(|found| found == text);
                 if !same {
@@ -226,6 +250,9 @@ impl Machine for Linux {
     }
 
     fn remove_program(&self, path: &Path) -> Result<StepOutcome, InstallError> {
+        if std::fs::read_link(COMMAND_LINK).is_ok_and(|target| target == path) {
+            machine::remove_file(COMMAND_LINK.as_ref())?;
+        }
         machine::remove_file(path)
     }
 }
@@ -235,8 +262,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_system_is_writable_only_if_files_may_be_replaced_there() {
+        for (folder, level) in [("/srv", "full"), ("/etc/nginx", "no"), ("/", "no")] {
+            let text = unit(Path::new("/a"), Path::new("/b"), Some(&[folder.into()]));
+            assert!(text.contains(&format!("ProtectSystem={level}\n")), "{folder}");
+        }
+    }
+
+    #[test]
     fn whatever_ends_the_agent_ends_no_vm() {
-        let text = unit(Path::new("/a"), Path::new("/b"));
+        let text = unit(Path::new("/a"), Path::new("/b"), None);
         let kill: Vec<&str> = text.lines().filter(|line| line.starts_with("KillMode")).collect();
         assert_eq!(kill, ["KillMode=process"]);
     }
@@ -248,7 +283,8 @@ mod tests {
         std::fs::create_dir_all(program.parent().expect("a parent")).expect("made");
         std::fs::copy("/bin/true", &program).expect("a program");
         let file = dir.path().join(UNIT);
-        std::fs::write(&file, unit(&program, &dir.path().join("node.toml"))).expect("written");
+        std::fs::write(&file, unit(&program, &dir.path().join("node.toml"), None))
+            .expect("written");
         if !outrider_prerequisites::have(&["systemd-analyze"]) {
             return;
         }

@@ -30,6 +30,8 @@ use crate::pipeline::JobCounters;
 const CACHE_BYTES: usize = 64 << 20;
 /// Number of failed files that a job names.
 const MAX_REPORTED_FAILURES: usize = 20;
+const READ_ONLY_HINT: &str = "; if the service protects that folder, run `outrider node install` \
+    there again, and restart the service";
 
 pub(crate) async fn run(
     context: &JobContext,
@@ -128,10 +130,11 @@ impl FileRestore {
         match report.problems.first() {
             None => Ok(()),
             Some((path, why)) => Err(JobError::Files(format!(
-                "{} files are in {}, and {} could not be restored; the first is {path}: {why}",
+                "{} files are in {}, and {} could not be restored; the first is {path}: {why}{}",
                 report.files + report.same,
                 self.work.folder,
-                report.problem_count
+                report.problem_count,
+                if self.work.in_place && why.contains("Read-only") { READ_ONLY_HINT } else { "" }
             ))),
         }
     }

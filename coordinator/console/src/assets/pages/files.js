@@ -122,7 +122,7 @@ export const files = definePage({
       Object.assign(place, { disk, volume, path: "/" });
       looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
     }
-    return { name, points, place, looked, change, runs: found?.state === "running" && features.includes("guest_file_copy") };
+    return { name, points, place, looked, change, runs: found?.state === "running" && (found.kind === "machine" || features.includes("guest_file_copy")) };
   },
   render({ name, points, place, looked, change, runs }, { vm }) {
     const title = pageTitle(t("filesOf", { vm: name }));
