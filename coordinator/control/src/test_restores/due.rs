@@ -133,7 +133,7 @@ pub fn due(
     for TestCandidate { key, vm, group, rule, .. } in vms {
         let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
         let Some(point) = latest else { continue };
-        let boots = point.workload_kind().supports(WorkloadAction::BootTest);
+        let boots = !super::only_reads(state, point, &rule.host);
         let recovers = super::recovery_plan(state, point).is_some();
         // A group may have both kinds, and a host suits only one.
         let host = match rule.host.as_str() {
