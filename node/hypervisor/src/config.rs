@@ -29,6 +29,8 @@ pub struct MachineConfig {
     pub exclude: Vec<PathBuf>,
     /// Folders in which a restore may replace files.
     pub restore_in_place: Vec<PathBuf>,
+    /// Encrypted volumes whose ciphertext is stored too. `None`: those on the disks of `/`.
+    pub ciphertext: Option<Vec<PathBuf>>,
     /// The mount points of each shared disk of a guest cluster, by its name.
     pub shared: BTreeMap<String, Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
@@ -54,6 +56,7 @@ impl Default for MachineConfig {
             volumes: None,
             exclude: Vec::new(),
             restore_in_place: Vec::new(),
+            ciphertext: None,
             shared: BTreeMap::new(),
             snapshot_percent: 10,
             vss_writers: true,

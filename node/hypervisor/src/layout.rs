@@ -1,11 +1,17 @@
 //! Where the volumes of a machine lie on its disks. A recovery point with a layout can become a VM.
 
+mod raid;
+
 use serde::{Deserialize, Serialize};
+
+pub use self::raid::{RaidArray, RaidGeometry, RaidMember};
 
 /// The configuration file with a [`MachineLayout`], as JSON.
 pub const LAYOUT_FILE: &str = "machine-layout.json";
 /// The configuration file with what lies outside the volumes: partition tables, boot loaders and LVM's metadata.
 pub const METADATA_FILE: &str = "machine-layout.bin";
+/// Follows the slot of an encrypted volume in the slot of its ciphertext, which takes its place.
+pub const CIPHERTEXT_SUFFIX: &str = ":ciphertext";
 const MAX_DISKS: usize = 64;
 
 /// The field names are part of the format of recovery points.
@@ -19,6 +25,9 @@ pub struct MachineLayout {
     pub processors: u32,
     /// The boot disk comes first.
     pub disks: Vec<DiskLayout>,
+    /// The software RAID on these disks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub arrays: Vec<RaidArray>,
     /// Partitions and logical volumes of these disks that no extent fills.
     pub empty: Vec<String>,
 }
@@ -72,10 +81,28 @@ impl MachineLayout {
         Ok(serde_json::from_slice(json)?)
     }
 
+    fn devices(&self) -> impl Iterator<Item = &DiskLayout> {
+        self.disks.iter().chain(self.arrays.iter().map(|it| &it.device))
+    }
+
+    /// The extents of one source with data on a disk: its own, and those of its arrays.
+    #[must_use]
+    pub fn part_on(&self, disk: &str, volume: Option<&str>) -> SourceMap {
+        let of = |device: &DiskLayout| -> Vec<Extent> {
+            device.extents.iter().filter(|it| it.volume.as_deref() == volume).cloned().collect()
+        };
+        let own = self.disks.iter().find(|it| it.name == disk).map(|it| (of(it), None));
+        let arrays = self.arrays.iter().filter_map(|RaidArray { device, geometry }| {
+            let mut geometry = geometry.clone();
+            geometry.members.retain(|it| it.disk == disk);
+            (!geometry.members.is_empty()).then(|| (of(device), Some(geometry)))
+        });
+        SourceMap(own.into_iter().chain(arrays).filter(|it| !it.0.is_empty()).collect())
+    }
+
     /// The extents with the content of one source.
     pub fn extents_of<'a>(&'a self, volume: Option<&'a str>) -> impl Iterator<Item = &'a Extent> {
-        self.disks
-            .iter()
+        self.devices()
             .flat_map(|disk| &disk.extents)
             .filter(move |it| it.volume.as_deref() == volume)
     }
@@ -88,7 +115,10 @@ impl MachineLayout {
         if !(1..=MAX_DISKS).contains(&self.disks.len()) {
             return Err(LayoutError::Count(self.disks.len()));
         }
-        for disk in &self.disks {
+        if let Some(array) = self.arrays.iter().find(|it| !it.fits(&self.disks)) {
+            return Err(LayoutError::Disk(array.device.name.clone()));
+        }
+        for disk in self.devices() {
             let end = disk.extents.iter().try_fold(0, |end, it| {
                 it.disk_offset.checked_add(it.len).filter(|_| it.disk_offset >= end)
             });
@@ -98,7 +128,7 @@ impl MachineLayout {
                 return Err(LayoutError::Disk(disk.name.clone()));
             }
         }
-        let mut extents: Vec<&Extent> = self.disks.iter().flat_map(|disk| &disk.extents).collect();
+        let mut extents: Vec<&Extent> = self.devices().flat_map(|disk| &disk.extents).collect();
         extents.sort_by_key(|it| (&it.volume, it.source_offset));
         for parts in extents.chunk_by(|a, b| a.volume == b.volume) {
             let source = parts[0].volume.as_deref();
@@ -110,6 +140,39 @@ impl MachineLayout {
             }
         }
         Ok(())
+    }
+}
+
+/// Where the bytes of one source belong on one disk of a checked layout.
+#[derive(Debug)]
+pub struct SourceMap(Vec<(Vec<Extent>, Option<RaidGeometry>)>);
+
+impl SourceMap {
+    /// Whether the disk has nothing of the source.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The parts of these bytes of the source that the disk holds, with their offsets there.
+    #[must_use]
+    pub fn place<'b>(&self, offset: u64, bytes: &'b [u8]) -> Vec<(u64, &'b [u8])> {
+        let mut parts = Vec::new();
+        for (extents, raid) in &self.0 {
+            for Extent { source_offset, disk_offset, len, .. } in extents {
+                let start = offset.max(*source_offset);
+                let end = (offset + bytes.len() as u64).min(source_offset + len);
+                if start < end {
+                    let at = disk_offset + (start - source_offset);
+                    let part = &bytes[(start - offset) as usize..(end - offset) as usize];
+                    match raid {
+                        Some(raid) => parts.extend(raid.place(at, part)),
+                        None => parts.push((at, part)),
+                    }
+                }
+            }
+        }
+        parts
     }
 }
 

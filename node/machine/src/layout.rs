@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use outrider_disk::RangeSet;
 use outrider_disk::block_file::ByteSource;
-use outrider_hypervisor::layout::{DiskLayout, Extent, LAYOUT_FILE, METADATA_FILE, MachineLayout};
+use outrider_hypervisor::layout::{
+    DiskLayout, Extent, LAYOUT_FILE, METADATA_FILE, MachineLayout, RaidArray, RaidGeometry,
+};
 
 use crate::frozen::FrozenVolume;
 
@@ -14,7 +16,7 @@ use crate::frozen::FrozenVolume;
 const EDGE_BYTES: u64 = 2 << 20;
 const READ_BYTES: u64 = 1 << 20;
 
-/// A disk that is in use.
+/// A disk or an array that is in use.
 pub(crate) struct LiveDisk {
     /// With the extents of the volumes.
     pub(crate) layout: DiskLayout,
@@ -23,6 +25,7 @@ pub(crate) struct LiveDisk {
     pub(crate) assigned: RangeSet,
     /// What is needed of that besides the volumes.
     pub(crate) metadata: RangeSet,
+    pub(crate) raid: Option<RaidGeometry>,
 }
 
 impl LiveDisk {
@@ -91,7 +94,12 @@ impl SavedLayout {
                 saved.metadata_bytes += range.len;
             }
             disk.layout.extents.sort_by_key(|it| it.disk_offset);
-            saved.layout.disks.push(disk.layout);
+            match (disk.layout, disk.raid) {
+                (device, Some(geometry)) => {
+                    saved.layout.arrays.push(RaidArray { device, geometry })
+                }
+                (device, None) => saved.layout.disks.push(device),
+            }
         }
         // Written back later, it would fill the snapshot of its volume.
         file.sync_all()?;

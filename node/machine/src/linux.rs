@@ -10,11 +10,13 @@
 //! | `live` | reads volumes without snapshots while they are in use |
 //! | `trace`, `free_space` | what is written to them meanwhile, and what need not be read |
 //! | `freeze` | blocks writes for a limited time, also if the agent dies |
-//! | `layout` | where the volumes lie on their disks |
+//! | `layout`, `span`, `raid` | where the volumes lie on their disks |
+//! | `ciphertext` | reads an encrypted volume as its disks hold it |
 //! | `lvm` | LVM's snapshots |
 //! | `device` | reads a frozen volume, and notices when it is no longer frozen |
 //! | `doctor` | tries all that on this machine |
 
+mod ciphertext;
 mod command;
 mod content;
 mod coverage;
@@ -28,7 +30,9 @@ mod inventory;
 mod layout;
 mod live;
 mod lvm;
+mod raid;
 mod snapshot;
+mod span;
 mod trace;
 mod volume;
 

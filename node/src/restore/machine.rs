@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
-use outrider_hypervisor::layout::{DiskLayout, Extent, LAYOUT_FILE, METADATA_FILE, MachineLayout};
+use outrider_hypervisor::layout::{
+    CIPHERTEXT_SUFFIX, DiskLayout, LAYOUT_FILE, METADATA_FILE, MachineLayout, SourceMap,
+};
 use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::manifest::{
     CheckpointTree, ConfigFile, DiskManifest, Hardware, ImageFormat, Machine, Manifest, Nic, Switch,
@@ -102,6 +104,18 @@ impl MachinePoint {
                 self.layout.empty
             ));
         }
+        for array in &self.layout.arrays {
+            let (name, members) = (&array.device.name, &array.geometry.members);
+            let disks = Vec::from_iter(members.iter().map(|it| &it.disk));
+            let has_parity = members.iter().any(|it| it.chunks.contains(&None));
+            all.push(format!(
+                "RAID {name:?} lies on {disks:?}: restore all, and attach none of its old disks{}",
+                if has_parity { "; it rebuilds its parity at the first start" } else { "" }
+            ));
+        }
+        if self.placed_volumes().any(|it| it.slot.ends_with(CIPHERTEXT_SUFFIX)) {
+            all.push("encrypted volumes need a passphrase from the time of the backup".into());
+        }
         if self.layout.is_uefi {
             let lost = "UEFI boot entries are lost: the firmware starts EFI/BOOT/BOOTX64.EFI";
             all.push(format!("{lost}; if that is missing, the installed loader is copied there"));
@@ -118,7 +132,7 @@ impl MachinePoint {
         if let Some(Self { manifest, layout }) = machine {
             for disk in layout.disks.iter().filter(|own| disks.iter().any(|it| it.slot == own.name))
             {
-                let has = |slot| disk.extents.iter().any(|it| it.volume.as_ref() == Some(slot));
+                let has = |slot: &str| !layout.part_on(&disk.name, Some(slot)).is_empty();
                 all.extend(manifest.disks.iter().filter(|it| has(&it.slot)).cloned());
             }
         }
@@ -126,11 +140,16 @@ impl MachinePoint {
     }
 
     fn is_placed(&self, volume: &DiskManifest) -> bool {
-        self.layout.extents_of(Some(&volume.slot)).next().is_some()
+        self.has_extents(&volume.slot)
+            || self.has_extents(&format!("{}{CIPHERTEXT_SUFFIX}", volume.slot))
+    }
+
+    fn has_extents(&self, slot: &str) -> bool {
+        self.layout.extents_of(Some(slot)).next().is_some()
     }
 
     pub(super) fn placed_volumes(&self) -> impl Iterator<Item = &DiskManifest> {
-        self.manifest.disks.iter().filter(|it| self.is_placed(it))
+        self.manifest.disks.iter().filter(|it| self.has_extents(&it.slot))
     }
 
     /// The manifest of the new VM. Its disks without layers are those to [assemble](Self::assemble), and
@@ -211,12 +230,7 @@ impl MachinePoint {
         let (chunk_size, mut fetched) = (self.manifest.chunk_size, 0);
         let writer_of = |source: Option<&str>| ExtentWriter {
             disk: disk.clone(),
-            extents: layout
-                .extents
-                .iter()
-                .filter(|it| it.volume.as_deref() == source)
-                .cloned()
-                .collect(),
+            extents: self.layout.part_on(&layout.name, source),
         };
         let metadata = config_file(&self.manifest, METADATA_FILE).map_or(&[][..], |it| &it.chunks);
         for (number, id) in (0..).zip(metadata) {
@@ -270,22 +284,13 @@ fn whole_disk(disk: &DiskLayout) -> DiskManifest {
 /// Takes the bytes of one source, and writes those that belong on this disk.
 struct ExtentWriter {
     disk: Arc<Mutex<Box<dyn NewDisk>>>,
-    extents: Vec<Extent>,
+    extents: SourceMap,
 }
 
 impl NewDisk for ExtentWriter {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        for Extent { source_offset, disk_offset, len, .. } in &self.extents {
-            let (start, end) = (
-                offset.max(*source_offset),
-                (offset + bytes.len() as u64).min(source_offset + len),
-            );
-            if start < end {
-                let part = &bytes[(start - offset) as usize..(end - offset) as usize];
-                self.disk.lock().write_at(disk_offset + (start - source_offset), part)?;
-            }
-        }
-        Ok(())
+        let mut parts = self.extents.place(offset, bytes).into_iter();
+        parts.try_for_each(|(at, part)| self.disk.lock().write_at(at, part))
     }
 
     fn finish(self: Box<Self>) -> Result<(), DiskError> {

@@ -36,6 +36,11 @@ impl Device {
         Self::open_with(path, OFlags::empty())
     }
 
+    pub(crate) fn read_once(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        Self::open(path)?.read(offset, &mut bytes).map(|()| bytes)
+    }
+
     pub(crate) fn snapshot(path: &Path) -> io::Result<Self> {
         Ok(Self { guard: Guard::Snapshot, ..Self::open(path)? })
     }

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_disk::block_file::ByteSource;
 use outrider_proto::seal::is_zero;
 use rustix::fs::{Dev, major, makedev, minor};
 use serde::Deserialize;
@@ -109,8 +108,7 @@ impl Node {
     }
 
     fn head(&self, len: u64) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; self.size.min(len) as usize];
-        Device::open(self.name.as_ref()).ok()?.read_exact_at(0, &mut bytes).ok().map(|()| bytes)
+        Device::read_once(self.name.as_ref(), 0, self.size.min(len) as usize).ok()
     }
 
     /// Tells it from another device under the same `name`, as far as anything does.

@@ -50,8 +50,8 @@ fn examine_set(inventory: &DeviceInventory, settings: &Settings) -> Vec<Finding>
         let (verdict, detail) = match layout::survey(inventory, &volumes) {
             Ok(Some(_)) => (Verdict::Good, "can be restored as a VM, or as whole disks".to_owned()),
             Ok(None) => lacks(
-                "a volume that it boots from is not backed up, or is encrypted, thin, striped or \
-                 on RAID",
+                "a volume that it boots from is not backed up, is thin, is striped or mirrored by \
+                 LVM, is missing from `[machine] ciphertext`, or is on a degraded or unusual RAID",
             ),
             Err(error) => lacks(&error.to_string()),
         };
@@ -77,6 +77,9 @@ fn trial(settings: &Settings, volume: &Volume) -> Result<(Verdict, String), Mach
             read().and(remove_snapshots(settings)).map(|()| "is read from an LVM snapshot")?
         }
         Method::Live => match LiveCapture::trial(settings, volume)? {
+            None if volume.ciphertext.is_some() => {
+                "is a second copy for whole disks (`[machine] ciphertext`), and is read in use"
+            }
             None => "is read in use, and frozen only for what changed meanwhile",
             Some(why) => {
                 let how =

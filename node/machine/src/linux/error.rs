@@ -28,7 +28,7 @@ pub(crate) enum MachineError {
     )]
     Thawed { volume: PathBuf, timeout: Duration },
     #[error(
-        "volume {} was mounted anew or resized during the backup; back up again",
+        "volume {} was mounted anew, moved or resized during the backup; back up again",
         volume.display()
     )]
     Changed { volume: PathBuf },

@@ -88,6 +88,10 @@ impl DeviceInventory {
         self.tree.iter().flat_map(Node::descendants)
     }
 
+    pub(super) fn node(&self, device: Dev) -> Option<&Node> {
+        self.nodes().find(|it| it.number() == Some(device))
+    }
+
     /// The mount that names a file system. Later ones are bind mounts or subvolumes.
     pub(super) fn first_mount(&self, device: Dev) -> Option<&Mount> {
         let all = self.mounts.iter().filter(|it| it.device == Some(device));

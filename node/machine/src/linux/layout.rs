@@ -1,117 +1,81 @@
 //! Finds where the volumes lie on their disks. Blocks, and changes nothing.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use outrider_disk::RangeSet;
 use outrider_hypervisor::layout::{DiskLayout, Extent, MachineLayout};
-use rustix::fs::{Dev, major, minor};
+use rustix::fs::Dev;
 
-use super::command::run;
 use super::device::Device;
-use super::disks::{Node, SECTOR_BYTES, parse_number, partition_of, sysfs};
+use super::disks::Node;
 use super::inventory::{DeviceInventory, memory_bytes};
 use super::lvm::PhysicalVolume;
+use super::raid::{MdArray, PatchedDevice};
+use super::span::Span;
 use super::volume::Volume;
 use crate::layout::LiveDisk;
 
 /// The first of these that is mounted lies on the boot disk.
 const BOOT_MOUNTS: [&str; 5] = ["/boot/efi", "/efi", "/boot", "/", "/usr"];
 const SWAP_HEADER_BYTES: u64 = 4096;
+const MAX_LUKS_HEADER_BYTES: u64 = 136 << 20;
 const MAX_LVM_TAIL_BYTES: u64 = 64 << 20;
 
-/// A range of a device, in bytes.
-#[derive(Clone, Copy)]
-struct Span {
-    device: Dev,
-    offset: u64,
-    len: u64,
+/// The volumes that have a place on whole disks or on arrays, and those arrays.
+struct Placement<'v> {
+    volumes: Vec<(&'v Volume, Vec<Span>)>,
+    arrays: Vec<MdArray<'v>>,
 }
-
-impl Span {
-    fn of(node: &Node, start: u64, end: u64) -> Option<Self> {
-        Some(Self {
-            device: node.number()?,
-            offset: start,
-            len: end.min(node.size).checked_sub(start)?,
-        })
-    }
-
-    /// Its places on whole disks, in order. `None` if it is encrypted, thin, striped or mirrored.
-    fn resolve(self) -> Option<Vec<Self>> {
-        let (major, minor) = (major(self.device).to_string(), minor(self.device).to_string());
-        let folder = sysfs(self.device);
-        let bytes = |sectors: &str| Some(sectors.trim().parse::<u64>().ok()? * SECTOR_BYTES);
-        if let Some((device, start)) = partition_of(self.device) {
-            return Self { device, offset: self.offset + start, ..self }.resolve();
-        }
-        if !folder.join("dm").exists() {
-            return fs::read_dir(folder.join("slaves")).ok()?.next().is_none().then(|| vec![self]);
-        }
-        let table = run("dmsetup", &["table", "--major", &major, "--minor", &minor]).ok()?;
-        let mut places = Vec::new();
-        for line in String::from_utf8_lossy(&table).lines() {
-            let (start, len, device, offset) = match Vec::from_iter(line.split_whitespace())[..] {
-                [start, len, "linear", device, offset] => {
-                    (bytes(start)?, len, device, bytes(offset)?)
-                }
-                [start, len, "snapshot-origin", device] => (bytes(start)?, len, device, 0),
-                _ => return None,
-            };
-            let (from, to) =
-                (start.max(self.offset), (start + bytes(len)?).min(self.offset + self.len));
-            if from < to {
-                places.extend(
-                    Self {
-                        device: parse_number(device)?,
-                        offset: offset + from - start,
-                        len: to - from,
-                    }
-                    .resolve()?,
-                );
-            }
-        }
-        Some(places)
-    }
-}
-
-/// The volumes that have a place on whole disks.
-struct Placement<'v>(Vec<(&'v Volume, Vec<Span>)>);
 
 impl<'v> Placement<'v> {
     /// An image comes back as a file of another volume, and not as a disk.
-    fn of(volumes: &'v [Volume]) -> Self {
-        let place = |it: &'v Volume| {
-            Some((it, Span { device: it.number, offset: 0, len: it.size }.resolve()?))
+    fn of(inventory: &'v DeviceInventory, volumes: &'v [Volume]) -> Self {
+        let nodes = BTreeMap::from_iter(inventory.nodes().map(|it| (&it.name, it)));
+        let arrays =
+            Vec::from_iter(nodes.into_values().filter_map(|it| MdArray::of(it, inventory)));
+        let is_restored = |span: &Span| {
+            let mut devices = inventory.tree.iter().chain(arrays.iter().map(|it| it.node));
+            devices.any(|it| it.number() == Some(span.device))
         };
-        Self(volumes.iter().filter(|it| it.loop_depth == 0).filter_map(place).collect())
+        let place = |it: &'v Volume| {
+            let spans = Span::whole(it.number, it.size).resolve()?;
+            let fits = spans.iter().any(|it| it.container.is_some()) == it.ciphertext.is_some();
+            (fits && spans.iter().all(is_restored)).then_some((it, spans))
+        };
+        let volumes = volumes.iter().filter(|it| it.loop_depth == 0).filter_map(place).collect();
+        Self { volumes, arrays }
     }
 
     /// `None` if a volume that the machine boots from has no place.
-    fn boot_disk(&self, inventory: &DeviceInventory, is_uefi: bool) -> Option<Dev> {
+    fn boot_disk(&self, inventory: &DeviceInventory) -> Option<Dev> {
         let disk_of = |device: Dev| {
-            Some(self.0.iter().find(|(volume, _)| volume.number == device)?.1.first()?.device)
+            let (_, spans) = self.volumes.iter().find(|(volume, _)| volume.number == device)?;
+            let device = spans.first()?.device;
+            let array = self.arrays.iter().find(|it| it.node.number() == Some(device));
+            Some(array.and_then(|it| it.patches.first()).map_or(device, |it| it.disk))
         };
         let mounted = BOOT_MOUNTS.iter().filter_map(|path| {
             inventory.mounts.iter().rfind(|it| it.target == Path::new(path))?.device
         });
         let disks: Vec<Dev> = mounted.map(disk_of).collect::<Option<_>>()?;
         let has_fat = self
-            .0
+            .volumes
             .iter()
             .any(|(volume, _)| volume.mount.as_ref().is_some_and(|it| !it.is_freezable()));
-        disks.first().copied().filter(|_| has_fat || !is_uefi)
+        disks.first().copied().filter(|_| has_fat || !is_uefi())
     }
 
     fn uses(&self, node: &Node) -> bool {
-        self.0.iter().any(|(volume, _)| node.carries(volume.number))
+        self.volumes.iter().any(|(volume, _)| node.carries(volume.number))
     }
 
     fn extents_on(&self, disk: &Node) -> Vec<Extent> {
         let mut extents = Vec::new();
-        for (volume, spans) in &self.0 {
+        for (volume, spans) in &self.volumes {
             let mut source_offset = 0;
-            for &Span { device, offset, len } in spans {
+            for &Span { device, offset, len, .. } in spans {
                 if disk.number() == Some(device) {
                     extents.push(Extent {
                         volume: Some(volume.name.display().to_string()),
@@ -136,8 +100,8 @@ pub(crate) fn survey(
         return Ok(None);
     }
     let (tree, nodes) = (&inventory.tree, Vec::from_iter(inventory.nodes()));
-    let (placement, is_uefi) = (Placement::of(volumes), Path::new("/sys/firmware/efi").exists());
-    let Some(boot_disk) = placement.boot_disk(inventory, is_uefi) else { return Ok(None) };
+    let (placement, is_uefi) = (Placement::of(inventory, volumes), is_uefi());
+    let Some(boot_disk) = placement.boot_disk(inventory) else { return Ok(None) };
     let physical_at = |node: &Node| inventory.physical.iter().find(|it| it.device == node.number());
     // LVM activates a group only with all its disks.
     let groups: Vec<_> = nodes
@@ -151,12 +115,19 @@ pub(crate) fn survey(
         .filter(|it| placement.uses(it) || it.descendants().into_iter().any(is_member))
         .collect();
     needed.sort_by_key(|disk| disk.number() != Some(boot_disk));
+    let arrays = Vec::from_iter(placement.arrays.iter().filter(|array| {
+        array.geometry.members.iter().all(|member| needed.iter().any(|it| it.name == member.disk))
+    }));
+    needed.extend(arrays.iter().map(|it| it.node));
 
     let memory_bytes = memory_bytes("MemTotal").ok_or(io::ErrorKind::NotFound)?;
     let mut machine = MachineLayout { is_uefi, memory_bytes, ..MachineLayout::default() };
     let mut live = Vec::new();
     for disk in needed {
         let mut metadata = RangeSet::new();
+        let patches = arrays.iter().flat_map(|it| &it.patches);
+        let patches = Vec::from_iter(patches.filter(|it| disk.number() == Some(it.disk)).cloned());
+        patches.iter().for_each(|it| metadata.insert(it.offset, it.bytes.len() as u64));
         for node in disk.descendants() {
             let spans = metadata_of(node, physical_at(node));
             if spans.is_empty()
@@ -179,7 +150,8 @@ pub(crate) fn survey(
                 extents: placement.extents_on(disk),
             },
             assigned: ranges_on(disk, owners.iter().filter_map(|it| Span::of(it, 0, it.size))),
-            device: Box::new(device),
+            device: Box::new(PatchedDevice(device, patches)),
+            raid: arrays.iter().find(|it| it.node.name == disk.name).map(|it| it.geometry.clone()),
             metadata,
         });
     }
@@ -191,9 +163,23 @@ fn metadata_of(node: &Node, physical: Option<&PhysicalVolume>) -> Vec<Span> {
         Some((start, end)) => vec![(0, start), (end, end + MAX_LVM_TAIL_BYTES)],
         None if node.children.is_empty() && node.holds("swap") => vec![(0, SWAP_HEADER_BYTES)],
         None if node.may_hold_loader() => vec![(0, node.size)],
-        _ => Vec::new(),
+        None => Vec::from_iter(luks_header_bytes(node).map(|len| (0, len))),
     };
     ranges.into_iter().filter_map(|(start, end)| Span::of(node, start, end)).collect()
+}
+
+fn luks_header_bytes(node: &Node) -> Option<u64> {
+    let open = node.children.iter().find(|it| it.kind == "crypt")?;
+    Some(Span::of(open, 0, open.size)?.mapped()?.first()?.offset.min(MAX_LUKS_HEADER_BYTES))
+}
+
+fn is_uefi() -> bool {
+    Path::new("/sys/firmware/efi").exists()
+}
+
+/// Whether [`survey`] finds a layout.
+pub(super) fn can_boot(inventory: &DeviceInventory, volumes: &[Volume]) -> bool {
+    has_root(inventory, volumes) && Placement::of(inventory, volumes).boot_disk(inventory).is_some()
 }
 
 fn ranges_on(disk: &Node, spans: impl IntoIterator<Item = Span>) -> RangeSet {

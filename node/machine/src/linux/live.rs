@@ -176,6 +176,10 @@ impl LiveCapture {
         }
         volumes.extend(settings.snapshot(&self.all, frozen)?);
         tracing::info!(took = ?began.elapsed(), "the volumes were frozen and thawed");
+        let has_moved = |it: &&Volume| it.ciphertext.as_ref().is_some_and(|it| !it.is_unmoved());
+        if let Some(volume) = self.all.iter().find(has_moved) {
+            return Err(MachineError::Changed { volume: volume.name.clone() });
+        }
         volumes.sort_by_key(|own| self.all.iter().position(|it| it.name == own.name));
         Ok(Some(volumes))
     }

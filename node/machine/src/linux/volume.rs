@@ -3,14 +3,16 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use outrider_hypervisor::layout::CIPHERTEXT_SUFFIX;
 use rustix::fs::Dev;
 
+use super::ciphertext::Ciphertext;
 use super::coverage::BackupScope;
 use super::disks::Node;
 use super::error::MachineError;
 use super::inventory::{DeviceInventory, Mount, WITHOUT_DATA, device_number};
 use super::lvm::LogicalVolume;
-use super::trace;
+use super::{layout, trace};
 use crate::frozen::{OmittedVolume, Settings};
 
 /// What LVM reads and writes.
@@ -39,6 +41,8 @@ pub(crate) struct Volume {
     pub(crate) mount: Option<Mount>,
     pub(crate) method: Method,
     pub(crate) loop_depth: usize,
+    /// Set for the second copy of an encrypted volume.
+    pub(super) ciphertext: Option<Ciphertext>,
     is_system: bool,
 }
 
@@ -57,6 +61,10 @@ impl Volume {
     /// The mount point, if its file system can be frozen.
     pub(crate) fn freezable(&self) -> Option<&Path> {
         self.mount.as_ref().filter(|mount| mount.is_freezable()).map(|mount| &*mount.target)
+    }
+
+    pub(super) fn file_system_id(&self) -> &str {
+        self.identity.trim_end_matches(CIPHERTEXT_SUFFIX)
     }
 
     pub(crate) fn is_live(&self) -> bool {
@@ -113,8 +121,41 @@ impl DeviceInventory {
                     && found.failures.iter().all(|(name, _)| name != Path::new(&other.name))
             });
             found.omitted.extend(others);
+            let all = self.with_ciphertext(settings, found.volumes.clone());
+            if all.len() > found.volumes.len() && layout::can_boot(self, &all) {
+                found.volumes = all;
+            }
         }
         found
+    }
+
+    /// Adds the ciphertext of the encrypted volumes that are to come back in their places. A
+    /// snapshot does not keep that, so they are read in use.
+    fn with_ciphertext(&self, settings: &Settings, mut volumes: Vec<Volume>) -> Vec<Volume> {
+        let root = self.device_with("/".as_ref());
+        let is_wanted = |volume: &Volume| match &settings.config.ciphertext {
+            Some(listed) => listed.contains(&volume.name),
+            None => root.is_some_and(|root| {
+                self.tree.iter().any(|disk| disk.carries(root) && disk.carries(volume.number))
+            }),
+        };
+        let mut copies = Vec::new();
+        for volume in volumes.iter_mut().filter(|it| it.mount.is_some() && is_wanted(it)) {
+            let ciphertext = Ciphertext::of(volume, self);
+            if ciphertext.is_some()
+                && trace::is_in_kernel()
+                && !trace::misses_writes_to(volume.number)
+            {
+                volume.method = Method::Live;
+                copies.push(Volume {
+                    name: format!("{}{CIPHERTEXT_SUFFIX}", volume.name.display()).into(),
+                    identity: format!("{}{CIPHERTEXT_SUFFIX}", volume.identity),
+                    ciphertext,
+                    ..volume.clone()
+                });
+            }
+        }
+        [volumes, copies].concat()
     }
 
     pub(super) fn scope(&self, settings: &Settings, volumes: &[Volume]) -> BackupScope {
@@ -188,7 +229,7 @@ impl DeviceInventory {
         }
         let device = mount.and_then(|mount| mount.source.clone()).unwrap_or(path);
         let (number, node) = device_number(&device)
-            .and_then(|number| Some((number, self.nodes().find(|it| it.number() == Some(number))?)))
+            .and_then(|number| Some((number, self.node(number)?)))
             .ok_or(refuse("its device is not in /dev; attach it again"))?;
         let identity = node.identity(name);
         if let Some(mount) = mount {
@@ -219,6 +260,7 @@ impl DeviceInventory {
             mount: mount.cloned(),
             method: if mount.is_some() { Method::Live } else { Method::Lock },
             loop_depth: self.loop_depth(number),
+            ciphertext: None,
             is_system: SYSTEM_FOLDERS.iter().any(holds),
         };
         if let Some(origin) = self.logical.iter().find(|lv| lv.is_device(number)) {

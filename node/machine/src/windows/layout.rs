@@ -72,6 +72,7 @@ pub(super) fn save(
         let device = Box::new(Device::open(name.as_ref(), sector_bytes)?);
         disks.push(LiveDisk {
             layout: DiskLayout { name, size_bytes, sector_bytes, extents },
+            raid: None,
             device,
             assigned,
             metadata,

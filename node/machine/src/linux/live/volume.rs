@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use outrider_disk::block_file::ByteSource;
 use outrider_disk::{DiskError, DiskInfo, MaskedDisk, RangeSet, RawDisk, ReadDisk};
 
 use crate::frozen::{FrozenVolume, Settings};
@@ -45,8 +46,11 @@ impl LiveVolume {
             return Err(MachineError::Changed { volume: name });
         }
         let origin = mount.target.clone();
-        let device = ReopenedDevice { path, open: Device::open, origin, size };
-        let disk = Arc::new(RawDisk::from_source(name.clone(), Arc::new(device))?);
+        let device: Arc<dyn ByteSource> = match &volume.ciphertext {
+            Some(ciphertext) => Arc::new(ciphertext.clone()),
+            None => Arc::new(ReopenedDevice { path, open: Device::open, origin, size }),
+        };
+        let disk = Arc::new(RawDisk::from_source(name.clone(), device)?);
         let disk = settings.frozen_volume(name, &volume.identity, disk, sector, RangeSet::new());
         Ok(Self { volume: volume.clone(), disk: Arc::new(disk), mount, stamp, chunk })
     }
@@ -54,7 +58,9 @@ impl LiveVolume {
     /// While it was not mounted here, another machine may have written to it.
     pub(super) fn check_mount(&self) -> Result<(), MachineError> {
         let Self { volume, mount, .. } = self;
-        match mount_stamp(volume, mount) == self.stamp && !spans_devices(mount, &volume.identity) {
+        match mount_stamp(volume, mount) == self.stamp
+            && !spans_devices(mount, volume.file_system_id())
+        {
             true => Ok(()),
             false => Err(MachineError::Changed { volume: volume.name.clone() }),
         }
@@ -126,7 +132,7 @@ fn mount_stamp(volume: &Volume, mount: &Mount) -> [Option<u64>; 3] {
     let device = sysfs(volume.number).canonicalize().unwrap_or_default();
     let device = device.file_name().unwrap_or_default();
     let folder = match mount.fstype.as_str() {
-        "btrfs" => Path::new("/sys/fs/btrfs").join(&volume.identity),
+        "btrfs" => Path::new("/sys/fs/btrfs").join(volume.file_system_id()),
         "xfs" => Path::new("/sys/fs/xfs").join(device),
         _ => Path::new("/sys/fs/ext4").join(device),
     };
