@@ -116,20 +116,23 @@ impl Guest {
     }
 
     pub(super) fn sh(&self, script: &str) -> String {
-        let (mut shell, mut output) =
-            (TcpStream::connect(self.shell).expect("a shell"), String::new());
-        shell.set_read_timeout(Some(MACHINE_TIMEOUT)).expect("a timeout");
-        shell
-            .write_all(
-                format!("(set -e\n{script}\n) </dev/null 2>&1; echo \"exit $?\"; exit\n")
-                    .as_bytes(),
-            )
-            .expect("sent");
-        shell.read_to_string(&mut output).expect(script);
-        output
-            .strip_suffix("exit 0\n")
-            .unwrap_or_else(|| panic!("{script}: {output}"))
-            .trim()
-            .to_owned()
+        remote_sh(self.shell, script)
     }
+}
+
+/// The output of a script that succeeds in a machine's shell.
+pub(super) fn remote_sh(address: SocketAddr, script: &str) -> String {
+    let (mut shell, mut output) = (TcpStream::connect(address).expect("a shell"), String::new());
+    shell.set_read_timeout(Some(MACHINE_TIMEOUT)).expect("a timeout");
+    shell
+        .write_all(
+            format!("(set -e\n{script}\n) </dev/null 2>&1; echo \"exit $?\"; exit\n").as_bytes(),
+        )
+        .expect("sent");
+    shell.read_to_string(&mut output).expect(script);
+    output
+        .strip_suffix("exit 0\n")
+        .unwrap_or_else(|| panic!("{script}: {output}"))
+        .trim()
+        .to_owned()
 }
