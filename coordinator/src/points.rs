@@ -3,4 +3,4 @@
 pub(crate) mod commit;
 pub(crate) mod file_changes;
 pub(crate) mod replica_count;
-pub(crate) mod superseded;
+pub(crate) mod wal_runs;

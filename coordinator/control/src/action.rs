@@ -8,6 +8,7 @@ use outrider_state::Change;
 
 use crate::events::FollowEvent;
 use crate::ids::SessionId;
+use crate::retention::wal::RunQuery;
 
 /// One effect of a decision.
 ///
@@ -39,6 +40,8 @@ pub enum Action {
     CheckLeadership(FollowUp),
     /// Searches a copy of the state, while other decisions go on.
     Scan(Scan),
+    /// Reads runs of WAL files from the storage nodes, for a bounded time.
+    ReadRuns(RunQuery),
     /// Determines how each VM is protected. A recent result may be reused.
     JudgeProtection,
     /// Requests a state backup, without waiting for it.
@@ -146,6 +149,11 @@ pub enum Scan {
         now_ms: u64,
     },
     ExpiredPoints {
+        now_ms: u64,
+    },
+    /// Runs of WAL files that are superseded or damaged.
+    WalRuns {
+        began: Duration,
         now_ms: u64,
     },
     /// Points that copy policies ask for, and have not queued.

@@ -25,6 +25,7 @@ use crate::offsite::{self, Expiry, OffsiteController};
 use crate::orphans::controller::OrphanController;
 use crate::progress::ProgressTracker;
 use crate::retention::locks::LockController;
+use crate::retention::wal::WalController;
 use crate::retention::{self, RetentionController};
 use crate::schedule::controller::ScheduleController;
 use crate::sessions::{SessionController, wire_layout};
@@ -56,6 +57,7 @@ pub struct Controllers {
     verification: VerificationController,
     locks: LockController,
     retention: RetentionController,
+    wal: WalController,
     gc: GcController,
     offsite: OffsiteController,
 }
@@ -139,6 +141,7 @@ const RETENTION: &[Step] = &[
     |_, cx| offsite::run_schedules(cx),
     |c, cx| c.offsite.start_jobs(c.offsite_expiry(cx), &c.timers, cx),
     |c, cx| [c.offsite.record_failures(cx), c.offsite.record_served(cx)].concat(),
+    |c, cx| only_if(c.may_expire(cx), || c.wal.search(cx)),
 ];
 
 impl Round {
@@ -192,6 +195,7 @@ impl Controllers {
             verification: VerificationController::default(),
             locks: LockController::default(),
             retention: RetentionController::default(),
+            wal: WalController::default(),
             gc: GcController::new(),
             offsite: OffsiteController::default(),
         }

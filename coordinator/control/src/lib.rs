@@ -49,3 +49,4 @@ pub use action::{Action, Counter, FollowUp, Scan};
 pub use context::{Context, FabricKeys};
 pub use controllers::{Controllers, Feedback, Round, ScanResult, Step, scan};
 pub use retention::locks::LOCK_READ_BACK_TIMEOUT;
+pub use retention::wal::{RunContents, RunQuery};

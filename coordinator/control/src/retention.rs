@@ -7,6 +7,7 @@ mod ledger;
 pub(crate) mod locks;
 #[cfg(test)]
 mod tests;
+pub(crate) mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

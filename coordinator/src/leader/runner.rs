@@ -244,6 +244,7 @@ impl Leader {
             | Action::ProposeIfSupported(_)
             | Action::CheckLeadership(_)
             | Action::Scan(_)
+            | Action::ReadRuns(_)
             | Action::JudgeProtection
             | Action::BackUpState => return Some(action),
         }
@@ -300,6 +301,10 @@ impl Leader {
                 let state = self.member.replica().read(State::clone);
                 let found = blocking::spawn(move || scan(request, &state)).await;
                 found.ok().map(Feedback::Scanned)
+            }
+            Action::ReadRuns(query) => {
+                let found = crate::points::wal_runs::read(self, &query).await;
+                Some(Feedback::Runs(query, found))
             }
             Action::JudgeProtection => Some(Feedback::Protection(self.protection())),
             Action::Report(event) => {

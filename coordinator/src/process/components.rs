@@ -23,7 +23,6 @@ use crate::config::Config;
 use crate::identity::keys::KeysError;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
-use crate::points::superseded;
 use crate::recovery::UnlistedPointFinder;
 use crate::state_backups::seal::StateBackupSealer;
 use crate::state_backups::writer::StateBackupWriter;
@@ -78,10 +77,6 @@ impl Components {
         let stop = group.token();
         group.spawn_critical("state backups", async move {
             stop.run_until_cancelled(writer.run()).await;
-        });
-        let (removing, stop) = (superseded::keep_removing(Arc::clone(&leader)), group.token());
-        group.spawn_critical("superseded WAL", async move {
-            stop.run_until_cancelled(removing).await;
         });
         if !config.state_backups.every.is_zero() {
             let finder = UnlistedPointFinder { leader: Arc::clone(&leader) };

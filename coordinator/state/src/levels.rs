@@ -279,7 +279,7 @@ pub fn level_of(change: &Change) -> u32 {
                 GROUPS
             }
             RetentionChange::MarkMisdated { .. } | RetentionChange::SaveTimers(_) => DATES,
-            RetentionChange::Supersede { .. } => DATABASES,
+            RetentionChange::Supersede { .. } | RetentionChange::IntactFiles { .. } => DATABASES,
             RetentionChange::RemoveLost { .. } => LOST_POINTS,
             RetentionChange::AdoptLocks { .. }
             | RetentionChange::EndLocks { .. }

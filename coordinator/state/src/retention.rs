@@ -159,6 +159,12 @@ pub enum RetentionChange {
     Supersede {
         runs: Vec<(PointId, PointId)>,
     },
+    /// The leader has found these files of a run intact, which lacked records at `missing` places.
+    IntactFiles {
+        point: PointId,
+        missing: u64,
+        files: Vec<u8>,
+    },
     SetRule {
         group: GroupId,
         rule: RetentionRule,
@@ -213,6 +219,7 @@ impl RetentionChange {
             Self::Release { points } => ("release recovery point", points),
             Self::MarkMisdated { points } => ("mark recovery point as misdated", points),
             Self::Supersede { .. } => return ("merge WAL files".to_owned(), String::new()),
+            Self::IntactFiles { .. } => return ("check WAL files".to_owned(), String::new()),
             Self::SaveTimers(_) => return ("save timers".to_owned(), String::new()),
             Self::Lock { points, .. } => ("lock recovery point", points),
             Self::Remove { points } | Self::Removed { points } => ("remove recovery point", points),
@@ -328,6 +335,9 @@ impl State {
                 self.lock_points(&points, &by, until_ms, now)
             }
             RetentionChange::Supersede { runs } => self.supersede(&runs, now),
+            RetentionChange::IntactFiles { point, missing, files } => {
+                self.note_intact_files(point, missing, files)
+            }
             RetentionChange::AdoptLocks { locks } => self.adopt_locks(locks),
             RetentionChange::EndLocks { locks } => self.end_locks(&locks),
             RetentionChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),

@@ -2,17 +2,20 @@
 //! rollback, a second promotion or `initdb`, so a segment follows another one only by its content.
 
 mod fetch;
+mod production;
 mod recovery;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use outrider_proto::ids::PointId;
 
 pub use self::fetch::{FetchAnswer, WalGap};
-pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan, RecoveryWindow};
-use crate::entry::agree;
+pub use self::production::{BranchSpan, RecoveryWindow};
+pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan};
+use crate::entry::{agree, joined};
 use crate::{BaseBackup, LogEntry, MAX_RUN_SEGMENTS, SegmentLink, SegmentRun, WalPosition};
 
 /// A target has a pack for each segment, and checks all packs of each point that it gets. So runs
@@ -51,6 +54,13 @@ struct Branch {
     inherited_ms: u64,
     /// It began beside a server that went on, and has no base backup.
     is_copy: bool,
+    /// As in [`SegmentRun`]; at its beginning.
+    is_beside: bool,
+    commits: Option<(u64, u64)>,
+    /// In the end, only those in which another server ran.
+    pauses: Vec<(u64, u64)>,
+    /// The times for which it has the commits of its server, and a base backup.
+    spans: Vec<RangeInclusive<u64>>,
 }
 
 /// The segments of a point, from `start` on.
@@ -92,6 +102,11 @@ impl Branch {
         is_inside.then(|| &self.pieces[self.pieces.partition_point(|it| it.start <= lsn) - 1])
     }
 
+    /// Whether a run that follows one of its segments belongs to it.
+    fn takes(&self, run: &SegmentRun, lsn: u64) -> bool {
+        self.end == lsn && (self.is_beside || !run.is_beside)
+    }
+
     fn segment(&self, lsn: u64) -> Option<(u64, SegmentLink)> {
         self.piece(lsn)?.run().segment(lsn)
     }
@@ -122,7 +137,7 @@ impl WalArchive {
         for at in 0..archive.bases.len() {
             archive.bases[at].place = archive.place(&archive.bases[at].backup);
         }
-        archive.mark_copies();
+        archive.compare_branches();
         archive
     }
 
@@ -140,7 +155,7 @@ impl WalArchive {
             return Admission::Archived(piece.point);
         }
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
-        let Some(branch) = before.filter(|it| it.end == lsn && new.history.is_empty()) else {
+        let Some(branch) = before.filter(|it| it.takes(new, lsn) && new.history.is_empty()) else {
             let is_taken = self.with_name(timeline, lsn).next().is_some();
             return if is_taken { Admission::Conflict } else { Admission::Extends(Vec::new()) };
         };
@@ -178,8 +193,10 @@ impl WalArchive {
         let parent =
             parent.or_else(|| self.predecessor(run, timeline).filter(|_| run.history.is_empty()));
         if let Some(branch) = parent.map(|at| &mut self.branches[at])
-            && branch.end == piece.start
+            && branch.takes(run, piece.start)
         {
+            branch.pauses.extend(run.pauses_since(branch.until_ms));
+            branch.commits = joined(branch.commits, run.commits);
             (branch.end, branch.until_ms) = (run.end(), branch.until_ms.max(run.until_ms));
             branch.system = branch.system.max(run.system);
             if branch.began_ms == 0 {
@@ -215,6 +232,10 @@ impl WalArchive {
             until_ms: run.until_ms,
             inherited_ms: promotion.map_or(0, |it| it.before_ms.min(began_ms)),
             is_copy: false,
+            is_beside: run.is_beside,
+            commits: run.commits,
+            pauses: run.pauses_since(began_ms).collect(),
+            spans: Vec::new(),
         });
     }
 
@@ -269,32 +290,11 @@ impl WalArchive {
         Some((at, lsn - lsn % piece.run().segment_bytes))
     }
 
-    fn mark_copies(&mut self) {
-        let mut has_base = vec![false; self.branches.len()];
-        for (at, _) in self.bases.iter().filter_map(|base| base.place) {
-            self.path(at).for_each(|(at, _)| has_base[at] = true);
-        }
-        let mut order = Vec::from_iter(0..self.branches.len());
-        order.sort_by_key(|at| self.branches[*at].began_ms);
-        let mut written_until = BTreeMap::new();
-        for at in order {
-            let (is_successor, branch) = (self.is_successor(at), &self.branches[at]);
-            let until_ms = written_until.entry(branch.system).or_insert(0);
-            // The clocks of two servers differ, so a parent that has ended does not count.
-            let parent = branch.parent.map(|at| &self.branches[at]);
-            let ended_ms = parent.filter(|_| is_successor).map_or(0, |it| it.until_ms);
-            let is_copy = !has_base[at]
-                && (*until_ms > branch.began_ms.max(ended_ms)
-                    || parent.is_some_and(|it| it.is_copy));
-            *until_ms = (*until_ms).max(if is_copy { 0 } else { branch.until_ms });
-            self.branches[at].is_copy = is_copy;
-        }
-    }
-
     /// Whether a branch leaves nothing of its parent behind, as after a switchover.
     fn is_successor(&self, at: usize) -> bool {
         let branch = &self.branches[at];
-        branch.parent.is_some_and(|parent| self.branches[parent].end == branch.start)
+        !branch.is_beside
+            && branch.parent.is_some_and(|parent| self.branches[parent].end == branch.start)
     }
 
     /// A branch and its ancestors, each with the LSN at which the way leaves it.
@@ -306,18 +306,5 @@ impl WalArchive {
 
     fn leads_to(&self, base: &PlacedBase, tip: usize) -> bool {
         base.place.is_some_and(|(own, lsn)| self.path(tip).any(|(at, end)| at == own && lsn < end))
-    }
-
-    /// All branches; that of production first, then those that it was on before, then copies.
-    fn ranked(&self) -> Vec<usize> {
-        let mut order = Vec::from_iter(0..self.branches.len());
-        order.sort_by_cached_key(|&at| {
-            let branch = &self.branches[at];
-            let base = self.bases.iter().rfind(|base| self.leads_to(base, at));
-            let base_ms = base.map(|base| base.backup.consistent_ms);
-            let chosen_ms = branch.began_ms.max(base_ms.unwrap_or(0));
-            (branch.is_copy, base.is_none(), Reverse((chosen_ms, at)))
-        });
-        order
     }
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::files::segment_start;
-use crate::{RecoveryWindow, WalFile, WalPosition};
+use crate::{BranchSpan, RecoveryWindow, WalFile, WalPosition};
 
 /// At one segment a minute, a year has 5,256 runs.
 pub const MAX_RUN_SEGMENTS: usize = 100;
@@ -65,6 +65,18 @@ pub struct SegmentRun {
     pub first_ms: u64,
     /// The same for the last segment.
     pub until_ms: u64,
+    /// The same for each segment but the last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_ms: Vec<u64>,
+    /// The times of the first and the last commit, without those before a promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits: Option<(u64, u64)>,
+    /// The server was restarted between each two of these times, and has committed nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pauses: Vec<(u64, u64)>,
+    /// A server that had archived before this one was still running on the same machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_beside: bool,
 }
 
 /// Tells segments of one name apart, by what their successor can know: a hash of the first page,
@@ -81,16 +93,16 @@ pub struct Promotion {
 }
 
 /// A question about a database, which any place answers in JSON.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum LogQuery {
     /// Gives a [`DatabaseStatus`].
     Status,
-    /// Gives a [`crate::RecoveryPlan`].
+    /// Gives the result of [`crate::WalArchive::plan`].
     Plan {
         /// `None`: the end of the log.
         to_ms: Option<u64>,
         /// `None`: the one that production was on.
-        timeline: Option<u32>,
+        timeline: Option<String>,
     },
     /// Gives the ids of the points with the log of one base backup.
     LogOfPoint,
@@ -110,6 +122,9 @@ pub struct DatabaseStatus {
     pub timeline: u32,
     /// Oldest first, for each place.
     pub windows: Vec<RecoveryWindow>,
+    /// Those that also have moments outside the windows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub branches: Vec<BranchSpan>,
     /// Each ends with what to do.
     pub problems: Vec<String>,
 }
@@ -127,6 +142,11 @@ pub(crate) fn truncate(hash: blake3::Hash) -> u64 {
 /// Whether two values are equal as far as they are known.
 pub(crate) fn agree<T: Default + PartialEq>(a: T, b: T) -> bool {
     a == b || a == T::default() || b == T::default()
+}
+
+/// From the beginning of the first period to the end of the last.
+pub(crate) fn joined(a: Option<(u64, u64)>, b: Option<(u64, u64)>) -> Option<(u64, u64)> {
+    a.into_iter().chain(b).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
 }
 
 impl LogEntry {
@@ -158,6 +178,7 @@ impl LogEntry {
                 segments: vec![(hash, (0, 0))],
                 first_ms: archived_ms,
                 until_ms: archived_ms,
+                commits: Some((archived_ms, archived_ms)),
                 ..SegmentRun::default()
             }),
             WalFile::History(timeline) => {
@@ -219,8 +240,34 @@ impl SegmentRun {
         fits.then(|| Self {
             segments: [&self.segments[..], &next.segments].concat(),
             until_ms: self.until_ms.max(next.until_ms),
+            earlier_ms: [&self.earlier_ms[..], &[self.until_ms], &next.earlier_ms].concat(),
+            commits: joined(self.commits, next.commits),
+            pauses: self.pauses_since(0).chain(next.pauses_since(self.until_ms)).collect(),
             ..self.clone()
         })
+    }
+
+    /// One of its segments as a run. It may have fewer commits than it states.
+    #[must_use]
+    pub fn part(&self, index: usize) -> Option<Self> {
+        let is_last = index + 1 == self.segments.len();
+        let until_ms = if is_last { self.until_ms } else { *self.earlier_ms.get(index)? };
+        let segments = vec![*self.segments.get(index)?];
+        let commits = self.commits.map(|it| (it.0, it.1.min(until_ms))).filter(|it| it.0 <= it.1);
+        let mut part = Self { segments, until_ms, commits, earlier_ms: Vec::new(), ..self.clone() };
+        if let Some(before) = index.checked_sub(1) {
+            part.start.lsn += index as u64 * self.segment_bytes;
+            (part.follows, part.first_ms) = (self.segments[before].1, until_ms);
+            (part.history, part.promotion) = (Vec::new(), None);
+        }
+        Some(part)
+    }
+
+    /// Its pauses from a time on, and up to its end.
+    pub(crate) fn pauses_since(&self, since_ms: u64) -> impl Iterator<Item = (u64, u64)> {
+        let end_ms = self.until_ms.saturating_add(1);
+        let cut = self.pauses.iter().map(move |it| (it.0.max(since_ms), it.1.min(end_ms)));
+        cut.filter(|it| it.0 < it.1)
     }
 
     pub(crate) fn segment(&self, lsn: u64) -> Option<(u64, SegmentLink)> {

@@ -10,7 +10,8 @@ mod records;
 mod tests;
 
 pub use archive::{
-    Admission, ArchiveFault, FetchAnswer, LogPart, RecoveryPlan, RecoveryWindow, WalArchive, WalGap,
+    Admission, ArchiveFault, BranchSpan, FetchAnswer, LogPart, RecoveryPlan, RecoveryWindow,
+    WalArchive, WalGap,
 };
 pub use base::{BaseScanner, TAR_BLOCK};
 pub use entry::{

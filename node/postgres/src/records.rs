@@ -1,7 +1,7 @@
 //! Follows the records of WAL segments, for their links and the times of commits. The layouts are
 //! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 12.
 
-use crate::entry::{fingerprint, truncate};
+use crate::entry::{fingerprint, joined, truncate};
 use crate::{Promotion, SegmentRun, WalPosition};
 
 /// The size of a page. A segment's link has a hash of the first one.
@@ -9,6 +9,8 @@ pub const HEAD_BYTES: usize = 8192;
 const RECORD_HEADER: usize = 24;
 /// Covers the time in each record that is looked at.
 const KEPT_BYTES: usize = 128;
+/// In one segment.
+const MAX_PAUSES: usize = 8;
 const CONTINUES_RECORD: u16 = 1;
 const LONG_HEADER: u16 = 2;
 const OVERWRITES_RECORD: u16 = 8;
@@ -85,6 +87,12 @@ impl WalScanner {
         }
     }
 
+    /// The hash of the current segment so far.
+    #[must_use]
+    pub fn hash(&self) -> blake3::Hash {
+        self.hash.finalize()
+    }
+
     /// Describes the segment that was fed since the last call.
     pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
         let hash = truncate(std::mem::take(&mut self.hash).finalize());
@@ -158,6 +166,11 @@ impl WalScanner {
                 if self.last_commit_us <= self.target_us {
                     self.behind_target = 0;
                 }
+                let at_ms = self.last_commit_us.div_ceil(1000);
+                self.run.commits = joined(self.run.commits, Some((at_ms, at_ms)));
+                if let Some(pause) = self.run.pauses.last_mut() {
+                    pause.1 = pause.1.min(at_ms);
+                }
                 if let Some(promotion) = &mut self.promotion {
                     promotion.at_ms = promotion.at_ms.min(time_us() / 1000);
                 }
@@ -169,7 +182,14 @@ impl WalScanner {
                 }
             }
             // A shutdown checkpoint has this timeline, the one before, and a time in seconds.
-            (XLOG, 0) if u32_at(data, 8) == u32_at(data, 12) => self.was_shut_down = true,
+            (XLOG, 0) if u32_at(data, 8) == u32_at(data, 12) => {
+                // It is also written at the start after a crash.
+                self.was_shut_down = true;
+                let pauses = &mut self.run.pauses;
+                if pauses.len() < MAX_PAUSES && pauses.last().is_none_or(|it| it.1 < u64::MAX) {
+                    pauses.push((self.last_commit_us.div_ceil(1000), u64::MAX));
+                }
+            }
             (XLOG, 0) => {
                 promoted_ms = Some(u64_at(data, 64).saturating_add(1).saturating_mul(1000));
             }
@@ -189,6 +209,7 @@ impl WalScanner {
             let own = if was_shut_down { u64::MAX } else { self.last_commit_us.div_ceil(1000) };
             let before_ms = self.promotion.map_or(own, |earlier| earlier.before_ms.min(own));
             self.promotion = Some(Promotion { before_ms, at_ms });
+            (self.run.commits, self.run.pauses) = (None, Vec::new());
         }
     }
 }

@@ -43,6 +43,8 @@ impl Scene {
             follows: last.segments[0].1,
             first_ms: self.now_ms,
             until_ms: self.now_ms,
+            commits: Some((self.now_ms - 1, self.now_ms - 1)),
+            is_beside: last.is_beside,
             ..initdb(last.system)
         }
     }
@@ -69,6 +71,19 @@ impl Scene {
         new.start.timeline = timeline;
         self.add(LogEntry::Run(new.clone()));
         new
+    }
+
+    fn restart(&mut self, server: &Server, commits: bool) -> Server {
+        let mut new = self.next(server);
+        new.commits.take_if(|_| !commits);
+        new.pauses = vec![(0, new.commits.map_or(u64::MAX, |it| it.0))];
+        self.add(LogEntry::Run(new.clone()));
+        new
+    }
+
+    fn choices(&self, to_ms: Option<u64>, timeline: Option<&str>) -> Vec<String> {
+        let all = self.archive().plan(to_ms, timeline).expect_err("a refusal");
+        all.into_iter().map(|it| it.timeline).collect()
     }
 
     /// Its label is its time.
@@ -131,16 +146,19 @@ fn a_year_of_one_segment_a_minute_takes_fewer_than_10_000_points() {
 }
 
 #[test]
-fn a_promoted_copy_is_ignored_once_production_goes_on() {
+fn an_operator_chooses_for_the_time_in_which_two_servers_ran() {
     let (mut s, early) = scene();
     let production = s.write(&early, 1);
     let copy = s.promote(&early, 2, 0);
     let production = s.write(&production, 1);
     s.write(&copy, 3);
-    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 50)], vec![20, 30, 50]));
+    assert_eq!(s.windows(), [(10, 37)]);
+    assert_eq!([None, Some(45)].map(|it| s.choices(it, None)), [["1", "2"]; 2]);
+    assert_eq!(s.choices(Some(75), None), ["2"]);
     assert_eq!(s.archive().fetch(WalFile::History(2), 10), Ok(FetchAnswer::End));
-    assert_eq!(s.archive().plan(None, Some(2)).map(|plan| plan.to_ms), Some(80));
-    assert_eq!(s.archive().plan(None, None).and_then(|plan| plan.other_timeline), Some(2));
+    assert_eq!(s.archive().plan(None, Some("2")).map(|plan| plan.to_ms), Ok(80));
+    let production = s.write(&production, 1);
+    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 37), (81, 90)], vec![20, 30, 50, 90]));
     assert!(matches!(s.fault(), Some(ArchiveFault::Fork { followed: 1, .. })));
     s.base(&production);
     assert_eq!(s.fault(), None);
@@ -153,7 +171,7 @@ fn after_a_rollback_each_moment_recovers_what_the_server_had_then() {
     let server = s.write(&snapshot, 2);
     assert_eq!(s.windows(), [(10, 50), (60, 70)]);
     assert_eq!((s.replayed(Some(45)), s.replayed(None)), (vec![20, 30, 40, 50], vec![20, 60, 70]));
-    assert_eq!(s.archive().plan(Some(55), None), None);
+    assert_eq!(s.archive().plan(Some(55), None), Err(vec![]));
     assert_eq!((s.fetch(1, 4, 10), s.fetch(1, 5, 10)), (Ok(Some(70)), Ok(None)));
     assert!(s.fault().is_some_and(|fault| fault.is_fork()));
     s.write(&server, 2);
@@ -166,9 +184,54 @@ fn going_back_to_the_old_server_leaves_the_moments_of_its_replacement() {
     let new = s.promote(&old, 2, 0);
     let new = s.base(&new);
     s.write(&new, 1);
+    s.write(&new, 2);
+    let old = s.restart(&old, true);
+    assert_eq!(s.choices(None, None), ["1", "2-00001e", "2-00003c"]);
     s.base(&old);
-    assert_eq!(s.replayed(Some(45)), [50]);
-    assert_eq!(s.archive().plan(Some(45), None).and_then(|plan| plan.other_timeline), Some(1));
+    assert_eq!((s.windows(), s.replayed(Some(45))), (vec![(10, 20), (28, 50), (79, 90)], vec![50]));
+    assert_eq!(s.choices(Some(65), None), ["1", "2-00003c"]);
+    assert_eq!(s.choices(None, Some("2")).len(), 2);
+    let end = |timeline| s.archive().plan(None, timeline).map(|it| it.to_ms);
+    assert_eq!([None, Some("2-00003c")].map(end), [Ok(90), Ok(70)]);
+}
+
+#[test]
+fn a_former_primary_that_boots_counts_only_if_it_commits() {
+    let (mut s, old) = scene();
+    let new = s.promote(&old, 2, 0);
+    let old = s.restart(&old, false);
+    s.write(&new, 1);
+    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 20), (28, 50)], vec![20, 30, 50]));
+    s.restart(&old, true);
+    assert_eq!([None, Some(45)].map(|it| s.choices(it, None)), [["1", "2"]; 2]);
+}
+
+#[test]
+fn a_server_beside_production_takes_its_place_only_by_a_base_backup() {
+    let (mut s, old) = scene();
+    let new = Server { is_beside: true, commits: None, ..s.next(&old) };
+    s.add(LogEntry::Run(new.clone()));
+    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 20)], vec![20]));
+    assert!(s.fault().is_some_and(|fault| fault.is_fork()));
+    s.write(&old, 1);
+    let new = s.write(&new, 1);
+    assert_eq!(s.choices(None, None).len(), 2);
+    s.base(&new);
+    assert_eq!((s.windows(), s.replayed(Some(35))), (vec![(10, 40), (49, 60)], vec![20, 40]));
+}
+
+#[test]
+fn the_intact_segments_of_a_damaged_run_stay_in_the_window() {
+    let (mut s, server) = scene();
+    let server = s.write(&server, 48);
+    let server = s.base(&server);
+    s.write(&server, 49);
+    let (point, whole, _) = s.points.pop().expect("a run");
+    for index in 0..MAX_RUN_SEGMENTS {
+        let part = whole.run().and_then(|it| it.part(index)).expect("a segment");
+        s.points.push((point, LogEntry::Run(part).into(), index != 30));
+    }
+    assert_eq!((s.windows(), s.fault()), (vec![(10, 300), (510, 1000)], None));
 }
 
 #[test]

@@ -144,7 +144,7 @@ async fn longer_run(
     upload: Option<&WalUpload>,
 ) -> Option<(LogEntry, Vec<StreamManifest>)> {
     let (mut run, mut files) = (upload?.entry.as_ref()?.run()?.clone(), Vec::new());
-    let ids = upload?.reply.open_manifest_id.rsplit(' ').map(|id| id.parse().ok());
+    let ids = upload?.reply.open_manifest_ids.iter().rev().map(|id| id.parse().ok());
     let ids: Vec<ChunkId> = ids.collect::<Option<_>>()?;
     for id in ids {
         let record = get_one(&*context.store, id).await.ok()?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use outrider_postgres::LogEntry;
 use outrider_process::runtime::blocking;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub(crate) struct ArchiveWatch {
 #[derive(Clone, Serialize, Deserialize)]
 struct WatchedServer {
     folder: PathBuf,
+    /// That of the server that had archived before, if it was still running.
+    #[serde(default)]
+    earlier: Option<PathBuf>,
     /// The end of the first segment that is not archived.
     next_end: u64,
     #[serde(skip)]
@@ -40,13 +44,31 @@ impl ArchiveWatch {
         Self { file, servers: Mutex::new(servers.unwrap_or_default()) }
     }
 
+    /// Marks the segment of a server that has started to archive beside another one.
+    pub(crate) async fn mark(&self, name: &str, source: &mut WalSource) {
+        if let (Some(own), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry)
+            && let Some(first) = self.first_folder(name).filter(|first| first != own)
+        {
+            run.is_beside =
+                blocking::spawn(move || is_running_primary(&first)).await.unwrap_or(false);
+        }
+    }
+
+    fn first_folder(&self, name: &str) -> Option<PathBuf> {
+        self.servers.lock().get(name).map(|it| it.earlier.as_ref().unwrap_or(&it.folder).clone())
+    }
+
     pub(crate) async fn archived(&self, name: &str, source: WalSource) {
         let run = source.entry.as_ref().and_then(|entry| entry.run());
         let Some((folder, run)) = source.server.zip(run) else { return };
         let next_end = run.end().saturating_add(run.segment_bytes);
+        let earlier = self.first_folder(name).filter(|_| run.is_beside);
         let content = {
             let mut servers = self.servers.lock();
-            servers.insert(name.to_owned(), WatchedServer { folder, next_end, behind_since: None });
+            servers.insert(
+                name.to_owned(),
+                WatchedServer { folder, earlier, next_end, behind_since: None },
+            );
             serde_json::to_vec(&*servers).unwrap_or_default()
         };
         if let Err(error) = tokio::fs::write(&self.file, content).await {
@@ -70,6 +92,14 @@ impl ArchiveWatch {
     }
 }
 
+/// A crash leaves the file with the process id behind, which only Linux shows here.
+fn is_running_primary(folder: &Path) -> bool {
+    let file = folder.join("postmaster.pid");
+    let text = if file.is_file() { head(&file).unwrap_or_default() } else { Vec::new() };
+    let pid = String::from_utf8_lossy(&text).lines().next().and_then(|it| it.parse::<u32>().ok());
+    pid.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists()) && !is_replica(folder)
+}
+
 impl WatchedServer {
     fn lag(&self) -> Option<String> {
         let (folder, control) = (&self.folder, self.folder.join("global/pg_control"));
@@ -89,7 +119,7 @@ impl WatchedServer {
 
 #[cfg(test)]
 mod tests {
-    use outrider_postgres::{LogEntry, SegmentRun};
+    use outrider_postgres::SegmentRun;
 
     use super::*;
 

@@ -109,7 +109,8 @@ impl StreamServer {
         let (from, mut to) = tokio::io::split(connection);
         match request {
             Ok(Request::Backup { name, wal_file, source }) => {
-                let source = *source.unwrap_or_default();
+                let mut source = *source.unwrap_or_default();
+                self.watch.mark(&name, &mut source).await;
                 let stored = Box::pin(self.back_up(&name, &wal_file, &source, input(from))).await;
                 if stored.is_ok() {
                     self.watch.archived(&name, source).await;

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use outrider_node::postgres::WalSource;
 use outrider_node::stream::DEFAULT_SOCKET;
-use outrider_postgres::{DatabaseStatus, LogQuery, WalFile};
+use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, WalFile};
 use outrider_reader::CopyScope;
 use outrider_terminal::{CommandError, CommandResult, output};
 
@@ -120,7 +120,19 @@ fn print(database: &Database, status: &DatabaseStatus, ok: bool, json: bool) {
     if !status.windows.is_empty() {
         println!("{}", output::table(["place", "recoverable from", "until"], rows.collect()));
     }
+    for branch in &status.branches {
+        println!("with --timeline: {}", describe(branch));
+    }
     for problem in &status.problems {
         println!("problem: {}", output::plain(problem));
     }
+}
+
+fn describe(branch: &BranchSpan) -> String {
+    let [from, until] = [branch.from_unix_ms, branch.until_unix_ms].map(output::exact_time);
+    let commit = match branch.last_commit_unix_ms {
+        0 => "no commit".to_owned(),
+        at_ms => format!("last commit {}", output::exact_time(at_ms)),
+    };
+    format!("timeline {} has {from} to {until} ({commit})", branch.timeline)
 }

@@ -19,6 +19,7 @@ use crate::events::FollowEvent;
 use crate::gc::payload::{GcPayload, payload};
 use crate::layout::controller::was_applied;
 use crate::protection::ProtectionOverview;
+use crate::retention::wal::{self, RunContents, RunQuery};
 use crate::time::Now;
 use crate::{alarm_rules, leases, offsite, pruning, retention, test_restores, verification};
 
@@ -30,6 +31,7 @@ pub enum Feedback {
     /// A proposal failed. It may take effect later, or never.
     Failed(FollowUp),
     Scanned(ScanResult),
+    Runs(RunQuery, RunContents),
     Protection(Arc<ProtectionOverview>),
 }
 
@@ -45,6 +47,7 @@ enum Findings {
     ExpiredLocks(Vec<(PointId, PointLock)>, Duration),
     ExpiredPoints(Vec<PointId>),
     UnqueuedPoints(Vec<UnqueuedPoints>, Duration),
+    WalRuns(RunQuery, Duration),
     GcMark(Box<GcPayload>, LayoutEpoch),
     GcSweep(Box<GcPayload>),
     Outdated(Box<PruneBatch>),
@@ -71,6 +74,7 @@ pub fn scan(scan: Scan, state: &State) -> ScanResult {
         Scan::ExpiredPoints { now_ms } => {
             Findings::ExpiredPoints(offsite::spare_unqueued(state.expired(now_ms), state))
         }
+        Scan::WalRuns { began, now_ms } => Findings::WalRuns(wal::find(state, now_ms), began),
         Scan::GcMark { layout, now_ms } => {
             Findings::GcMark(Box::new(payload(state, now_ms)), layout)
         }
@@ -92,6 +96,9 @@ impl Controllers {
                 Vec::new()
             }
             Feedback::Scanned(ScanResult(findings)) => self.scanned(findings, cx),
+            Feedback::Runs(query, found) => {
+                only_if(self.may_expire(cx), || self.wal.read(query, found, cx.now))
+            }
             Feedback::Protection(overview) => test_restores::start(&overview, &self.live(cx), cx),
         }
     }
@@ -190,6 +197,7 @@ impl Controllers {
                 return retention::delete_expired(points, &self.timers, cx);
             }
             Findings::DateConflicts(found, began) => return self.dates.searched(found, began, cx),
+            Findings::WalRuns(query, began) => return self.wal.searched(query, began, cx.now),
             Findings::GcMark(payload, layout) => {
                 self.gc.begin_marking(*payload, layout, cx.now.unix_ms);
             }

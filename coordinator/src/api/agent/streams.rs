@@ -80,8 +80,7 @@ fn admit(
         Admission::Extends(points) => {
             let open = points.iter().filter_map(|id| state.points.get(id));
             let open = open.filter(|it| it.domain == state.domain_of(log));
-            reply.open_manifest_id =
-                Vec::from_iter(open.map(|it| it.manifest.to_string())).join(" ");
+            reply.open_manifest_ids = open.map(|it| it.manifest.to_string()).collect();
         }
         Admission::Conflict if !r.may_fork => {
             return Err(status(

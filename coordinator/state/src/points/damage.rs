@@ -19,6 +19,9 @@ use crate::{Outcome, State};
 pub struct DamageReports {
     /// Per storage node and point, the number of places at which a record is missing.
     nodes: BTreeMap<String, BTreeMap<PointId, u64>>,
+    /// Per damaged run of WAL files: [`State::missing`], and the indexes of its intact files.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    runs: BTreeMap<PointId, (u64, Vec<u8>)>,
 }
 
 impl DamageReports {
@@ -35,7 +38,25 @@ impl State {
         } else {
             self.damage.nodes.insert(node, points.into_iter().collect());
         }
+        let mut runs = std::mem::take(&mut self.damage.runs);
+        runs.retain(|id, (missing, _)| *missing == self.missing(id));
+        self.damage.runs = runs;
         Outcome::Done
+    }
+
+    pub(crate) fn note_intact_files(
+        &mut self,
+        id: PointId,
+        missing: u64,
+        files: Vec<u8>,
+    ) -> Outcome {
+        self.damage.runs.insert(id, (missing, files));
+        Outcome::Done
+    }
+
+    /// The indexes of the WAL files that the damage of a run has spared, if they are known.
+    pub fn intact_files(&self, id: &PointId) -> Option<&[u8]> {
+        self.damage.runs.get(id).filter(|it| it.0 == self.missing(id)).map(|it| &it.1[..])
     }
 
     /// Number of places at which a point lacks a record that no storage node has. 0 if it is intact

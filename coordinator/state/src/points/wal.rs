@@ -69,7 +69,17 @@ impl State {
     pub fn database_of(&self, vm: &VmKey, is_usable: impl Fn(&Point) -> bool) -> WalArchive {
         let (bases, log) = (vm.base_backups().unwrap_or_else(|| vm.clone()), vm.wal_archive());
         let points = self.points.of(&bases).chain(self.points.of(&log));
-        WalArchive::new(points.filter_map(|it| Some((it.id, it.log_entry()?, is_usable(it)))))
+        let mut entries = Vec::new();
+        for (point, entry) in points.filter_map(|it| Some((it, it.log_entry()?))) {
+            let is_usable = is_usable(point);
+            let intact = self.intact_files(&point.id);
+            let intact = intact.filter(|_| !is_usable && self.suspicion(point).is_none());
+            let parts =
+                intact.into_iter().flatten().filter_map(|at| entry.run()?.part((*at).into()));
+            entries.extend(parts.map(|run| (point.id, Arc::new(LogEntry::Run(run)), true)));
+            entries.push((point.id, entry, is_usable));
+        }
+        WalArchive::new(entries)
     }
 
     /// What a repository has of a database, without the copies that are to be deleted.

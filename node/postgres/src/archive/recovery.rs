@@ -1,29 +1,16 @@
-//! What an archive recovers. Windows and plans follow from the same spans, so each moment that is
-//! shown has a plan.
+//! What a recovery reads, and what keeps it from reaching the present.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 
 use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
-use super::{Piece, PlacedBase, WalArchive, WalGap};
+use super::{BranchSpan, Piece, PlacedBase, WalArchive, WalGap};
 use crate::entry::agree;
 use crate::{WalPosition, segment_name};
 
 /// How long after a base backup its last segment may still be waiting for the archive.
 const ARCHIVE_DELAY_MS: u64 = 15 * 60_000;
-
-/// Moments that can be recovered, both ends included.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryWindow {
-    /// The off-site target, with the label of its disk. Empty: the place that was asked.
-    pub target: String,
-    /// By the clock of the database's server.
-    pub from_unix_ms: u64,
-    /// By the same clock.
-    pub until_unix_ms: u64,
-}
 
 /// What one recovery reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,8 +29,6 @@ pub struct RecoveryPlan {
     pub last_timeline: u32,
     /// The moment that is reached.
     pub to_ms: u64,
-    /// That of another server that has archived then, or later, and may have been production.
-    pub other_timeline: Option<u32>,
     /// Why that may not be what the operator wants.
     pub warning: Option<String>,
 }
@@ -81,7 +66,7 @@ pub enum ArchiveFault {
     Gap(WalGap),
     #[error(
         "has a fork in its log at WAL file {file}: a copy was promoted, or the server was set \
-         back; recoveries follow timeline {followed}"
+         back; timeline {followed} counts as production"
     )]
     Fork { file: String, followed: u32 },
     #[error("gets WAL from cluster {found}, and its newest base backup is of cluster {expected}")]
@@ -113,74 +98,40 @@ impl WalArchive {
         self.ranked().first().map(|at| (self.branches[*at].system, self.branches[*at].timeline))
     }
 
-    /// The windows, oldest first.
-    #[must_use]
-    pub fn windows(&self, target: &str) -> Vec<RecoveryWindow> {
-        let own = (0..self.branches.len()).filter(|at| !self.branches[*at].is_copy);
-        let alone = self.complete_bases().map(|base| base.backup.consistent_ms).map(|at| (at, at));
-        let spans = own.flat_map(|at| self.spans(at)).map(RangeInclusive::into_inner);
-        let mut windows: Vec<RecoveryWindow> = Vec::new();
-        for (from_unix_ms, until_unix_ms) in BTreeSet::from_iter(spans.chain(alone)) {
-            match windows.last_mut().filter(|last| from_unix_ms <= last.until_unix_ms) {
-                Some(last) => last.until_unix_ms = last.until_unix_ms.max(until_unix_ms),
-                None => {
-                    let target = target.to_owned();
-                    windows.push(RecoveryWindow { target, from_unix_ms, until_unix_ms });
-                }
-            }
-        }
-        windows
-    }
-
     /// Those that open without the archive.
-    fn complete_bases(&self) -> impl DoubleEndedIterator<Item = &PlacedBase> {
+    pub(super) fn complete_bases(&self) -> impl DoubleEndedIterator<Item = &PlacedBase> {
         self.bases.iter().filter(|base| base.backup.anchor.is_some())
     }
 
-    /// The times for which a branch has the commits of its server, and a base backup.
-    fn spans(&self, at: usize) -> Vec<RangeInclusive<u64>> {
-        let (branch, mut spans) = (&self.branches[at], Vec::new());
-        let own = self.bases.iter().find(|base| base.place.is_some_and(|(own, _)| own == at));
-        spans.extend(own.map(|base| base.backup.consistent_ms..=branch.until_ms));
-        if let Some(first) = self.bases.iter().find(|base| self.leads_to(base, at)) {
-            let first_ms = first.backup.consistent_ms;
-            spans.push(first_ms.max(branch.began_ms)..=branch.until_ms);
-            if let Some(parent) = branch.parent.filter(|_| self.is_successor(at)) {
-                spans.push(first_ms.max(self.branches[parent].until_ms)..=branch.inherited_ms);
-            }
-        }
-        spans.retain(|span| !span.is_empty());
-        spans
+    /// The newest one from which a branch reaches a moment.
+    pub(super) fn base_for(&self, tip: usize, at_ms: u64) -> Option<&PlacedBase> {
+        self.bases.iter().rfind(|it| it.backup.consistent_ms <= at_ms && self.leads_to(it, tip))
     }
 
-    /// Plans the recovery to a moment, or to the end. `None`: no window has it.
-    #[must_use]
-    pub fn plan(&self, to_ms: Option<u64>, timeline: Option<u32>) -> Option<RecoveryPlan> {
-        let candidates = self.ranked().into_iter().rev().filter_map(|at| {
-            let branch = &self.branches[at];
-            let moment = to_ms.unwrap_or(branch.until_ms);
-            let covers = self.spans(at).iter().any(|it| it.contains(&moment));
-            let has_it = match timeline {
-                Some(timeline) => branch.timeline == timeline && moment <= branch.until_ms,
-                None => !branch.is_copy && covers,
-            };
-            let base = self.bases.iter().rfind(|base| {
-                has_it && base.backup.consistent_ms <= moment && self.leads_to(base, at)
-            })?;
-            // A later base backup does not change which branch a moment is on.
-            let chosen_ms = branch.began_ms.max(base.backup.consistent_ms);
-            let rank = to_ms.map(|_| chosen_ms).or(timeline.map(|_| branch.until_ms));
-            Some(((covers, rank), base, at))
+    /// Plans the recovery to a moment, or to the end.
+    ///
+    /// # Errors
+    /// The branches that have it, of which an operator must name one. There may be none.
+    pub fn plan(
+        &self,
+        to_ms: Option<u64>,
+        timeline: Option<&str>,
+    ) -> Result<RecoveryPlan, Vec<BranchSpan>> {
+        let along_log = self.choose(to_ms, timeline).and_then(|tip| {
+            let base = self.base_for(tip, to_ms.unwrap_or(self.branches[tip].until_ms));
+            Ok(self.plan_along(base.ok_or_else(Vec::new)?, Some(tip), to_ms))
         });
-        let best = candidates.max_by_key(|(rank, ..)| *rank);
-        let along_log = best.map(|(_, base, at)| self.plan_along(base, Some(at), to_ms));
         let alone = self.complete_bases().rfind(|base| {
             let at_ms = base.backup.consistent_ms;
-            timeline.is_none_or(|it| it == base.backup.start.timeline)
+            let is_better = match &along_log {
+                Ok(plan) => plan.to_ms < at_ms,
+                Err(all) => to_ms.is_some() || all.iter().all(|it| it.until_unix_ms < at_ms),
+            };
+            is_better
+                && timeline.is_none_or(|it| it == base.backup.start.timeline.to_string())
                 && to_ms.is_none_or(|to_ms| to_ms == at_ms)
-                && along_log.as_ref().is_none_or(|plan| plan.to_ms < at_ms)
         });
-        alone.map(|base| self.plan_along(base, None, None)).or(along_log)
+        alone.map_or(along_log, |base| Ok(self.plan_along(base, None, None)))
     }
 
     /// Plans the recovery of a base backup with its log, up to the next one.
@@ -219,21 +170,7 @@ impl WalArchive {
             }
         }
         let timelines = self.branches.iter().map(|it| it.timeline);
-        let is_rival = |at: &usize| {
-            let other = &self.branches[*at];
-            match to {
-                _ if tip.is_none_or(|tip| self.path(tip).any(|on| on == (*at, other.end))) => false,
-                Some(to_ms) => self.spans(*at).iter().any(|it| it.contains(&to_ms)),
-                None => {
-                    other.until_ms > reached_ms
-                        && !self.spans(*at).is_empty()
-                        && (!other.is_copy || other.began_ms > base.backup.consistent_ms)
-                }
-            }
-        };
-        let rival = (0..self.branches.len()).find(is_rival);
         RecoveryPlan {
-            other_timeline: rival.map(|at| self.branches[at].timeline),
             base: base.point,
             base_timeline: base.backup.start.timeline,
             is_base_complete: base.backup.anchor.is_some(),
@@ -262,13 +199,11 @@ impl WalArchive {
         self.bases.iter().find(|next| lsn(next) > lsn(base) && self.leads_to(next, tip))
     }
 
-    /// The points with the log of the chosen base backups: on each branch of production, up to the
-    /// next base backup.
+    /// The points with the log of the chosen base backups: on each branch, up to the next one.
     pub fn log_of(&self, is_chosen: impl Fn(PointId) -> bool) -> BTreeSet<PointId> {
         let (mut points, mut timelines) = (BTreeSet::new(), BTreeSet::new());
         for base in self.bases.iter().filter(|base| is_chosen(base.point)) {
-            let tips = (0..self.branches.len()).filter(|at| !self.branches[*at].is_copy);
-            for tip in tips.filter(|tip| self.leads_to(base, *tip)) {
+            for tip in (0..self.branches.len()).filter(|tip| self.leads_to(base, *tip)) {
                 let next = self.next_base(base, tip).map(|next| next.backup.consistent_ms);
                 for (piece, end) in self.pieces_from(base, tip) {
                     points.insert(piece.point);
@@ -310,7 +245,7 @@ impl WalArchive {
         if let Some(gap) = self.gap_after(followed) {
             return Some(ArchiveFault::Gap(gap));
         }
-        let (_, other) = later().find(|(at, it)| self.path(tip).all(|on| on != (*at, it.end)))?;
+        let (_, other) = later().find(|(at, _)| !self.includes(tip, *at))?;
         let file = segment_name(other.timeline, other.start, other.segment_bytes);
         Some(ArchiveFault::Fork { file, followed: self.branches[followed].timeline })
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use jiff::Timestamp;
 use outrider_node::postgres::{DataFolder, RecoveryTarget};
-use outrider_postgres::{DatabaseStatus, LogQuery, RecoveryPlan};
+use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, RecoveryPlan};
 use outrider_process::causes::with_causes;
 use outrider_proto::shell::quote;
 use outrider_terminal::output::{self, exact_time};
@@ -22,9 +22,9 @@ pub(crate) struct Recover {
     /// The moment: 2026-12-24T17:55, 6h for six hours ago, or latest
     #[arg(long, value_name = "TIME", value_parser = moment)]
     to: Moment,
-    /// Follow this timeline. Without it, the one that production was on at that moment
-    #[arg(long, value_name = "NUMBER")]
-    timeline: Option<u32>,
+    /// Follow this timeline. Needed where the log does not show which server was production
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
     /// Leave archiving on, for a server that replaces production
     #[arg(long)]
     keep_archiving: bool,
@@ -67,19 +67,14 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         DataFolder::check(dir).map_err(|it| CommandError::refused(with_causes(&it)))?;
     let mut source = database.open_all().await?;
     let to_ms = time.map(|time| time.as_millisecond().cast_unsigned());
-    let query = LogQuery::Plan { to_ms, timeline: args.timeline };
-    let Some(plan) = source.ask::<Option<RecoveryPlan>>(query).await? else {
-        return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?));
+    let query = LogQuery::Plan { to_ms, timeline: args.timeline.clone() };
+    let plan = match source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query).await? {
+        Ok(plan) => plan,
+        Err(branches) if !branches.is_empty() => return Err(undecided(&branches)),
+        Err(_) => return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?)),
     };
     let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     let mut warnings = Vec::from_iter(plan.warning.iter().map(|it| format!("the database {it}")));
-    if let Some(other) = plan.other_timeline.filter(|_| args.timeline.is_none()) {
-        let why = format!("two servers have archived, on timelines {timeline} and {other}");
-        if time.is_none() {
-            return Err(CommandError::refused(why).hint("Choose one with --timeline."));
-        }
-        warnings.push(format!("{why}; --timeline chooses the other one"));
-    }
     if !args.dry_run {
         let target = RecoveryTarget { time: *time, keeps_archiving: args.keep_archiving };
         let filled = tokio::select! {
@@ -126,9 +121,16 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+fn undecided(branches: &[BranchSpan]) -> CommandError {
+    let choices = Vec::from_iter(branches.iter().map(super::describe));
+    CommandError::refused("the log does not show which server was production")
+        .because(choices.join("; "))
+        .hint("Choose with --timeline, and check the rows before you use them.")
+}
+
 fn outside(args: &Recover, to_ms: Option<u64>, status: &DatabaseStatus) -> CommandError {
     let moment = to_ms.map_or(String::new(), |to_ms| format!(" to {}", exact_time(to_ms)));
-    let along = args.timeline.map_or(String::new(), |it| format!(" on timeline {it}"));
+    let along = args.timeline.as_ref().map_or(String::new(), |it| format!(" on timeline {it}"));
     let name = &args.database.name;
     let error = CommandError::refused(format!("{name:?} cannot be recovered{moment}{along}"));
     let windows = Vec::from_iter(status.windows.iter().map(|window| {

@@ -61,7 +61,7 @@ pub(super) fn answer(
             if let Some(doubt) = doubt.filter(|_| to_ms.is_none()) {
                 return Err(Status::failed_precondition(format!("{doubt}; or name a time")));
             }
-            serde_json::to_string(&state.database(vm).plan(to_ms, timeline))
+            serde_json::to_string(&state.database(vm).plan(to_ms, timeline.as_deref()))
         }
     };
     text.map_err(invalid)
@@ -71,7 +71,8 @@ pub(super) fn answer(
 pub(super) fn open_runs(state: &State, r: &rpc::ReadAccessRequest, text: &str) -> Vec<PointId> {
     let mut points: Vec<PointId> = match serde_json::from_str(&r.log_query) {
         Ok(LogQuery::LogOfPoint) => serde_json::from_str(text).unwrap_or_default(),
-        Ok(LogQuery::Plan { .. }) => serde_json::from_str::<RecoveryPlan>(text)
+        Ok(LogQuery::Plan { .. }) => serde_json::from_str::<Result<RecoveryPlan, ()>>(text)
+            .unwrap_or(Err(()))
             .map(|plan| plan.log.iter().map(|part| part.point).collect())
             .unwrap_or_default(),
         Ok(LogQuery::Status | LogQuery::Route { .. }) | Err(_) => Vec::new(),
@@ -112,6 +113,7 @@ fn describe(state: &State, vm: &VmKey, name: &str) -> DatabaseStatus {
         system_identifier: if system == 0 { String::new() } else { system.to_string() },
         timeline,
         windows: [database.windows(""), state.offsite_windows(vm)].concat(),
+        branches: database.undecided_branches(),
         problems,
     }
 }
