@@ -31,7 +31,12 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let json = cli.wants_json();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    // PostgreSQL starts a process for each WAL file, which needs no thread for each processor.
+    if line.get(1).is_some_and(|noun| noun == "postgres") {
+        builder.worker_threads(1);
+    }
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return CommandError::from(error).print(json),
     };

@@ -231,8 +231,15 @@ pub async fn run(
     tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
     let (sources, leader_timeout) = (agent.streams.clone(), agent.config.jobs.coordinator_wait);
     let watch = ArchiveWatch::load(&agent.config.state_dir());
-    StreamServer { sources, leader, leader_timeout, agent: agent.clone(), watch }
-        .start(agent.config.socket.as_deref(), &tasks);
+    StreamServer {
+        open_run: parking_lot::Mutex::default(),
+        sources,
+        leader,
+        leader_timeout,
+        agent: agent.clone(),
+        watch,
+    }
+    .start(agent.config.socket.as_deref(), &tasks);
     late_hooks::resume(&agent, &tasks).await;
     // Before the first connection, if the hypervisor already answers.
     watcher::exclude_cluster_networks(&agent).await;

@@ -13,4 +13,5 @@ pub(crate) mod test_restore;
 pub(crate) mod watch;
 
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget};
+pub(crate) use source::ScannedFile;
 pub use source::{WalSource, base_label, insists_on_target};

@@ -6,11 +6,13 @@
 //! | `command` | runs the configured command |
 //! | `upload` | cuts a stream into chunks, and stores them with their tree |
 //! | `protocol` | what programs and the agent exchange |
+//! | `passed_file` | a WAL file that the agent reads or writes itself |
 //! | `socket` | the Unix socket or named pipe, and who is at its other end |
 //! | `server`, [`client`] | the two ends |
 
 pub mod client;
 pub(crate) mod command;
+mod passed_file;
 mod protocol;
 pub(crate) mod server;
 mod socket;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use outrider_postgres::{InvalidWalFile, LogEntry};
+use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::OpenStreamReply;
 use outrider_proto::source::check_stream_name;
 use serde::Deserialize;
@@ -113,7 +116,7 @@ impl StreamSources {
     pub async fn push<E>(
         &self,
         open: impl Future<Output = Result<OpenStreamReply, E>>,
-        (wal_file, entry): (&str, Option<LogEntry>),
+        (wal_file, entry, id): (&str, Option<LogEntry>, Option<DiskId>),
         input: StreamInput,
     ) -> Result<(String, oneshot::Receiver<StreamAnswer>), (E, StreamInput)> {
         let mut pushed = self.pushed.lock().await;
@@ -130,7 +133,7 @@ impl StreamSources {
             return Ok((reply.job_id, answered));
         }
         let entry = entry.filter(|_| reply.keeps_log);
-        let wal_file = (!name.is_empty()).then_some(WalUpload { name, entry, reply });
+        let wal_file = (!name.is_empty()).then_some(WalUpload { name, entry, id, reply });
         pushed.insert(job_id.clone(), PushedStream { input, wal_file, answer });
         Ok((job_id, answered))
     }
@@ -149,5 +152,7 @@ pub type StreamAnswer = Result<StoredStream, Failure>;
 pub(crate) struct WalUpload {
     pub(crate) name: String,
     pub(crate) entry: Option<LogEntry>,
+    /// The beginning of its hash, if the input fails when the file has changed since.
+    pub(crate) id: Option<DiskId>,
     pub(crate) reply: OpenStreamReply,
 }

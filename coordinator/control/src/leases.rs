@@ -222,7 +222,10 @@ pub(crate) fn closed(host: &str, job: JobId, epoch: LeaseEpoch, cx: &Context<'_>
         let not_before_ms = cx.now.unix_ms.saturating_add(cx.settings.limits.back_off_ms);
         Change::LeaseLost { job, epoch, why, not_before_ms }
     });
-    lost.into_iter().chain([Change::SourcesClosed { job, epoch }]).map(Action::propose).collect()
+    // The report of its result has closed most attempts.
+    let is_open = cx.state.jobs.open().any(|(it, attempt)| (it.id, attempt.epoch) == (job, epoch));
+    let closed = (is_open || lost.is_some()).then_some(Change::SourcesClosed { job, epoch });
+    lost.into_iter().chain(closed).map(Action::propose).collect()
 }
 
 /// Whether an offered lease is still current, and what its agent has to learn about it.

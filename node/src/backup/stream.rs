@@ -88,7 +88,8 @@ async fn store(
     let mut inspect = |chunk: &[u8]| {
         head.get_or_insert_with(|| (chunk.to_vec(), context.clock.unix_millis()));
         size += chunk.len() as u64;
-        match wal_file {
+        match &wal_file {
+            Some(WalUpload { id: Some(_), .. }) => {}
             Some(_) => _ = hash.update(chunk),
             None => base.feed(chunk),
         }
@@ -106,11 +107,10 @@ async fn store(
             let entry = base.finish(began_ms, context.clock.unix_millis()).map(LogEntry::Base);
             (DiskId(vm.guid.0), WalPosition::of_base_backup(&head), message.vm_name.clone(), entry)
         }
-        Some(WalUpload { name, entry, reply }) => {
+        Some(WalUpload { name, entry, id, reply }) => {
             let position = WalPosition::of_file(&name, &head, size).map_err(StreamError::Wal)?;
-            let id = DiskId::from_bytes(
-                *hash.finalize().as_bytes().first_chunk().expect("a hash is longer"),
-            );
+            let hash = *hash.finalize().as_bytes().first_chunk().expect("a hash is longer");
+            let id = id.unwrap_or(DiskId::from_bytes(hash));
             if !reply.archived_hash.is_empty() && reply.archived_hash != id.to_string() {
                 return Err(StreamError::Conflict(name).into());
             }

@@ -3,12 +3,14 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use outrider_postgres::{
     HEAD_BYTES, LogEntry, SegmentRun, WalFile, WalPosition, WalScanner, fingerprint, parse_history,
     segment_name,
 };
+use outrider_proto::ids::DiskId;
+use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
 const READ_BYTES: usize = 256 << 10;
@@ -20,6 +22,19 @@ pub struct WalSource {
     pub(crate) entry: Option<LogEntry>,
     /// The data folder of the server that asks for it to be archived.
     pub(crate) server: Option<PathBuf>,
+    /// With this, the agent gets the open file instead of its content.
+    pub(crate) scanned: Option<ScannedFile>,
+}
+
+/// What a segment was like when it was described.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct ScannedFile {
+    /// The beginning of its hash.
+    pub(crate) id: DiskId,
+    pub(crate) size: u64,
+    /// Only zeros follow.
+    pub(crate) used_bytes: u64,
+    pub(crate) modified: SystemTime,
 }
 
 impl WalSource {
@@ -31,9 +46,12 @@ impl WalSource {
         let path = std::path::absolute(path)?;
         let is_ready = path.with_file_name("archive_status").join(format!("{name}.ready")).exists();
         let server = path.ancestors().nth(2).filter(|_| is_ready);
+        let mut scanned = None;
         let entry = match name.parse().map_err(io::Error::other)? {
             WalFile::Segment(timeline, ..) => {
-                Some(LogEntry::Run(segment(&path, name, timeline, server)?))
+                let (run, file) = segment(&path, name, timeline, server)?;
+                scanned = Some(file);
+                Some(LogEntry::Run(run))
             }
             WalFile::History(timeline) => Some(LogEntry::History {
                 timeline,
@@ -41,7 +59,7 @@ impl WalSource {
             }),
             WalFile::Other => None,
         };
-        Ok(Self { entry, server: server.map(Path::to_owned) })
+        Ok(Self { entry, scanned, server: server.map(Path::to_owned) })
     }
 }
 
@@ -50,19 +68,26 @@ fn segment(
     name: &str,
     timeline: u32,
     server: Option<&Path>,
-) -> io::Result<SegmentRun> {
+) -> io::Result<(SegmentRun, ScannedFile)> {
     let (mut file, mut scanner) = (File::open(path)?, WalScanner::default());
     let (metadata, mut buffer) = (file.metadata()?, vec![0; READ_BYTES]);
     let start = WalPosition::of_file(name, &head(path)?, metadata.len());
     let start = start.map_err(io::Error::other)?.unwrap_or_default();
+    let (modified, mut size, mut used_bytes) = (metadata.modified()?, 0, 0);
     while let len @ 1.. = file.read(&mut buffer)? {
         scanner.feed(&buffer[..len]);
+        size += len as u64;
+        if !is_zero(&buffer[..len]) {
+            used_bytes = size;
+        }
     }
+    let id =
+        DiskId::from_bytes(*scanner.hash().as_bytes().first_chunk().expect("a hash is longer"));
     let mut run =
         SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
     // A primary confirms no later commit before it has written the end of this segment.
     if server.is_some_and(|it| !is_replica(it)) {
-        let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let written = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         run.until_ms = run.until_ms.max(written.as_millis() as u64);
         run.first_ms = run.until_ms;
     }
@@ -76,7 +101,8 @@ fn segment(
             run.follows.0 = fingerprint(&page) as u32;
         }
     }
-    Ok(SegmentRun { history: if parent.is_some() { history } else { Vec::new() }, ..run })
+    run.history = if parent.is_some() { history } else { Vec::new() };
+    Ok((run, ScannedFile { id, size, used_bytes, modified }))
 }
 
 pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {

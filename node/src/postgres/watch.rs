@@ -140,8 +140,11 @@ mod tests {
             }
             let segments = vec![Default::default()];
             let run = SegmentRun { segment_bytes: 1024, segments, ..SegmentRun::default() };
-            let source =
-                WalSource { entry: Some(LogEntry::Run(run)), server: Some(dir.path().into()) };
+            let source = WalSource {
+                entry: Some(LogEntry::Run(run)),
+                server: Some(dir.path().into()),
+                scanned: None,
+            };
             ArchiveWatch::load(dir.path()).archived("main", source).await;
             let watch = ArchiveWatch::load(dir.path());
             assert_eq!(watch.poll().await, [("main".to_owned(), String::new())]);

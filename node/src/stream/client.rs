@@ -1,6 +1,7 @@
 //! Sends a stream to the agent of this machine, or gets one from it.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -10,8 +11,10 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::protocol::{MAX_FRAME_BYTES, Next, Request, read_next, write_frame, write_message};
-use super::{Failure, StoredStream, socket};
+use super::protocol::{
+    FILE_NOT_PASSED, MAX_FRAME_BYTES, Next, Request, read_next, write_frame, write_message,
+};
+use super::{Failure, StoredStream, passed_file, socket};
 use crate::postgres::WalSource;
 
 const FRAME_BYTES: usize = 256 << 10;
@@ -59,9 +62,18 @@ impl AgentStream<'_> {
     pub async fn archive(
         self,
         name: &str,
-        source: WalSource,
-        file: std::fs::File,
+        mut source: WalSource,
+        file: File,
     ) -> Result<StoredStream, AgentError> {
+        if source.scanned.is_some() {
+            let (wal_file, source) = (name.to_owned(), Some(source.clone().into()));
+            let request = Request::Backup { name: self.name.to_owned(), wal_file, source };
+            match receive(self.connect(request, Some(&file)).await?, &mut tokio::io::sink()).await {
+                Err(AgentError::Reported(it)) if it.code.as_deref() == Some(FILE_NOT_PASSED) => {}
+                answer => return answer,
+            }
+        }
+        source.scanned = None;
         self.send(name, Some(source.into()), async |mut to| {
             let mut frame = Vec::with_capacity(MAX_FRAME_BYTES);
             while (&file).take(MAX_FRAME_BYTES as u64).read_to_end(&mut frame)? > 0 {
@@ -101,7 +113,7 @@ impl AgentStream<'_> {
     }
 
     /// Writes what the request asks for, and returns the id of its point, if any has it. `None`: the
-    /// WAL file lies outside the archived log.
+    /// WAL file lies outside the archived log. The agent may write to the empty `file` instead.
     ///
     /// # Errors
     /// [`AgentError`]; `output` then has only a beginning of the stream.
@@ -109,6 +121,7 @@ impl AgentStream<'_> {
         self,
         request: ReadAccessRequest,
         output: &mut (dyn AsyncWrite + Send + Unpin),
+        file: Option<&File>,
     ) -> Result<Option<String>, AgentError> {
         let request = Request::Restore {
             name: self.name.to_owned(),
@@ -118,18 +131,22 @@ impl AgentStream<'_> {
             point_id: request.point_id,
             log_query: request.log_query,
         };
-        receive(self.connect(request).await?, output).await
+        receive(self.connect(request, file).await?, output).await
     }
 
     async fn connect(
         self,
         request: Request,
+        file: Option<&File>,
     ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, AgentError> {
         let connected = socket::connect(self.socket).await;
         let mut agent = connected
             .map_err(|source| AgentError::Unreachable { socket: self.socket.to_owned(), source })?;
+        let mut bytes = Vec::new();
+        write_message(&mut bytes, request).await.map_err(AgentError::Output)?;
+        let sent = file.map_or(0, |file| passed_file::send(&agent, &bytes, file));
         // An agent that does not take a message says why in its answer.
-        let _ = write_message(&mut agent, request).await;
+        let _ = agent.write_all(&bytes[sent..]).await;
         Ok(agent)
     }
 
@@ -142,7 +159,7 @@ impl AgentStream<'_> {
         let request =
             Request::Backup { name: self.name.to_owned(), wal_file: wal_file.to_owned(), source };
         let ((from, mut to), mut nothing) =
-            (tokio::io::split(self.connect(request).await?), tokio::io::sink());
+            (tokio::io::split(self.connect(request, None).await?), tokio::io::sink());
         let sending = async {
             let end = write(&mut to).await.map_err(|error| error.to_string());
             let _ = write_message(&mut to, end).await;

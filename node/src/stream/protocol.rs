@@ -16,6 +16,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::postgres::WalSource;
 
 pub(super) const MAX_FRAME_BYTES: usize = 1 << 20;
+/// The code of the failure after which a program sends the content of a file that it had passed.
+pub(super) const FILE_NOT_PASSED: &str = "file-not-passed";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -117,8 +119,7 @@ pub(super) async fn write_message(
     message: impl Serialize,
 ) -> io::Result<()> {
     let message = serde_json::to_vec(&message)?;
-    write_frame(to, &[]).await?;
-    write_frame(to, &message).await?;
+    to.write_all(&[&[0; 4][..], &(message.len() as u32).to_be_bytes(), &message].concat()).await?;
     to.flush().await
 }
 

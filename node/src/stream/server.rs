@@ -1,6 +1,7 @@
 //! Lists the configured streams at the coordinators, and serves local programs. These need no keys.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,17 +12,19 @@ use futures::{StreamExt, TryStreamExt};
 use outrider_postgres::LogEntry;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::runtime::tasks::TaskGroup;
-use outrider_proto::ids::WriterId;
+use outrider_proto::ids::{PointId, WriterId};
+use outrider_proto::manifest::StreamManifest;
 use outrider_proto::rpc::streams_client::StreamsClient;
 use outrider_proto::{error_code, rpc};
 use outrider_repository::{OpenPoint, stream_chunks};
+use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::protocol::{Next, Request, read_next, write_frames, write_message};
+use super::protocol::{FILE_NOT_PASSED, Next, Request, read_next, write_frames, write_message};
 use super::socket::{Connection, Listener, is_trusted};
-use super::{Failure, StoredStream, StreamError, StreamInput, StreamSources};
+use super::{Failure, StoredStream, StreamError, StreamInput, StreamSources, passed_file};
 use crate::agent::Agent;
 use crate::postgres::WalSource;
 use crate::postgres::watch::{self, ArchiveWatch};
@@ -40,6 +43,8 @@ pub(crate) struct StreamServer {
     pub(crate) leader_timeout: Duration,
     pub(crate) agent: Arc<Agent>,
     pub(crate) watch: ArchiveWatch,
+    /// The run that was read last, for a few seconds: the next file needs no new connection.
+    pub(crate) open_run: Mutex<Option<(OpenPoint, Option<StreamManifest>)>>,
 }
 
 impl StreamServer {
@@ -75,6 +80,7 @@ impl StreamServer {
         let mut reported = HashMap::new();
         loop {
             sleep(watch::POLL_INTERVAL).await;
+            *self.open_run.lock() = None;
             for (name, why) in self.watch.poll().await {
                 let request =
                     rpc::OpenStreamRequest { stalled: Some(why.clone()), ..Default::default() };
@@ -108,23 +114,37 @@ impl StreamServer {
         let request = self.request(&mut connection).await;
         let (from, mut to) = tokio::io::split(connection);
         match request {
-            Ok(Request::Backup { name, wal_file, source }) => {
+            Ok((Request::Backup { name, wal_file, source }, file)) => {
                 let mut source = *source.unwrap_or_default();
                 self.watch.mark(&name, &mut source).await;
-                let stored = Box::pin(self.back_up(&name, &wal_file, &source, input(from))).await;
+                let input = match (source.scanned, file) {
+                    (None, _) => input(from),
+                    (Some(scanned), Some(file)) => {
+                        passed_file::input(file, wal_file.clone(), scanned)
+                    }
+                    (Some(_), None) => {
+                        let code = Some(FILE_NOT_PASSED.to_owned());
+                        let failure = Failure { code, ..Failure::new("the file was not passed") };
+                        return write_message(&mut to, Err::<(), _>(failure)).await;
+                    }
+                };
+                let stored = Box::pin(self.back_up(&name, &wal_file, &source, input)).await;
                 if stored.is_ok() {
                     self.watch.archived(&name, source).await;
                 }
                 write_message(&mut to, stored).await
             }
-            Ok(Request::Restore {
-                name,
-                wal_file,
-                before_unix_ms,
-                base_label,
-                point_id,
-                log_query,
-            }) => {
+            Ok((
+                Request::Restore {
+                    name,
+                    wal_file,
+                    before_unix_ms,
+                    base_label,
+                    point_id,
+                    log_query,
+                },
+                file,
+            )) => {
                 let request = rpc::ReadAccessRequest {
                     vm: name,
                     wal_file,
@@ -133,14 +153,17 @@ impl StreamServer {
                     point_id,
                     log_query,
                 };
-                let restored = Box::pin(self.restore(request, &mut to)).await;
+                let restored = Box::pin(self.restore(request, &mut to, file)).await;
                 write_message(&mut to, restored).await
             }
             Err(failure) => write_message(&mut to, Err::<(), _>(failure)).await,
         }
     }
 
-    async fn request(&self, connection: &mut Connection) -> Result<Request, Failure> {
+    async fn request(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<(Request, Option<File>), Failure> {
         let denied = || {
             Failure::new(
                 "this user may not use that stream: run the command as root, or set `user` in [streams.NAME] of the agent's configuration",
@@ -154,15 +177,18 @@ impl StreamServer {
         ) {
             return Err(denied());
         }
-        let Ok(Ok(Next::Message(request))) = timeout(REQUEST_TIMEOUT, read_next(connection)).await
-        else {
+        let reading = async {
+            let file = passed_file::receive(&*connection).await;
+            (file, read_next(&mut *connection).await)
+        };
+        let Ok((file, Ok(Next::Message(request)))) = timeout(REQUEST_TIMEOUT, reading).await else {
             return Err(Failure::new(
                 "the agent does not understand the request: use its release of `outrider`",
             ));
         };
         let (Request::Backup { name, .. } | Request::Restore { name, .. }) = &request;
         let user = configured.get(name).and_then(|stream| stream.user.as_ref());
-        if is_trusted(connection, user.as_slice()) { Ok(request) } else { Err(denied()) }
+        if is_trusted(connection, user.as_slice()) { Ok((request, file)) } else { Err(denied()) }
     }
 
     async fn open(
@@ -201,7 +227,7 @@ impl StreamServer {
                 may_fork: source.server.is_some(),
                 ..Default::default()
             };
-            let file = (wal_file, source.entry.clone());
+            let file = (wal_file, source.entry.clone(), source.scanned.map(|it| it.id));
             match self.sources.push(self.open(name, request), file, input).await {
                 Ok(started) => break started,
                 Err((busy, unread))
@@ -247,6 +273,7 @@ impl StreamServer {
         &self,
         request: rpc::ReadAccessRequest,
         to: &mut WriteHalf<Connection>,
+        file: Option<File>,
     ) -> Result<Option<String>, Failure> {
         let call = |channel| {
             let request = request.clone();
@@ -264,17 +291,28 @@ impl StreamServer {
             return Err(Failure::new("the coordinators know no recovery windows: upgrade them"));
         }
         let Agent { storage, fabric, config, .. } = &*self.agent;
-        let point = OpenPoint::through(storage, &access, WriterId::of(*fabric, &config.name));
-        let point = point.map_err(Failure::of)?;
-        let stream = point.manifest().await.map_err(Failure::of)?.stream;
-        let stream = stream.and_then(|stream| stream.file(&request.wal_file)).ok_or_else(|| {
-            Failure::new(format!("recovery point {} holds no such stream", point.id))
-        })?;
+        let id: Option<PointId> = access.point.as_ref().and_then(|it| it.point_id.parse().ok());
+        let open = self.open_run.lock().take_if(|it| Some(it.0.id) == id);
+        let (point, files) = if let Some(open) = open {
+            open
+        } else {
+            let point = OpenPoint::through(storage, &access, WriterId::of(*fabric, &config.name));
+            let point = point.map_err(Failure::of)?;
+            let files = point.manifest().await.map_err(Failure::of)?.stream;
+            (point, files)
+        };
+        let stream =
+            files.as_ref().and_then(|stream| stream.file(&request.wal_file)).ok_or_else(|| {
+                Failure::new(format!("recovery point {} holds no such stream", point.id))
+            })?;
         let backend = point.backend();
         let mut batches = stream_chunks(&*backend, &point.sealer, &stream);
         let mut ready = Some(Vec::<Bytes>::new());
         while let Some(chunks) = ready {
             let writing = async {
+                if let Some(file) = &file {
+                    return passed_file::write(file, stream.size, chunks).await;
+                }
                 for chunk in chunks {
                     write_frames(to, &chunk).await?;
                 }
@@ -284,7 +322,10 @@ impl StreamServer {
             let (next, written) = tokio::join!(batches.try_next(), writing);
             ready = written.map_err(Failure::of).and(next.map_err(Failure::of))?;
         }
-        Ok(Some(point.id.to_string()))
+        drop(batches);
+        let id = point.id.to_string();
+        *self.open_run.lock() = (!request.wal_file.is_empty()).then_some((point, files));
+        Ok(Some(id))
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct StreamUpload<'a> {
     pool: &'a WorkerPool,
     stats: &'a JobCounters,
     unconfirmed: Mutex<HashMap<ChunkId, Bytes>>,
+    /// The last pages of the tree. They share the barrier of the manifest.
+    last_pages: Mutex<Vec<Record>>,
     /// For data that never comes again at another offset: each piece of the input is a chunk.
     pub(crate) has_fixed_chunks: bool,
 }
@@ -63,10 +65,19 @@ impl<'a> StreamUpload<'a> {
         pool: &'a WorkerPool,
         stats: &'a JobCounters,
     ) -> Self {
-        Self { store, sealer, pool, stats, unconfirmed: Mutex::default(), has_fixed_chunks: false }
+        Self {
+            store,
+            sealer,
+            pool,
+            stats,
+            unconfirmed: Mutex::default(),
+            last_pages: Mutex::default(),
+            has_fixed_chunks: false,
+        }
     }
 
-    /// Returns the root of the stream's tree when all of it is durable. `inspect` sees each chunk in order.
+    /// Returns the root of the stream's tree, which is durable after the next [`Self::confirm`].
+    /// `inspect` sees each chunk in order.
     pub(crate) async fn run(
         &self,
         input: StreamInput,
@@ -183,13 +194,13 @@ impl<'a> StreamUpload<'a> {
             }
         }
         let root = tree.finish()?.ok_or(StreamError::Empty)?;
-        self.confirm(tree.take_pages()).await?;
-        self.unconfirmed.lock().clear();
+        *self.last_pages.lock() = tree.take_pages();
         Ok(root)
     }
 
     /// Stores pages, and makes them durable with all chunks that were sent before.
     pub(crate) async fn confirm(&self, pages: Vec<Record>) -> Result<(), JobError> {
+        let pages = [std::mem::take(&mut *self.last_pages.lock()), pages].concat();
         let ids: Vec<ChunkId> = pages.iter().map(Record::id).collect();
         let (lacking, mut new) = (self.store.lacking(&ids, &[]).await?, pages.clone());
         new.retain(|page| lacking.contains(&page.id()));

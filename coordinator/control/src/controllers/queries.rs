@@ -7,6 +7,8 @@ use outrider_proto::ids::{GroupId, JobId, PointId, TargetId};
 use outrider_proto::layout::Layout;
 use outrider_proto::root::Root;
 use outrider_proto::rpc;
+use outrider_state::Change;
+use outrider_state::jobs::NewJob;
 
 use super::Controllers;
 use crate::alarm::Alarm;
@@ -59,6 +61,18 @@ impl Controllers {
             storage_outage: self.storage_outage(cx),
             instant_recoveries: self.progress.instant_recoveries(),
         }
+    }
+
+    /// The job of a WAL file has no turn to wait for, so one entry can create and lease it.
+    pub fn lease_at_once(&self, job: &NewJob, host: &str, cx: &Context<'_>) -> Option<Change> {
+        let boot_id = self.sessions.agent_of(host)?.hello.boot_id;
+        let placement = cx.state.vms.get(&job.vm)?.placement;
+        let is_ready = job.vm.is_log()
+            && !cx.state.is_draining(host)
+            && !cx.state.storage.layout.pgs.is_empty()
+            && cx.keys.is_some()
+            && cx.backups.cover_keys(cx.state.keys.as_ref()?);
+        is_ready.then(|| Change::Lease { job: job.id, host: host.to_owned(), boot_id, placement })
     }
 
     /// The offline storage nodes without which nothing can be restored.

@@ -168,7 +168,16 @@ impl Streams for AgentService {
             let job =
                 backup(key.clone(), group, BackupKind::Incremental, &format!("sent by {host}"));
             active = Some(job.id);
-            self.propose(Change::CreateJob(Box::new(job))).await?;
+            let lease =
+                self.leader.ask(|controllers, cx| controllers.lease_at_once(&job, &host, cx));
+            let (id, create) = (job.id, Change::CreateJob(Box::new(job)));
+            if let Some(lease) = lease {
+                self.propose(Change::Many(vec![create.clone(), lease])).await?;
+            }
+            // Only a single change says why it is refused.
+            if self.read(|state| state.jobs.get(id).is_none()) {
+                self.propose(create).await?;
+            }
         }
         let job_id = active.map(|id| id.to_string()).unwrap_or_default();
         Ok(Response::new(rpc::OpenStreamReply { job_id, ..reply }))

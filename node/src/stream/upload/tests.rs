@@ -18,6 +18,7 @@ async fn round_trip(store: &MemoryStore, content: &[u8], piece: usize) -> Layer 
     let upload = StreamUpload::new(store, &sealer, &pool, &stats);
     let tree =
         upload.run(futures::stream::iter(pieces).boxed(), &mut |_| ()).await.expect("stored");
+    upload.confirm(Vec::new()).await.expect("durable");
     assert!(store.settled());
     let (size, mut read) = (content.len() as u64, Vec::new());
     let stream = StreamManifest::new(DiskId::random(), String::new(), size, tree);

@@ -81,6 +81,7 @@ async fn read(args: &Fetch, file: std::fs::File) -> Result<Option<String>, Comma
         std::fs::write(route, serde_json::to_vec(&parts)?)?;
     }
     request.point_id = known.unwrap_or_default();
+    source.file = Some(file.try_clone()?);
     let read = source.read(request, &mut DirectFile(file)).await;
     source.close().await;
     if let Some(route) = route.filter(|_| !matches!(read, Ok(Some(_)))) {

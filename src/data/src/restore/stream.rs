@@ -33,6 +33,8 @@ pub(crate) struct StreamSource {
     place: Place,
     /// The point that was read last. A run is read file by file.
     open: Option<(OpenPoint, StreamManifest)>,
+    /// The empty file behind the next output. An agent writes to it directly.
+    pub(crate) file: Option<std::fs::File>,
 }
 
 enum Place {
@@ -52,7 +54,7 @@ impl StreamSource {
             (None, Some(fabric)) => Place::Offline(fabric.into()),
             (None, None) => Place::Leader(connection.open()?.into()),
         };
-        Ok(Self { name: name.to_owned(), place, open: None })
+        Ok(Self { name: name.to_owned(), place, open: None, file: None })
     }
 
     /// Returns the id of the point, which is empty for derived content. `None`: a WAL file outside
@@ -69,7 +71,7 @@ impl StreamSource {
         let (text, point) = match &self.place {
             Place::Agent(socket) => {
                 return Ok(AgentStream { socket, name: &self.name }
-                    .restore(request, output)
+                    .restore(request, output, self.file.take().as_ref())
                     .await?);
             }
             _ if is_open => (None, None),

@@ -86,7 +86,7 @@ impl World {
         };
         let open = self.call((Role::Node, host), method!(StreamsClient::open_stream), request);
         let pushed =
-            agent.streams.get().ok_or_else(stopped)?.push(open, (&file, None), input.boxed());
+            agent.streams.get().ok_or_else(stopped)?.push(open, (&file, None, None), input.boxed());
         let (job, answer) = pushed.await.map_err(|(refusal, _)| refusal)?;
         created.send(job.parse().expect("a job")).ok();
         let answer = timeout(SEND_TIMEOUT, answer).await.ok().and_then(Result::ok);
