@@ -13,6 +13,12 @@ use crate::copy_loss::CopyLoss;
 use crate::text;
 use crate::view::view;
 
+/// The members of a group without the WAL archives of databases.
+pub fn workloads(members: &[rpc::VmKey]) -> impl Iterator<Item = &rpc::VmKey> {
+    let key = |vm| outrider_proto::model::vm_key("Group", Some(vm));
+    members.iter().filter(move |vm| !key(*vm).is_ok_and(|key| key.is_log()))
+}
+
 calls! {
     groups::group_calls;
 
@@ -49,6 +55,8 @@ view! {
         name: String,
         /// Ids of its members.
         vms: Vec<String> = group.vms.iter().map(|vm| text::vm_key(Some(vm))).collect(),
+        /// The same without the WAL archives of databases.
+        workloads: Vec<String> = workloads(&group.vms).map(|vm| text::vm_key(Some(vm))).collect(),
         name_patterns: Vec<String>,
         host_patterns: Vec<String>,
         cluster_patterns: Vec<String> = group.realm_patterns.clone(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use outrider_api::copy_loss::CopyLoss;
+use outrider_api::groups::workloads;
 use outrider_api::groups::{Group, GroupMove, PlannedRun};
 use outrider_api::retention::RetentionEffect;
 use outrider_api::text;
@@ -74,7 +75,7 @@ pub(super) fn list(groups: &[rpc::Group]) {
         };
         [
             g.name.clone(),
-            workloads(g).count().to_string(),
+            workloads(&g.vms).count().to_string(),
             output::or_dash(&patterns(g)),
             schedule(g),
             next,
@@ -152,7 +153,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
         );
         return;
     }
-    let members = workloads(group).map(|key| {
+    let members = workloads(&group.vms).map(|key| {
         let vm = vms.iter().find(|vm| vm.key.as_ref() == Some(key));
         let moved = reply.moves.iter().find(|moved| moved.vm.as_ref() == Some(key));
         [
@@ -162,7 +163,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
             text::vm_key(Some(key)),
         ]
     });
-    match workloads(group).count() {
+    match workloads(&group.vms).count() {
         0 => println!("no VM matches now"),
         count => println!(
             "{count} VMs\n\n{}",
@@ -202,10 +203,4 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
     if !group.paused_by.is_empty() {
         println!("  none: paused by {}", group.paused_by);
     }
-}
-
-/// The members without the WAL archives of databases.
-fn workloads(group: &rpc::Group) -> impl Iterator<Item = &rpc::VmKey> {
-    let key = |vm| outrider_proto::model::vm_key("Group", Some(vm));
-    group.vms.iter().filter(move |vm| !key(*vm).is_ok_and(|key| key.is_log()))
 }

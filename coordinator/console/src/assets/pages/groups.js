@@ -58,7 +58,7 @@ function nextRun(/** @type {Api.Group} */ group) {
 }
 
 function runNow(/** @type {Api.Group} */ group, text = t("runNow"), options = {}) {
-  if (!may("operator") || group.vms.length === 0) return null;
+  if (!may("operator") || group.workloads.length === 0) return null;
   const run = () => ask("POST", "/backups", { group: group.group_id, ...options }).finally(frame.reload);
   const left = (vm) => h("span", { class: "next" }, badge("warn", [`${t("groups.skipped")} ${vm.name}: `, prose(vm.reason)]));
   return action(text, run, { done: ({ jobs, skipped = [] }) => [t("runStarted", { n: jobs.length }), skipped.slice(0, LISTED).map(left)] });
@@ -76,7 +76,7 @@ export const groups = definePage({
         table(
           [
             { title: t("group"), main: true, sort: (group) => group.name, cell: (group) => h("a", { class: "name", href: groupPage(group) }, group.name) },
-            { title: t("members"), number: true, sort: (group) => group.vms.length, cell: (group) => group.vms.length },
+            { title: t("members"), number: true, sort: (group) => group.workloads.length, cell: (group) => group.workloads.length },
             { title: t("chosenBy"), text: true, cell: chosen },
             { title: t("runs"), text: true, cell: schedule },
             { title: t("nextRun"), sort: (group) => group.next_run_unix_ms || Number.MAX_SAFE_INTEGER, cell: nextRun },
@@ -140,7 +140,7 @@ export const group = definePage({
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
       ]),
       h("div", null, running.length > 0 && jobCard),
-      card(t("membersNow", { n: shown.vms.length }), memberTable(vms), shown.vms.length > MEMBERS && h("p", null, h("a", { href: `#/vms${toQuery({ group: shown.name })}` }, t("showAll", { n: shown.vms.length })))),
+      card(t("membersNow", { n: shown.workloads.length }), memberTable(vms), shown.workloads.length > MEMBERS && h("p", null, h("a", { href: `#/vms${toQuery({ group: shown.name })}` }, t("showAll", { n: shown.workloads.length })))),
       h(
         "div",
         { class: "cards halves" },

@@ -19,7 +19,7 @@ const MODES = ["lost", "copy", "replace"];
 export const restoreMany = definePage({
   async load(_, query) {
     const group = query.get("group") && (await ask("GET", `/groups/${encodeURIComponent(query.get("group"))}`)).group;
-    return { ...(await ask("GET", "/hosts")), first: group ? group.vms : query.getAll("vm") };
+    return { ...(await ask("GET", "/hosts")), first: group ? group.workloads : query.getAll("vm") };
   },
   render({ hosts, first }) {
     const title = pageTitle(t("restoreMany"));
