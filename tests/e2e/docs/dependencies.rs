@@ -216,6 +216,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-sim",
         &[
+            "outrider-postgres",
             "outrider-offsite",
             "outrider-repository",
             "outrider-node",

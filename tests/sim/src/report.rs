@@ -33,6 +33,7 @@ pub(crate) const SITE_STATES: &[&str] = &[
 pub(crate) const WORKLOAD_STATES: &[&str] = &[
     "a VM was replaced under a new id",
     "a WAL file expired",
+    "a run of WAL files gave way to a longer one",
     "a failed-over VM was reviewed",
     "workloads were reviewed after a loss of the state",
 ];

@@ -42,7 +42,7 @@ pub enum ReadError {
     Chunk(#[from] SealError),
 }
 
-/// Restores the disk of a recovery point.
+/// Restores the disk of a recovery point, or its WAL file of this name.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -50,9 +50,11 @@ pub async fn read_back(
     store: &JobStore,
     sealer: &Sealer,
     manifest: ChunkId,
+    file: &str,
 ) -> Result<Vec<u64>, ReadError> {
     let manifest = Manifest::open(sealer, &store.get(&[manifest]).await?[0])?;
-    let top = manifest.stream.as_ref().map_or_else(|| &manifest.disks[0].layers[0], |it| &it.tree);
+    let file = manifest.stream.as_ref().and_then(|it| it.file(file).or_else(|| it.file("")));
+    let top = file.as_ref().map_or_else(|| &manifest.disks[0].layers[0], |it| &it.tree);
     let mut slots = vec![top.root.into()];
     for level in (1..=top.root_level).rev() {
         let pages = store.get(&records_of(&slots)).await?;

@@ -142,7 +142,7 @@ fn each_disk_fault_is_seen_and_repaired_and_a_seed_replays_exactly() {
         }
         assert_eq!((fabric.unsettled(), tier.oracle.violations()), (None, Vec::new()));
         assert!(fabric.must_be_readable());
-        let disk = read_back(store, &input.sealer, fabric.manifest).await;
+        let disk = read_back(store, &input.sealer, fabric.manifest, "").await;
         assert_eq!(disk.expect("readable"), input.disk);
         format!("{:?}", (NODES.map(|node| tier.oracle.ledger(node)), rand::random::<u64>()))
     };
@@ -156,7 +156,7 @@ fn a_loss_by_faults_is_excused_and_one_by_the_product_is_not() {
         let oracle = &fabric.tier.oracle;
         fabric.tier.lose_page(0);
         assert!(!fabric.must_be_readable() && oracle.violations().is_empty());
-        assert!(read_back(&fabric.store, &fabric.input.sealer, fabric.manifest).await.is_err());
+        assert!(read_back(&fabric.store, &fabric.input.sealer, fabric.manifest, "").await.is_err());
         let key = [&b"i"[..], &fabric.input.sealer.chunk_id(&chunk_of(1)).0].concat();
         NODES.iter().for_each(|node| oracle.row_changed(node, "chunks", &key, None));
         oracle.violations()

@@ -77,6 +77,8 @@ struct PointHistory {
     /// True time of the first deletion.
     deleted_ms: Option<u64>,
     is_deleted: bool,
+    /// The longer run that has taken over its WAL files.
+    superseded_by: Option<PointId>,
     /// The losses until its removal began.
     removal: Option<Losses>,
     /// The nodes that have been in the layout, with their disks, since then. Others may join after the leader has decided.
@@ -204,6 +206,12 @@ impl Claims {
         self.ledger.lock().vm_of(point)
     }
 
+    /// The point that must have the WAL files of this one.
+    pub(super) fn longest_run(&self, point: PointId) -> PointId {
+        let next = self.ledger.lock().history(point).superseded_by;
+        next.map_or(point, |next| self.longest_run(next))
+    }
+
     pub(super) fn label(&self, point: PointId) -> String {
         self.ledger.lock().label(point)
     }
@@ -310,6 +318,7 @@ impl Claims {
             let nodes = Vec::from_iter(storage.layout.nodes.iter().chain(unused).cloned());
             self.oracle.given_up(point.to_bytes(), &nodes);
         }
+        self.note_superseded(ledger, change, after);
         for (id, deleted) in &after.retention.deleted {
             if !is_takeover && !before.retention.deleted.contains_key(id) {
                 self.check_deletion(ledger, deleted, before, after);
@@ -360,6 +369,17 @@ impl Claims {
             }
         }
         change.into_iter().for_each(|change| self.note_rare_states(change, before, after));
+    }
+
+    fn note_superseded(&self, ledger: &mut Ledger, change: Option<&Change>, after: &State) {
+        let Some(Change::Retention(change)) = change else { return };
+        let RetentionChange::Supersede { runs } = &**change else { return };
+        for (old, new) in runs.iter().filter(|it| after.retention.removing.contains_key(&it.0)) {
+            self.recorder.reach("a run of WAL files gave way to a longer one");
+            let point = ledger.history(*old);
+            (point.superseded_by, point.is_deleted, point.deleted_ms) = (Some(*new), true, None);
+            self.oracle.deleted(old.to_bytes());
+        }
     }
 
     fn committed(&self, ledger: &mut Ledger, id: PointId, state: &State) {

@@ -356,6 +356,14 @@ impl World {
         &self,
         point: PointId,
     ) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
+        self.read_file(point, "").await
+    }
+
+    pub(super) async fn read_file(
+        &self,
+        point: PointId,
+        file: &str,
+    ) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
         let request = rpc::ReadAccessRequest { point_id: point.to_string(), ..Default::default() };
         let access = self.ask(method!(OperatorClient::read_access), request).await?;
         let (_layout, seen) = watch::channel(Layout::try_from(&access.layout.unwrap_or_default())?);
@@ -372,7 +380,7 @@ impl World {
         let keys = DomainKeys::try_from(&access.keys.unwrap_or_default())?;
         let sealer =
             Sealer::new(Arc::new(keys), WriterId::of(self.coordinators.fabric(), "operator"));
-        Ok(read_back(&store, &sealer, access.point.unwrap_or_default().manifest_id.parse()?)
+        Ok(read_back(&store, &sealer, access.point.unwrap_or_default().manifest_id.parse()?, file)
             .await?)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use outrider_postgres::{LogEntry, SegmentRun, WalPosition, fingerprint};
 use outrider_proto::ids::{JobId, PointId};
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
@@ -58,6 +59,18 @@ fn content(source: Source, segment: usize) -> Vec<u8> {
     }
 }
 
+/// Every fourth segment has none, as from an agent of version 0.3. That also keeps runs short.
+fn entry(segment: usize) -> Option<LogEntry> {
+    let run = SegmentRun {
+        system: 1,
+        start: WalPosition { timeline: 1, lsn: (segment * SEGMENT_BYTES) as u64 },
+        segment_bytes: SEGMENT_BYTES as u64,
+        segments: vec![(fingerprint(&content(Source::Wal, segment)), (0, 0))],
+        ..SegmentRun::default()
+    };
+    (!segment.is_multiple_of(4)).then_some(LogEntry::Run(run))
+}
+
 impl World {
     pub(super) async fn send(&self, source: Source) -> Result<(), Status> {
         let segment = self.database.archived.borrow().len();
@@ -77,18 +90,26 @@ impl World {
             machine.claims.backup_began(machine.points.lock()[&job], sent);
             Ok(bytes.into())
         });
+        let entry = entry(segment).filter(|_| source == Source::Wal);
         let request = rpc::OpenStreamRequest {
             name: name.to_owned(),
             has_command: false,
             start_job: true,
             wal_file: file.clone(),
+            log: entry.as_ref().map(LogEntry::to_json).unwrap_or_default(),
             ..Default::default()
         };
         let open = self.call((Role::Node, host), method!(StreamsClient::open_stream), request);
-        let pushed =
-            agent.streams.get().ok_or_else(stopped)?.push(open, (&file, None, None), input.boxed());
+        let pushed = agent.streams.get().ok_or_else(stopped)?.push(
+            open,
+            (&file, entry, None),
+            input.boxed(),
+        );
         let (job, answer) = pushed.await.map_err(|(refusal, _)| refusal)?;
-        created.send(job.parse().expect("a job")).ok();
+        // A file that the archive has gets no job.
+        if let Ok(job) = job.parse() {
+            created.send(job).ok();
+        }
         let answer = timeout(SEND_TIMEOUT, answer).await.ok().and_then(Result::ok);
         let stored = answer.ok_or_else(stopped)?.map_err(|why| Status::aborted(why.to_string()))?;
         if source == Source::Wal {
@@ -107,11 +128,15 @@ impl World {
                 self.call((Role::Node, GUEST), method!(StreamsClient::read_stream), request).await;
             let found = access.map(|access| access.point.map(|point| point.point_id));
             let read = match &found {
-                Ok(Some(id)) => self.read(id.parse().expect("a point")).await.ok(),
+                Ok(Some(id)) => {
+                    self.read_file(id.parse().expect("a point"), &segment_name(segment)).await.ok()
+                }
                 _ => None,
             };
             let sent = digest_of(&content(Source::Wal, segment));
-            if read != Some(vec![sent]) && self.intact_points().contains(&point) {
+            if read != Some(vec![sent])
+                && self.intact_points().contains(&self.claims.longest_run(point))
+            {
                 let text = format!("segment {segment} is answered with {found:?}");
                 self.recorder.fail("a guest gets each archived WAL file back", text);
             }
