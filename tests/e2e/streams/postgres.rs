@@ -1,5 +1,6 @@
 //! A real PostgreSQL is recovered to a named moment, and its rows are counted.
 
+mod mishaps;
 mod random;
 
 use std::os::unix::process::CommandExt;
@@ -14,6 +15,7 @@ use outrider_tests::{Plan, eventually};
 use super::{GUEST, Site, join, succeed};
 use crate::console::browser::{log_in, picture};
 use crate::console::http::{console, user};
+use crate::docs::reader::Reader;
 
 const NOBODY: u32 = 65534;
 const FUNCTIONS: &str = r#"
@@ -112,6 +114,29 @@ impl Drop for Database {
 
 fn is_root() -> bool {
     rustix::process::geteuid().is_root()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_guide_leads_to_a_scheduled_test_restore_and_to_a_recovery() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    let moment = database.sh("echo 'archive_timeout = 5min' >>live/postgresql.conf
+        pg_ctl -s -D live reload; work; sql 'select now()'; work");
+    let reader = Reader(vec![("/srv/recovered", "back".into()), ("2026-12-24T17:55", moment)]);
+    let [set_up, recover] =
+        ["Set up", "Recover"].map(|it| reader.commands("guides/postgresql.md", it));
+    site.sh(&format!("{FUNCTIONS}\noutrider group remove databases --keep-points\n{set_up}"));
+    eventually("the schedule has tested it", async || {
+        let jobs = format!("{:?}", site.fabric.operator.jobs("main").await);
+        jobs.contains("and opened").then_some(()).ok_or(jobs)
+    })
+    .await;
+    let found = database.sh(&format!(
+        r#"outrider() {{ command outrider "$@" --agent socket; }}
+        {{ {recover}
+        }} >back.log 2>&1; export PGPORT=5433; await 'select true'; count"#
+    ));
+    assert_eq!(found, "200|t");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,6 +27,8 @@ enum Event {
     RecoveryInPlace,
     Switchover,
     Failover,
+    FormerPrimaryBoots,
+    ReplacementCalledOff,
     Expiry,
     Kill,
 }
@@ -94,7 +96,9 @@ impl Story {
                 self.prepare_any_moment();
                 self.write();
                 let work = format!("sql 'insert into t values (-1)'; {SWITCH}; archived");
-                format!("export PGPORT=5433; open next; {work}; stop next; rm -r next")
+                self.database.sh(&format!("export PGPORT=5433; open next; {work}"));
+                self.write();
+                format!("export PGPORT=5433; {work}; stop next; rm -r next")
             }
             Event::RecoveryInPlace => {
                 self.write();
@@ -106,6 +110,28 @@ impl Story {
                 self.write();
                 let mode = if matches!(event, Event::Failover) { "immediate" } else { "fast" };
                 format!("archived; pg_ctl -s -D live -m {mode} stop; {PROMOTE}")
+            }
+            Event::FormerPrimaryBoots => {
+                self.database.sh(&format!("{REPLICA}; archived"));
+                self.write();
+                self.database.sh(&format!("archived; stop live; cp -a live old; {PROMOTE}"));
+                self.write_and_archive();
+                self.write();
+                "PGPORT=5433 start old; pg_ctl -s -D old stop; rm -r old".to_owned()
+            }
+            Event::ReplacementCalledOff => {
+                self.write();
+                self.prepare_any_moment();
+                self.database.sh("stop live; open next");
+                self.write_and_archive();
+                if self.rng.random() {
+                    self.database.base_backup().await;
+                }
+                self.write_and_archive();
+                self.write();
+                self.database.sh("stop next; rm -r next; start live");
+                self.write();
+                return self.database.base_backup().await;
             }
             Event::Expiry => {
                 self.database.base_backup().await;
@@ -168,7 +194,8 @@ impl Story {
         }
         for (time, _) in hidden.iter().take(CHECKS_PER_ROUND) {
             let recover = format!("outrider postgres recover --name main --to {time} none");
-            self.database.site.fails(&recover, "cannot be recovered");
+            let reasons = "cannot be recovered|which server was production";
+            self.database.site.sh(&format!("(! {recover} 2>&1) | grep -E '{reasons}'"));
         }
     }
 }
@@ -196,6 +223,8 @@ async fn each_moment_in_a_window_recovers_the_rows_that_were_committed_by_then()
             RecoveryInPlace,
             Switchover,
             Failover,
+            FormerPrimaryBoots,
+            ReplacementCalledOff,
             Expiry,
             Kill,
         ];

@@ -1,0 +1,95 @@
+//! What happens to a database between its base backup and its recovery.
+
+use outrider_format::segment::SegmentKind;
+use outrider_tests::command::done;
+use outrider_tests::corruption::corrupt;
+use outrider_tests::eventually;
+
+use super::Database;
+
+const RECOVER: &str = "outrider postgres recover --name main";
+
+impl Database {
+    fn count_at(&self, options: &str) -> String {
+        self.sh(&format!(
+            "export PGPORT=5433; prepare back --to {options}; open back; count
+            stop back; rm -r back"
+        ))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
+    let Some(database) = Database::start().await else { return };
+    let moment = database.sh("work; prepare new --to latest --keep-archiving; stop live
+        open new; work; sql 'select now()'; work; stop new
+        start live; pg_ctl -s -D live stop");
+    assert_eq!(database.count_at("latest"), "400|t", "the old server has only booted");
+    database.sh("start live; work");
+    for to in [&moment, "latest"] {
+        database.site.fails(&format!("{RECOVER} --to '{to}' none"), "timeline 2 has");
+    }
+    database.base_backup().await;
+    assert_eq!(database.count_at(&format!("'{moment}' --timeline 2")), "300|t");
+    database.sh("prepare copy --to latest --keep-archiving; export PGPORT=5433; open copy; work");
+    database.site.fails(&format!("{RECOVER} --to latest none"), "timeline 3 has");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_spares_production_and_ends_where_the_log_is_incomplete() {
+    let Some(database) = Database::start().await else { return };
+    let show = "sql 'show archive_mode'; sql 'show max_logical_replication_workers'";
+    let copy = format!("work; prepare copy --to latest; stop live; open copy; {show}");
+    assert_eq!(database.sh(&copy), "off\n0");
+    database.base_backup().await;
+    let new = format!("prepare new --to latest --keep-archiving; stop copy; open new; {show}");
+    assert_eq!(database.sh(&new), "on\n4");
+    database.base_backup().await;
+
+    let moment = database.sh("work; pg_ctl -s -D new stop
+        minimal='-c wal_level=minimal -c archive_mode=off -c max_wal_senders=0'
+        pg_ctl -s -D new -l new.log -o \"$minimal\" start; pg_ctl -s -D new stop
+        start new; work; sql 'select now()'; work");
+    database.site.fabric.alarm("wal-gap").await;
+    database.site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
+    assert_eq!(database.count_at("latest"), "300|t");
+
+    database.base_backup().await;
+    database.sh(r#"mkdir space; sql "create tablespace s location '$PWD/space'"; work"#);
+    database.site.fails(&format!("{RECOVER} --to latest none"), "which is not empty");
+    assert!(!database.site.path("none").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_file_leaves_the_earlier_ones_of_its_run_in_the_window() {
+    let Some(database) = Database::start().await else { return };
+    let fabric = &database.site.fabric;
+    let runs = async || fabric.operator.points("main.wal").await;
+    // Counting writes WAL, too.
+    let rows = database.sh("work; count");
+    let first = loop {
+        database.sh("sql 'select txid_current()'; sql 'select pg_switch_wal()'; archived");
+        if let Some(run) = runs().await.pop().filter(|it| !it.log.contains("earlier_ms")) {
+            break run.point_id;
+        }
+    };
+    let windows = || done(fabric, &["postgres", "status", "--name", "main"])["windows"].clone();
+    let before = windows();
+    // No other record is as large as that of these random bytes.
+    database.sh(r#"bytes="string_agg(uuid_send(gen_random_uuid()), '')"
+        sql "select pg_logical_emit_message(true, '', $bytes) from generate_series(1, 50000)"
+        work"#);
+    eventually("the run is superseded", async || {
+        let is_gone = runs().await.iter().all(|it| it.point_id != first);
+        is_gone.then_some(()).ok_or_else(|| first.clone())
+    })
+    .await;
+    assert_eq!(corrupt(&fabric.storage_dir(0), SegmentKind::Data, 700_000), 1);
+    assert_eq!(fabric.operator.cli(&["storage", "verify"]).code, Some(1));
+    eventually("the window ends with the last intact file", async || {
+        let now = windows();
+        (now == before).then_some(()).ok_or_else(|| now.to_string())
+    })
+    .await;
+    assert_eq!(database.count_at("latest"), rows);
+}
