@@ -218,7 +218,12 @@ impl PendingOperation {
         if json {
             output::result(ok, &StandbyList::from(&list));
         } else {
-            list.standbys.iter().for_each(|it| println!("{}", output::plain(&outcome(it, &id))));
+            for standby in &list.standbys {
+                println!("{}", output::plain(&outcome(standby, &id)));
+                for warning in result_of(standby, &id).into_iter().flat_map(|it| &it.warnings) {
+                    println!("  warning: {}", output::plain(warning));
+                }
+            }
             for rpc::SkippedStandby { name, reason } in &list.skipped {
                 println!("{}", output::plain(&format!("{name}: skipped: {reason}")));
             }
@@ -273,7 +278,8 @@ async fn show_plans(
 }
 
 fn outcome(standby: &rpc::Standby, id: &str) -> String {
-    let text = match (result_of(standby, id), step_of(standby, id)) {
+    let bare = |it: &rpc::StandbyResult| rpc::StandbyResult { warnings: Vec::new(), ..it.clone() };
+    let text = match (&result_of(standby, id).map(bare), step_of(standby, id)) {
         (Some(result), _) if !result.failure.is_empty() && !standby.remedy.is_empty() => {
             format!("{}; {}", super::sentence(result), standby.remedy)
         }
