@@ -1,6 +1,8 @@
 //! A switch of sides is planned, changes only data, and leaves a side running when it fails.
 
-use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, NicSetup, VmSetup, VmState};
+use outrider_lab::{
+    DiskSource, Fault, FaultKind, GuestWrite, HostSetup, MigrationKind, NicSetup, VmSetup, VmState,
+};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, text};
 use outrider_tests::eventually;
@@ -9,6 +11,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
+
+const NO_START: u64 = 2;
 
 fn empty(mib: u64) -> DiskSource {
     DiskSource::Empty { size: mib * MIB, block_size: 1 << 20 }
@@ -118,8 +122,10 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host() {
-    let mut sites = Sites::with_standby("").await;
+    let mut sites = Sites::with_hosts(vec!["alpha".into(), "beta".into()]).await;
     let fabric = &sites.fabric;
+    run(fabric, "standby enable gold --to-host dr1");
+    sites.assert_follows(1).await;
     fabric.vm("new", "alpha", 4 * MIB).await;
     fabric.vm("template", "alpha", 4 * MIB).await;
     holds(fabric, "template", &fabric.operator.backed_up("template", BackupKind::Full).await).await;
@@ -153,6 +159,47 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     assert!(content(&back) == content(&running[0]));
     holds(fabric, "web", &fabric.operator.backed_up("web", BackupKind::Incremental).await).await;
     assert_eq!(fabric.operator.points("web").await.len(), 5);
+
+    fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it returns");
+    fabric.alarm("split-brain").await;
+    eventually("the lost original no longer starts with its host", async || {
+        let action = fabric.seen("web").await.start_action;
+        if action == NO_START { Ok(()) } else { Err(action.to_string()) }
+    })
+    .await;
+    assert_ne!(third.lab.vm("web").await.expect("a VM").start_action, NO_START);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_is_tested_together_on_the_named_switch_but_never_on_its_own() {
+    let sites = Sites::start().await;
+    let (fabric, lab) = (&sites.fabric, &sites.second.lab);
+    let switches = Some(vec!["External".into(), "Lab".into()]);
+    lab.set_up_host("dr1", HostSetup { switches, ..HostSetup::default() }).await.expect("set up");
+    fabric.vm("db", "alpha", 4 * MIB).await;
+    let enable = "standby enable gold --to-host dr1 --start-order db,web --test-network";
+    run(fabric, &format!("{enable} External"));
+    for vm in ["db", "web"] {
+        let setup = VmSetup { nics: vec![NicSetup::on("External")], ..VmSetup::default() };
+        fabric.lab.set_up_vm(vm, setup).await.expect("set up");
+        holds(fabric, vm, &fabric.operator.backed_up(vm, BackupKind::Full).await).await;
+    }
+    refuses(fabric, "standby test --group gold", "its production network");
+    run(fabric, &format!("{enable} Lab"));
+    run(fabric, "standby update --group gold");
+    let said = run(fabric, "standby test --group gold").to_string();
+    assert!(!said.contains("could not reach"), "{said}");
+
+    // The first VM runs on while the second one waits for its turn.
+    let map = fabric.dir().join("map.csv");
+    std::fs::write(&map, "vm,order,delay\ndb,1,\nweb,2,1h\n").expect("written");
+    cli(fabric, &["standby", "test", "--timeout=1s", "--map", text(&map)]);
+    let tested = eventually("it runs", async || {
+        let mut vms = lab.state().await.expect("a state").vms.into_iter();
+        vms.find(|it| it.enabled_state == RUNNING).ok_or_else(String::new)
+    })
+    .await;
+    assert_eq!(tested.nics, [(fabric.seen("db").await.nics[0].0.clone(), Some("Lab".into()))]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
