@@ -119,16 +119,35 @@ async fn the_live_demo_migrates_vms_beside_its_console_until_it_is_stopped() {
         .spawn()
         .expect("it starts");
     for part in [
+        "The first backup",
         "the backups of",
+        "PostgreSQL",
         "log in as demo with the password",
         "files-01 migrated from hv-1 to hv-2; its backup: completed",
     ] {
-        outrider_tests::eventually(part, async || {
+        // Each stage is many jobs.
+        outrider_tests::wait::within(4 * outrider_tests::wait::DEADLINE, part, async || {
             let printed = std::fs::read_to_string(output.path()).expect("text");
             if printed.contains(part) { Ok(()) } else { Err(printed) }
         })
         .await;
     }
+    let has_postgres = Path::new("/usr/lib/postgresql").exists();
+    let list = |kind: &str| {
+        let script = format!(". ./*/env; \"$0\" vm list --json --kind {kind}");
+        let mut shell = Command::new("bash");
+        shell.args(["-c", &script]).arg(outrider_tests::binary::outrider());
+        let listed = shell.current_dir(&folder).output().expect("a shell").stdout;
+        let listed: serde_json::Value = serde_json::from_slice(&listed).expect("JSON");
+        let all = listed["vms"].as_array().expect("a list");
+        all.iter().filter(|it| it["condition"] == "protected").count()
+    };
+    outrider_tests::eventually("each kind is protected, one VM with its guest", async || {
+        let counts = ["vm", "machine", "stream", "database"].map(list);
+        let is_complete = counts[..3] == [4, 2, 1] && counts[3] >= usize::from(has_postgres);
+        is_complete.then_some(()).ok_or(format!("{counts:?}"))
+    })
+    .await;
     let pid = demo
         .id()
         .and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed()))
