@@ -75,8 +75,21 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     assert_eq!(browser.script(restores), Ok(json!(1)));
     picture(&browser, "kinds");
 
+    browser.press("Add a PostgreSQL database").await;
+    browser.fill("name", "shop").await;
+    browser.shows("postgres archive --name shop %p").await;
+    picture(&browser, "add-database");
+    browser.press("Close").await;
     browser.press("main").await;
-    browser.shows("postgres recover --name main --to").await;
+    browser.click("//*[@class='title']//button[.='Restore']").await;
+    browser.shows("postgres recover --name main --to latest").await;
+    picture(&browser, "recover-database");
+    browser.press("Close").await;
+
+    browser.visit("restore/web");
+    browser.shows("As a new VM").await;
+    let hosts = "return document.querySelector('select[name=host]').textContent";
+    assert_eq!(browser.script(hosts), Ok(json!("alpha")), "a guest runs no VMs");
 
     browser.visit("vms/dump");
     assert!(browser.shows("dump stream").await.contains("--to -"));

@@ -97,6 +97,11 @@ export function offers(/** @type {{ actions: string[] }} */ subject, name) {
   return Boolean(subject?.actions.includes(name));
 }
 
+/** Whether a VM can be restored on this host now. */
+export function runsVms(/** @type {Api.Host} */ host) {
+  return host.state.startsWith("up") && host.hypervisor !== "none";
+}
+
 /** Marks what is not a VM. */
 export function kindTag({ kind = "" }) {
   return kind && kind !== "vm" && [" ", h("span", { class: "tag" }, word("workload", kind))];

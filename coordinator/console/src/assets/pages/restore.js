@@ -5,7 +5,7 @@ import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, duration } from "../format.js";
 import { jobPage } from "../job-parts.js";
-import { badge, diskName, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, restoreTabs, unusualChange } from "../parts.js";
+import { badge, diskName, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, restoreTabs, runsVms, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
 import { restoreEffects } from "../restore-effects.js";
 import { t } from "../texts.js";
@@ -28,6 +28,7 @@ export const restore = definePage({
     if (data.points.length === 0) return [title, h("p", null, t("noPoints"))];
     // The hints about a lost stream lead here, too.
     if (!data.points[0].actions.includes("restore_disk")) location.replace(`#/vms/${encodeURIComponent(wanted)}`);
+    if (!data.points.some((one) => one.actions.includes("restore_vm"))) mode = "disk";
     const change = data.vm?.unusual_change;
     const point = pointSelect(data.points, query.get("point") ?? change?.held_point_id ?? data.latest_point_id);
     const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
@@ -41,9 +42,9 @@ function offers(/** @type {Api.Host[]} */ hosts, name, feature) {
   return hosts.some((host) => host.name === name && host.features.includes(feature));
 }
 
-/** The hosts that are up. Chosen is the one where the VM ran last, or else one of its cluster. */
+/** The hypervisors that are up. Chosen is the one where the VM ran last, or else one of its cluster. */
 function hostSelect(/** @type {RestoreSubject} */ { vm, points, hosts }) {
-  const up = hosts.filter((host) => host.state.startsWith("up"));
+  const up = hosts.filter(runsVms);
   const last = vm?.host || points[0].hosts.at(-1);
   const chosen = up.find((host) => host.name === last) ?? up.find((host) => points[0].vm.startsWith(`${host.realm}/`));
   return h("select", { name: "host", required: true }, up.map((host) => h("option", { value: host.name, selected: host === chosen }, host.name)));
@@ -64,12 +65,15 @@ function starter(button, refused, call) {
 }
 
 function vmForm(/** @type {RestoreSubject} */ subject, instant) {
-  const { vm, name, point, lost, hosts } = subject;
+  const { vm, name, point, hosts } = subject;
+  // A machine comes back only as a new VM.
+  const isVm = subject.points.some((one) => one.actions.includes("restore_in_place"));
+  const lost = subject.lost && isVm;
   const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
   const host = hostSelect(subject);
   const original = input("radio", "place", { value: lost ? "original" : "replace", checked: lost });
   const copy = input("radio", "place", { value: "copy", checked: !lost });
-  const newName = input("text", "name", { required: true, maxlength: 100, value: t("copyOf", { vm: name }) });
+  const newName = input("text", "name", { required: true, maxlength: 100, value: t("copyOf", { vm: isVm ? name : name.split(":").at(-1) }) });
   const typed = input("text", "confirm");
   const [start, connect, role, checkpoints, boot, discard, keep] = ["start", "connect", "role", "checkpoints", "boot", "discard", "keep"].map((key) => input("checkbox", key));
   const [folder, network, checkpoint] = ["folder", "switch", "checkpoint"].map((key) => input("text", key));
@@ -127,7 +131,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     }
     show();
   };
-  const places = [option(original, lost ? t("restore.original") : t("inPlace"), lost ? t("restore.originalHint") : t("restore.inPlaceHint", { host: vm.host })), option(copy, t("restore.copy"), t("restore.copyHint"))];
+  const places = [isVm && option(original, lost ? t("restore.original") : t("inPlace"), lost ? t("restore.originalHint") : t("restore.inPlaceHint", { host: vm.host })), option(copy, t("restore.copy"), t("restore.copyHint"))];
   const advanced = [
     field(t("restore.folder"), folder),
     field(t("restore.switch"), network),

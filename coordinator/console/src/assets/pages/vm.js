@@ -2,6 +2,7 @@
 
 import { ask, query as toQuery } from "../api.js";
 import { calendar, firstDay } from "../calendar.js";
+import { recoverDatabase } from "../database.js";
 import { h } from "../dom.js";
 import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
@@ -50,9 +51,10 @@ export const vm = definePage({
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
     const hasDisks = found && found.disks.length + found.excluded_disks.length > 0;
     const onlyDisk = found?.disks.length === 1 && found.excluded_disks.length === 0 && found.disks[0];
+    const replays = offers(found, "replay_log");
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), replays && may("restore-operator") && action(t("restore"), () => recoverDatabase(found), { kind: "primary" }), !replays && offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
       found?.unusual_change && changeNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
@@ -66,7 +68,7 @@ export const vm = definePage({
           hasDisks && found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
-      points.length > 0 && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
+      points.length > 0 && !replays && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
       found && vmRecovery(found),
       found && windowCard(found),
       h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),

@@ -1,6 +1,7 @@
 // All workloads.
 
 import { ask, query as toQuery } from "../api.js";
+import { addDatabase } from "../database.js";
 import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
 import { bytes } from "../format.js";
@@ -59,7 +60,7 @@ export const vms = definePage({
       { title: "", cell: (vm) => recoverLink(vm) },
     ];
     return [
-      pageTitle(t("vms")),
+      pageTitle(t("vms"), may("admin") && [action(t("addMachine"), async () => (await import("../join.js")).addGuest()), action(t("addDatabase"), addDatabase)]),
       filterForm(
         query,
         filters,

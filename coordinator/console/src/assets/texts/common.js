@@ -201,6 +201,8 @@ addTexts({
   "remedy.hasLeft": ["It has left the group", "Sie hat die Gruppe verlassen", "它已离开该组"],
   "remedy.acceptIncomplete": ["Accept incomplete backups", "Unvollständige Sicherungen akzeptieren", "接受不完整的备份"],
   diskNumber: ["Disk {n}", "Datenträger {n}", "磁盘 {n}"],
+  addDatabase: ["Add a PostgreSQL database", "PostgreSQL-Datenbank hinzufügen", "添加 PostgreSQL 数据库"],
+  addMachine: ["Add a machine", "Rechner hinzufügen", "添加计算机"],
   clearChange: ["Clear the unusual change", "Ungewöhnliche Änderung aufheben", "清除异常变更"],
   unusualChange: ["Unusual change: it wrote {bytes} more incompressible data than usual. The last recovery point before that, of {time}, is held.", "Ungewöhnliche Änderung: Sie hat {bytes} mehr nicht komprimierbare Daten geschrieben als üblich. Der letzte Wiederherstellungspunkt davor, vom {time}, wird aufbewahrt.", "异常变更：写入的不可压缩数据比平时多 {bytes}。此前最后一个恢复点（{time}）已被保留。"],
   "condition.unusual-change": ["Unusual change", "Ungewöhnliche Änderung", "异常变更"],
