@@ -25,6 +25,14 @@ const SYNONYMS: [[&str; 2]; 2] = [["add", "create"], ["list", "ls"]];
 
 /// Parses a command line. One that is valid as written keeps its meaning.
 pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
+    if let Some(command) = outrider_cli_data::Command::of_postgres(line) {
+        return Ok(Cli {
+            command: super::Command::Data(command.into()),
+            json: false,
+            #[cfg(feature = "demo")]
+            demo_clock: None,
+        });
+    }
     // Only the second attempt pays for the help and the definition of every command.
     Cli::try_parse_from(line).or_else(|error| {
         // Clap reads a name such as `-host` as `-h`.

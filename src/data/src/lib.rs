@@ -65,6 +65,16 @@ pub enum Command {
 }
 
 impl Command {
+    /// Parses a valid line of `outrider postgres` without defining all other commands. A server runs
+    /// one for each WAL file.
+    #[must_use]
+    pub fn of_postgres(line: &[std::ffi::OsString]) -> Option<Self> {
+        line.get(1).filter(|noun| *noun == "postgres")?;
+        let parser = postgres::Command::augment_subcommands(clap::Command::new("postgres"));
+        let matches = parser.try_get_matches_from(&line[1..]).ok()?;
+        clap::FromArgMatches::from_arg_matches(&matches).ok().map(Self::Postgres)
+    }
+
     /// The future is boxed, so that it is compiled in this crate and not in the binary.
     #[inline(never)]
     pub fn run(self, json: bool) -> LocalBoxFuture<'static, CommandResult> {
