@@ -204,6 +204,10 @@ fn a_former_primary_that_boots_counts_only_if_it_commits() {
     assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 20), (28, 50)], vec![20, 30, 50]));
     s.restart(&old, true);
     assert_eq!([None, Some(45)].map(|it| s.choices(it, None)), [["1", "2"]; 2]);
+    for (_, entry, is_usable) in &mut s.points {
+        *is_usable = entry.run().is_none_or(|run| run.start.timeline == 1);
+    }
+    assert_eq!(s.choices(Some(45), None), ["1"], "damage does not hide the other server");
 }
 
 #[test]

@@ -134,5 +134,9 @@ fn describe(branch: &BranchSpan) -> String {
         0 => "no commit".to_owned(),
         at_ms => format!("last commit {}", output::exact_time(at_ms)),
     };
-    format!("timeline {} has {from} to {until} ({commit})", branch.timeline)
+    let pauses = branch.pauses_unix_ms.iter().map(|(from, until)| {
+        format!("down or idle from {} to {}", output::exact_time(*from), output::exact_time(*until))
+    });
+    let notes = Vec::from_iter(pauses.chain([commit])).join(", ");
+    format!("timeline {} has {from} to {until} ({notes})", branch.timeline)
 }

@@ -32,6 +32,8 @@ pub struct BranchSpan {
     pub until_unix_ms: u64,
     /// 0: it has none.
     pub last_commit_unix_ms: u64,
+    /// Between each two of these times it was down or idle, while another server ran.
+    pub pauses_unix_ms: Vec<(u64, u64)>,
 }
 
 impl Branch {
@@ -191,8 +193,13 @@ impl WalArchive {
 
     /// Derives what depends on other branches and on the base backups.
     pub(super) fn compare_branches(&mut self) {
-        let lives = self.lives();
-        for at in 0..lives.len() {
+        let mut lives = self.lives();
+        // These show a server, too, although they are on no branch.
+        let unusable = self.unusable.iter().filter_map(|it| it.run());
+        lives.extend(unusable.map(|it| it.first_ms..=it.until_ms));
+        let alone = self.bases.iter().filter(|base| base.place.is_none());
+        lives.extend(alone.map(|it| it.backup.consistent_ms..=it.backup.consistent_ms));
+        for at in 0..self.branches.len() {
             self.branches[at].spans = self.spans(at);
             self.branches[at].pauses.retain(|pause| {
                 lives
@@ -253,6 +260,7 @@ impl WalArchive {
                 from_unix_ms: branch.spans.iter().map(|it| *it.start()).min().unwrap_or(0),
                 until_unix_ms: branch.until_ms,
                 last_commit_unix_ms: branch.last_commit_ms(),
+                pauses_unix_ms: branch.pauses.clone(),
             }
         }));
         all.sort_by_key(|it| it.from_unix_ms);

@@ -122,9 +122,10 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
 }
 
 fn undecided(branches: &[BranchSpan]) -> CommandError {
-    let choices = Vec::from_iter(branches.iter().map(super::describe));
-    CommandError::refused("the log does not show which server was production")
-        .because(choices.join("; "))
+    let error = CommandError::refused("the log does not show which server was production");
+    branches
+        .iter()
+        .fold(error, |error, it| error.because(super::describe(it)))
         .hint("Choose with --timeline, and check the rows before you use them.")
 }
 
@@ -133,6 +134,9 @@ fn outside(args: &Recover, to_ms: Option<u64>, status: &DatabaseStatus) -> Comma
     let along = args.timeline.as_ref().map_or(String::new(), |it| format!(" on timeline {it}"));
     let name = &args.database.name;
     let error = CommandError::refused(format!("{name:?} cannot be recovered{moment}{along}"));
+    if args.timeline.is_some() {
+        return error.hint("Without --timeline, the command lists the timelines or the windows.");
+    }
     let windows = Vec::from_iter(status.windows.iter().map(|window| {
         let (from, until) = (exact_time(window.from_unix_ms), exact_time(window.until_unix_ms));
         match window.target.as_str() {
