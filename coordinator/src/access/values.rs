@@ -164,12 +164,16 @@ fn differences(old: &Settings, new: &Settings) -> Vec<String> {
             {
                 return None;
             }
+            [Plain(old), Plain(new)] if place.1.ends_with("_ms") => {
+                format!("{} -> {}", duration(old), duration(new))
+            }
             [Plain(old), Plain(new)] => change(old, new),
             [Plain(old) | Hidden(old), _] if is_blank(old) => "set".to_owned(),
             [_, Plain(new) | Hidden(new)] if is_blank(new) => "removed".to_owned(),
             _ => "replaced".to_owned(),
         };
-        Some(format!("{} {}: {change}", place.0, place.1).replace(char::is_control, " "))
+        let key = place.1.trim_end_matches("_ms");
+        Some(format!("{} {key}: {change}", place.0).replace(char::is_control, " "))
     });
     let mut shown: Vec<String> = lines.by_ref().take(MAX_LINES).collect();
     shown.extend(Some(lines.count()).filter(|more| *more > 0).map(|more| format!("{more} more")));
@@ -187,6 +191,10 @@ fn change(old: &Value, new: &Value) -> String {
         return format!("removed {}, added {}", only(old, new), only(new, old));
     }
     format!("{} -> {}", text(old), text(new))
+}
+
+fn duration(ms: &Value) -> String {
+    ms.as_u64().filter(|ms| *ms > 0).map_or_else(|| text(ms), outrider_settings::value::period)
 }
 
 fn text(value: &Value) -> String {

@@ -32,7 +32,7 @@ pub(crate) fn announce(point: Option<&rpc::Point>) {
 pub(crate) fn using(point: &rpc::Point) -> String {
     let vm = outrider_proto::model::vm_key("Point", point.vm.as_ref());
     format!(
-        "using recovery point {} of VM {:?} ({}), taken {}",
+        "using recovery point {} of {:?} ({}), taken {}",
         point.point_id,
         point.vm_name,
         vm.map(|vm| outrider_terminal::output::plain(&vm.to_string()).into_owned())

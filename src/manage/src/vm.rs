@@ -305,6 +305,7 @@ async fn list(
         output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });
         return Ok(ExitCode::SUCCESS);
     }
+    vms.sort_by_cached_key(|vm| vm.name.to_lowercase());
     let rows = vms.iter().map(|vm| row(vm, age));
     println!("{}", output::right(output::table(HEADERS, rows.collect()), &[5, 7]));
     Ok(ExitCode::SUCCESS)

@@ -188,7 +188,8 @@ pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> 
     let found = vm(state, text);
     if matches!(found, Err(NameError::UnknownVm(_))) {
         let wanted = text.trim().to_lowercase();
-        if let Some(vm) = state.vms.values().find(|vm| vm.name.to_lowercase() == wanted) {
+        let similar = [outrider_proto::source::guest_name(None, &wanted), wanted];
+        if let Some(vm) = state.vms.values().find(|vm| similar.contains(&vm.name.to_lowercase())) {
             return Err(NameError::SimilarVm { name: text.to_owned(), similar: vm.name.clone() });
         }
     }
