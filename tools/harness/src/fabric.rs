@@ -128,6 +128,7 @@ impl FabricPlan {
         };
         for id in 1..=self.replicas {
             let mut more = self.coordinator.clone();
+            more.insert("zone".into(), text(format!("zone-s{id}")));
             let listen = if id == 1 { console } else { unused()? };
             more.insert("console".into(), table([("listen", text(listen))]).into());
             add(Role::Coordinator, &coordinator_name(id), &|member| {
