@@ -148,7 +148,7 @@ async fn from_outrider_up_to_a_protected_vm_a_mail_alert_and_a_restored_file_by_
 
     let browser = Browser::open(1280, 900, false);
     create_administrator(&browser, link).await;
-    browser.shows("1 host, 1 virtual machine").await;
+    browser.shows("1 host, 1 workload").await;
     picture(&browser, "first-day-guide");
     is_open_to_all(&browser, "guide");
     save_kit(&browser, dir, &site).await;

@@ -2,7 +2,7 @@
 
 import { dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
-import { moment } from "./format.js";
+import { instant } from "./format.js";
 import { badge, copyable, field, option } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/database.js";
@@ -10,7 +10,7 @@ import "./texts/database.js";
 /** A dialog whose `result()` follows its fields. */
 function guide(title, fields, result) {
   const shown = h("div", { "aria-live": "polite" }, result());
-  return dialog({ title, wide: true, content: [h("div", { oninput: () => fill(shown, result()) }, fields), shown] });
+  return dialog({ title, wide: true, content: [h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields), shown] });
 }
 
 export function addDatabase() {
@@ -35,7 +35,7 @@ export function recoverDatabase(/** @type {Api.Vm} */ { name, recovery }) {
     return [t("database.run"), copyable(`${recover}\npg_ctl -D ~/recovered${replaces.checked ? "" : " -o '-p 5433'"} start`)];
   };
   const fields = [
-    h("p", null, t("database.windows", { times: windows.map((one) => `${moment(one.from_unix_ms)} – ${moment(one.until_unix_ms)}`).join("; ") || t("none") })),
+    h("p", null, t("database.windows", { times: windows.map((one) => `${instant(one.from_unix_ms + 999)} – ${instant(one.until_unix_ms)}`).join("; ") || t("none") })),
     field(t("database.moment", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), time),
     option(replaces, t("database.replaces")),
   ];

@@ -54,6 +54,11 @@ export function moment(at) {
   return MOMENT.format(at);
 }
 
+/** With seconds. */
+export function instant(at) {
+  return new Date(at).toLocaleString(language, { dateStyle: "medium", timeStyle: "long", hourCycle: "h23" });
+}
+
 export function date(at) {
   return new Date(at).toLocaleDateString(language, { dateStyle: "medium" });
 }

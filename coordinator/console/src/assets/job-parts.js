@@ -30,7 +30,8 @@ export function updateJob(/** @type {Api.Job[]} */ jobs, /** @type {Api.Job} */ 
 
 /** "Backup", "Instant recovery". A leader of an older release sends no type. */
 export function jobType(/** @type {Api.Job} */ job) {
-  return word("type", job.type || job.kind);
+  const type = word("type", job.type || job.kind);
+  return job.type === "standby" && job.why ? `${type}: ${job.why.split(" ")[0]}` : type;
 }
 
 /** The VM, and the name or the off-site target that it goes to or comes from. */

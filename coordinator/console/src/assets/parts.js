@@ -121,8 +121,8 @@ export function diskName(/** @type {Api.Disk} */ disk, place) {
   // libvirt derives this alias from the name of the target device.
   const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
   const onBus = (slot, guid, controller, location) => (guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`);
-  const slot = disk.slot.replace(/^([0-9a-f-]{36})\\(\d+)\\(\d+)\\L$/i, onBus).replace(/^virtio-disk(\d+)$/, device);
-  return `${t("diskNumber", { n: place + 1 })} (${slot}) · ${bytes(disk.size_bytes)}`;
+  const slot = disk.slot.replace(/^([0-9a-f-]{36})\\(\d+)\\(\d+)\\[LD]$/i, onBus).replace(/^virtio-disk(\d+)$/, device);
+  return `${t("diskNumber", { n: place + 1 })} (${slot})${disk.size_bytes > 0 ? ` · ${bytes(disk.size_bytes)}` : ""}`;
 }
 
 /** The picture of a VM's screen in its last test restore, for as long as the host has it. */

@@ -25,11 +25,12 @@ async function loadAll(filters) {
 
 /**
  * `ticked` is the set of VM ids, which the tree changes; each change is an `input` event. `remark(vm)` stands beside a name.
- * With `lost`, VMs that no host has any more are a branch of their own.
+ * With `lost`, it lists only VMs, and those that no host has any more are a branch of their own.
  */
 export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost = false }) {
   /** Each check box, with the function that gives the VMs that it stands for, as far as they are fetched. */
   const boxes = new Map();
+  const kind = lost ? "vm" : "";
   const trouble = h("div");
   const count = h("span", { class: "quiet", "aria-live": "polite" });
   const update = () => {
@@ -81,7 +82,7 @@ export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost =
   };
 
   const small = hosts.reduce((sum, host) => sum + host.vms, 0) <= MAX_UNFOLDED_VMS;
-  const hostBranch = (host) => branch(host.name, t("vmCount", { n: host.vms }), async () => (await loadAll({ host: host.name })).filter((vm) => vm.condition !== "gone"), small);
+  const hostBranch = (host) => branch(host.name, !lost && t("vmCount", { n: host.vms }), async () => (await loadAll({ kind, host: host.name })).filter((vm) => vm.condition !== "gone"), small);
   const cluster = (realm) => {
     const members = hosts.filter((host) => host.realm === realm).sort((a, b) => compareNames(a.name, b.name));
     const branches = members.map(hostBranch);
@@ -90,12 +91,12 @@ export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost =
     const load = async () => (await Promise.all(branches.map((one) => one.load()))).flat();
     return h("li", null, option(checkBox(known, load), h("strong", null, realm)), h("ul", null, branches.map((one) => one.element)));
   };
-  const tree = h("ul", null, lost && branch(t("tree.lost"), null, () => loadAll({ condition: "gone" }), true).element, [...new Set(hosts.map((host) => host.realm))].sort(compareNames).map(cluster));
+  const tree = h("ul", null, lost && branch(t("tree.lost"), null, () => loadAll({ kind, condition: "gone" }), true).element, [...new Set(hosts.map((host) => host.realm))].sort(compareNames).map(cluster));
 
   const matches = h("ul", { hidden: true });
   const find = async () => {
     const search = box.value.trim();
-    const { vms } = search ? await ask("GET", `/vms${toQuery({ search, limit: MAX_MATCHES })}`) : { vms: [] };
+    const { vms } = search ? await ask("GET", `/vms${toQuery({ kind, search, limit: MAX_MATCHES })}`) : { vms: [] };
     if (search !== box.value.trim()) return;
     fill(matches, vms.length > 0 ? vms.map(leaf) : h("li", { class: "quiet" }, t("noRows")));
     [tree.hidden, matches.hidden] = [Boolean(search), !search];

@@ -27,7 +27,8 @@ pub(super) fn hosts(
     heard: &BTreeMap<String, u64>,
 ) -> Vec<rpc::Host> {
     let mut vms: BTreeMap<&str, u32> = BTreeMap::new();
-    for host in state.vms.values().filter_map(|vm| vm.host.as_deref()) {
+    let workloads = state.vms.iter().filter(|(key, _)| !key.is_log());
+    for host in workloads.filter_map(|(_, vm)| vm.host.as_deref()) {
         *vms.entry(host).or_default() += 1;
     }
     let mut jobs: BTreeMap<&str, u32> = BTreeMap::new();

@@ -6,7 +6,7 @@ import { confirm } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, zoned } from "../format.js";
 import { isOpen, jobTable, updateJob } from "../job-parts.js";
-import { action, badge, card, condition, empty, facts, kindTag, may, offers, menu, option, pageTitle, prose, restoreLink, vmName, when } from "../parts.js";
+import { action, badge, card, condition, empty, facts, kindTag, may, menu, option, pageTitle, prose, recoverLink, vmName, when } from "../parts.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
 import { definePage, frame } from "../routes.js";
@@ -163,7 +163,7 @@ function memberTable(/** @type {Api.Vm[]} */ vms) {
     ...recoveryColumns().slice(1),
     { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
     { title: t("host"), sort: (vm) => vm.host, cell: (vm) => vm.host || t("none") },
-    { title: "", cell: (vm) => offers(vm, "restore_vm") && restoreLink(vm.vm) },
+    { title: "", cell: (vm) => recoverLink(vm) },
   ];
   return table(columns, vms, { label: t("members"), key: (vm) => vm.vm });
 }

@@ -28,10 +28,11 @@ export const map = definePage({
   render({ hosts, jobs, moves, recent }) {
     if (hosts.length === 0) return [pageTitle(t("map")), firstSteps()];
     const running = new Map(jobs.filter(isOpen).map((job) => [job.vm, job]));
-    const realms = [...new Set(hosts.map(({ host }) => host.realm))].sort(compareNames);
+    const section = (host) => (host.hypervisor === "none" ? t("map.guests") : host.realm);
+    const realms = [...new Set(hosts.map(({ host }) => section(host)))].sort(compareNames);
     const ordered = hosts.toSorted((a, b) => compareNames(a.host.name, b.host.name));
     const isLarge = hosts.length > MAX_DETAILED_HOSTS;
-    const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, ordered.filter(({ host }) => host.realm === name).map((one) => hostCard(one, running, isLarge))));
+    const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, ordered.filter(({ host }) => section(host) === name).map((one) => hostCard(one, running, isLarge))));
     const legend = [["good", t("condition.protected")], ["busy", t("map.running")], ["warn", t("map.soon")], ["bad", t("map.now")]];
     animateMoves();
     return [
@@ -58,7 +59,7 @@ function hostCard(/** @type {Api.MappedHost} */ { host, vms: listed, total }, ru
 function tile(/** @type {Api.MappedVm} */ vm, /** @type {Api.Job} */ job) {
   const level = job ? "busy" : severity(vm);
   const state = word("condition", vm.condition);
-  const name = h("a", { href: job ? jobPage(job) : vmPage(vm.vm), title: `${vm.name}: ${state}` }, badge(level, h("span", null, vm.name)), h("span", { class: "unseen" }, state));
+  const name = h("a", { href: job ? jobPage(job) : vmPage(vm.vm), title: `${vm.name}: ${state}` }, badge(level, h("span", null, vm.name.replace(/^guest:/, ""))), h("span", { class: "unseen" }, state));
   const work = job && [h("small", null, `${jobType(job)}: ${word("state", job.state)}`), jobProgress(job), followed(job) && h("small", { class: "followed" }, followed(job))];
   return h("li", { class: level, "data-key": vm.vm }, name, work);
 }

@@ -104,7 +104,7 @@ function nodeTable(/** @type {StorageNode[]} */ nodes) {
 function largestTable(/** @type {Api.VmUsage[]} */ largest) {
   /** @type {Column<Api.VmUsage>[]} */
   const columns = [
-    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("workload"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("storage.added"), number: true, cell: (vm) => bytes(vm.stored_bytes) },
     { title: t("storage.points"), number: true, cell: (vm) => vm.points },
   ];

@@ -114,7 +114,7 @@ function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]}
   const use = (point) => (point.in_fabric ? restoreLink(point.vm, point.point_id) : may("restore-operator") && change(t("targets.retrieve"), () => retrieve(target, point)));
   /** @type {Column<Api.OffsitePoint>[]} */
   const columns = [
-    { title: t("vm"), main: true, sort: (point) => point.vm_name, cell: (point) => h("span", { class: "name" }, point.vm_name) },
+    { title: t("workload"), main: true, sort: (point) => point.vm_name, cell: (point) => h("span", { class: "name" }, point.vm_name) },
     { title: t("targets.taken"), sort: (point) => point.taken_unix_ms, cell: (point) => moment(point.taken_unix_ms) },
     { title: t("state"), cell: (point) => [state(point), point.suspicion && [" ", badge("warn", t("targets.suspect"))], point.hold && ` · ${t("targets.held")}`, point.disk_label && ` · ${point.disk_label}`, !point.in_fabric && ` · ${t("targets.onlyHere")}`] },
     target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: (point) => until(point.immutable_until_unix_ms) },
@@ -131,8 +131,9 @@ function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]}
     event.preventDefault();
     location.hash = `#${targetPath(target.name)}${query({ vm: event.target.vm.value.trim() })}`;
   };
-  const search = h("form", { class: "inline", onsubmit: find }, h("input", { type: "search", name: "vm", value: vm, placeholder: t("vm"), "aria-label": t("vm") }), h("button", { type: "submit" }, t("targets.find")));
-  const found = points.filter((point) => point.vm_name.toLowerCase().includes(vm.toLowerCase()));
+  const search = h("form", { class: "inline", onsubmit: find }, h("input", { type: "search", name: "vm", value: vm, placeholder: t("workload"), "aria-label": t("workload") }), h("button", { type: "submit" }, t("targets.find")));
+  // A base backup takes its log along, so that is listed only on request.
+  const found = points.filter((point) => (vm || point.state === "damaged" || !point.vm_name.endsWith(".wal")) && point.vm_name.toLowerCase().includes(vm.toLowerCase()));
   return [
     h("h2", null, t("targets.copies")),
     points.length > 0 && search,
@@ -187,6 +188,6 @@ export const target = definePage({
     repositories(shown),
     activity(shown, points),
     policies(shown),
-    copies(shown, points, search.get("vm") ?? ""),
+    copies(shown, points, search.get("workload") ?? ""),
   ],
 });

@@ -151,7 +151,7 @@ addTexts({
   moves: ["Recent migrations", "Letzte Migrationen", "最近的迁移"],
   timeSpan: ["Period", "Zeitraum", "时间段"],
   anyTime: ["Any time", "Jeder Zeitraum", "任意时间"],
-  vmCount: ["{n} {n|VM|VMs}", "{n} {n|VM|VMs}", "{n} 台虚拟机"],
+  vmCount: ["{n} {n|workload|workloads}", "{n} {n|Workload|Workloads}", "{n} 个工作负载"],
   menu: ["Menu", "Menü", "菜单"],
   "section.protection": ["Protection", "Schutz", "保护"],
   "section.infrastructure": ["Infrastructure", "Infrastruktur", "基础架构"],

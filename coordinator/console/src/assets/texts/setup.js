@@ -28,7 +28,7 @@ addTexts({
   "setup.hosts": ["Add your hosts", "Hosts hinzufügen", "添加主机"],
   "setup.hostsWhy": ["An agent on each Hyper-V, libvirt or QEMU host finds its virtual machines. None has been found yet.", "Ein Agent auf jedem Hyper-V-, libvirt- oder QEMU-Host findet dessen virtuelle Maschinen. Bisher wurde keine gefunden.", "每台 Hyper-V、libvirt 或 QEMU 主机上的代理会发现其虚拟机。目前尚未发现任何虚拟机。"],
   "setup.qemu": ["On this machine, a QEMU VM appears as soon as it runs with these options:", "Auf diesem Rechner erscheint eine QEMU-VM, sobald sie mit diesen Optionen läuft:", "在本机上，QEMU 虚拟机使用以下选项运行后即会出现："],
-  "setup.found": ["{hosts} {hosts|host|hosts}, {vms} {vms|virtual machine|virtual machines}", "{hosts} {hosts|Host|Hosts}, {vms} {vms|virtuelle Maschine|virtuelle Maschinen}", "{hosts} 台主机，{vms} 台虚拟机"],
+  "setup.found": ["{hosts} {hosts|host|hosts}, {vms} {vms|workload|workloads}", "{hosts} {hosts|Host|Hosts}, {vms} {vms|Workload|Workloads}", "{hosts} 台主机，{vms} 个工作负载"],
   "setup.protect": ["Protect virtual machines", "Virtuelle Maschinen schützen", "保护虚拟机"],
   "setup.protectWhy": ["A protection group says which VMs are backed up, when, and how long their recovery points are kept.", "Eine Schutzgruppe legt fest, welche VMs wann gesichert und wie lange ihre Wiederherstellungspunkte aufbewahrt werden.", "保护组规定备份哪些虚拟机、何时备份以及恢复点保留多久。"],
   "setup.protectAll": ["Protect all VMs", "Alle VMs schützen", "保护所有虚拟机"],
