@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskFormat, DiskKind, ReadDisk, open_disk};
+use outrider_disk::{DiskError, DiskFormat, DiskKind, RawDisk, ReadDisk, open_disk};
 use outrider_process::secret::Secret;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{
@@ -25,6 +25,8 @@ use outrider_repository::{BackendError, ReadBackend};
 /// That of backups, so that they share chunks with the image.
 const CHUNK_BYTES: u32 = 256 << 10;
 const REALM: &str = "images";
+/// How qcow2, VMDK and VDI begin.
+const FOREIGN_FORMATS: [&[u8]; 4] = [b"QFI\xfb", b"KDMV", b"# Disk DescriptorFile", b"<<< "];
 
 /// Why an image cannot be imported.
 #[derive(Debug, thiserror::Error)]
@@ -63,10 +65,19 @@ impl ImagePoint {
             let time = path.metadata().and_then(|file| file.modified());
             time.map_err(|source| DiskError::Io { path: path.to_owned(), op: "open", source })
         };
-        let (before, disk) = (modified()?, Arc::<dyn ReadDisk>::from(open_disk(path)?));
+        let before = modified()?;
+        let disk = Arc::<dyn ReadDisk>::from(open_disk(path).map_err(|error| {
+            let start = RawDisk::open(path).ok().and_then(|raw| read_chunk(&raw, 0).ok());
+            match start.is_some_and(|it| FOREIGN_FORMATS.iter().any(|magic| it.starts_with(magic)))
+            {
+                true => ImageError::NotRaw(path.to_owned()),
+                false => error.into(),
+            }
+        })?);
         let (info, start) = (disk.info().clone(), read_chunk(&*disk, 0)?);
-        let is_container = [&b"QFI\xfb"[..], b"KDMV", b"vhdxfile", b"conectix"]
-            .iter()
+        let is_container = [&b"vhdxfile"[..], b"conectix"]
+            .into_iter()
+            .chain(FOREIGN_FORMATS)
             .any(|magic| start.starts_with(magic));
         if info.size == 0
             || !info.size.is_multiple_of(512)
