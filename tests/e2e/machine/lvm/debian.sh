@@ -112,7 +112,9 @@ install_system() {
     printf '%s\n' '[Service]' "ExecStart=sh -c 'mount -rL stick /mnt; exec bash /mnt/run $layout serve'" \
         >/target/etc/systemd/system/shell.service
     ln -s ../shell.service /target/etc/systemd/system/multi-user.target.wants/
-    rm -r /target/etc/systemd/system/timers.target.wants
+    # They only cost time.
+    systemctl -q --root=/target mask {timers,getty}.target e2scrub_reap lvm2-monitor mdmonitor modprobe@.service \
+        systemd-{sysusers,pstore,update-utmp,journal-flush,binfmt} {dev-{hugepages,mqueue},sys-kernel-{debug,config}}.mount
     if [ "$layout" = partition ]; then
         grub-install --boot-directory=/target/boot --target=x86_64-efi --efi-directory=/target/boot/efi \
             --bootloader-id=debian --no-nvram --install-modules='normal linux' --fonts=
@@ -123,7 +125,7 @@ install_system() {
     fi
     read -r root _ </run/fstab
     boot=$(grub-mkrelpath /target/boot)
-    printf '%s\n' "linux $boot/vmlinuz-$(uname -r) root=$root $options console=ttyS0 quiet no_timer_check mitigations=off panic=-1" \
+    printf '%s\n' "linux $boot/vmlinuz-$(uname -r) root=$root $options console=ttyS0 quiet no_timer_check mitigations=off cryptomgr.notests norandmaps panic=-1" \
         "initrd $boot/initrd.img-$(uname -r)" boot >/target/boot/grub/grub.cfg
     umount -R /target
 }
@@ -152,8 +154,8 @@ install_agent() {
         '[machine]' 'exclude = ["/mnt"]' 'restore_in_place = ["/etc", "/home"]' 'freeze_timeout = "5m"' >/run/settings
     /mnt/outrider node install --join "$1" --connect-timeout 5m --settings /run/settings 2>&1 | tee /run/installed
     if grep -i warning /run/installed; then false; fi
-    outrider node doctor | tee /run/doctor
-    grep -q 'or as whole disks' /run/doctor
+    grep -q 'or as whole disks' /run/installed
+    outrider --version
 }
 
 describe_files() {

@@ -4,6 +4,8 @@ use outrider_prerequisites::{have, program};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::Plan;
 use outrider_tests::command::refused;
+use outrider_tests::power::machine::MACHINE_TIMEOUT;
+use outrider_tests::wait::within;
 
 use super::guest::{self, Guest, GuestPlan, LVM_SETUP};
 use super::{LEASE_MS, sh};
@@ -33,7 +35,7 @@ for it in bin dev etc lib lib64 proc run sys tmp usr/lib; do mkdir -p $it; mount
 
 const CHECK: &str = "lvm vgchange -ay --activationmode complete && lvm vgck && ! lvm lvs | grep outrider && swapon /dev/system/swap &&
 mkdir /machine && mount -t ext4 /dev/system/root /machine && cd /machine && mount -t ext4 /dev/vdd srv && md5sum -c srv/sums || poweroff -f
-exec cat";
+printf 'server login: '; exec cat";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_boots_as_a_new_vm() {
@@ -60,6 +62,15 @@ async fn a_machine_boots_as_a_new_vm() {
         "{job:?} {}",
         guest.sh("chroot /machine findmnt")
     );
+    site.outrider(&format!(
+        "group create servers --vm {NAME} --test-restore-every 30d --test-restore-host kvm1"
+    ));
+    let proof = within(MACHINE_TIMEOUT, "its group has booted it", async || {
+        let vm = fabric.operator.vm(NAME).await.map_err(|e| e.to_string())?;
+        vm.proof.ok_or_else(|| "no test restore has ended".to_owned())
+    })
+    .await;
+    assert_eq!((&*proof.result, proof.disks_only), ("proven", false), "{proof:?}");
     drop(guest);
 
     refused(
