@@ -186,8 +186,7 @@ pub fn outline(
         match step {
             Step::CheckOriginal if steps.contains(&Step::Rebuild) => {}
             Step::Activate if !steps.contains(&Step::CheckStandby) => {
-                let chosen = operation.point.and_then(|id| state.points.get(&id));
-                let work = current.work(&standby.host, StandbyAction::Activate, chosen);
+                let work = current.work(&standby.host, StandbyAction::Activate, None);
                 jobs.push(cx.ids.new_job(original.clone(), None, |_| work));
             }
             Step::CheckOriginal
@@ -211,12 +210,13 @@ pub fn outline(
     Some((items, jobs))
 }
 
-/// What the hosts cannot say of the disks, because they judge an earlier point.
+/// What the hosts cannot say of disks and networks, because they judge an earlier point.
 fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
     let running = state.standbys.vms[key].active().unwrap_or(key);
     let chosen = operation.point.and_then(|id| state.points.get(&id));
     let Some(point) = chosen.or(state.latest(running)) else { return Vec::new() };
-    let mut items = Vec::new();
+    let mapped = operation.options.switches.iter().map(|it| format!("{} for {}", it.to, it.from));
+    let mut items = Vec::from_iter(mapped.map(|it| PlanItem::new("network", it)));
     if chosen.is_some() || !operation.options.to_host.is_empty() {
         let folder = if chosen.is_some() { "the standby's" } else { "the host's default" };
         items.extend(point.disks.iter().map(|it| {
@@ -275,7 +275,10 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
                 Some(point) => (point.id.to_string(), point.taken_ms),
                 None => (standby.report.point_id.clone(), standby.report.taken_unix_ms),
             };
-            let lost = format!("it lacks what was written after {}", moment(taken_ms));
+            let mut lost = format!("it lacks what was written after {}", moment(taken_ms));
+            if standby.failover.is_some() {
+                lost += "; the standby is shut down, and its data stays only as recovery points";
+            }
             (&standby.host, Some(id), lost)
         }
         Kind::UnplannedFailover => (&standby.host, None, "the standby starts as it is".into()),

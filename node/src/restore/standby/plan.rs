@@ -86,6 +86,9 @@ impl Host<'_> {
                 if let Some(reader) = reader.filter(|_| !work.point_id.is_empty()) {
                     items.extend(self.plan_shutdown(side, work).await?);
                     items.extend(self.plan_failback(name, reader, work, None).await?.items);
+                } else {
+                    let disks = self.hypervisor.local_vm(side).await?.disks;
+                    items.extend(disks.into_iter().map(|it| PlanItem::new("disk", it.path)));
                 }
                 Ok(items)
             }
@@ -101,8 +104,6 @@ impl Host<'_> {
                 Some(record) => {
                     let mut items =
                         self.plan_standby(&record, action == StandbyAction::CheckStandby).await?;
-                    // Another point has other disks.
-                    items.retain(|it| it.kind != "disk" || work.point_id.is_empty());
                     items.extend(record.failure.map(|it| PlanItem::new(PlanItem::OBSTACLE, it)));
                     Ok(items)
                 }
