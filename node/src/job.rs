@@ -109,7 +109,20 @@ pub(crate) struct JobOutcome {
     /// The standby that the job has worked on.
     pub(crate) standby: Option<StandbyReport>,
     /// The program that has sent a stream, and what it is told when the job has ended.
-    pub(crate) sender: Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>,
+    pub(crate) sender: DeferredAnswer,
+}
+
+/// Sent when it is dropped: a commit holds even if the lease ends while the job is being finished.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredAnswer(pub(crate) Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>);
+
+impl Drop for DeferredAnswer {
+    fn drop(&mut self) {
+        if let Some((sender, answer)) = self.0.take() {
+            // The program may be gone.
+            let _ = sender.send(answer);
+        }
+    }
 }
 
 impl JobOutcome {

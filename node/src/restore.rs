@@ -178,7 +178,7 @@ async fn restore(
             warnings,
             error: None,
             summary,
-            sender: None,
+            sender: crate::job::DeferredAnswer::default(),
             standby: None,
         },
         Err(RestoreFailure { error, made, clean }) => JobOutcome {

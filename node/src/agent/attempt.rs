@@ -105,10 +105,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     } else if ends_restore {
         restore::host_record::forget(&context).await;
     }
-    if let Some((sender, answer)) = outcome.sender {
-        // The program may be gone.
-        let _ = sender.send(answer);
-    }
+    drop(outcome.sender);
     good
 }
 

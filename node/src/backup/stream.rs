@@ -8,7 +8,7 @@ use outrider_proto::workload::PointContent;
 use outrider_repository::{PointError, get_one, missing_records};
 
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};
-use crate::job::{JobContext, JobError, JobOutcome};
+use crate::job::{DeferredAnswer, JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::stream::upload::{MAX_CHUNK_BYTES, StreamUpload};
 use crate::stream::{
@@ -38,14 +38,14 @@ pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
             read_bytes: stats.read_bytes,
             sent_bytes: stats.sent_bytes,
         }),
+        Err(error) if error.is_superseded() => return outcome(result),
         Err(error) => {
             Err(Failure { message: error.to_string(), code: Some(error.code().code.to_owned()) })
         }
     };
     // Only the sender can try again.
-    let result =
-        result.map_err(|error| if error.is_superseded() { error } else { error.restated(false) });
-    JobOutcome { sender: Some((answer, reply)), ..outcome(result) }
+    let result = result.map_err(|error| error.restated(false));
+    JobOutcome { sender: DeferredAnswer(Some((answer, reply))), ..outcome(result) }
 }
 
 fn outcome(result: Result<(), JobError>) -> JobOutcome {

@@ -188,7 +188,7 @@ impl From<RecordedOutcome> for JobOutcome {
             warnings,
             restored_vm,
             summary,
-            sender: None,
+            sender: crate::job::DeferredAnswer::default(),
             standby: None,
         }
     }
