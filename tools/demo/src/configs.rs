@@ -23,15 +23,15 @@ pub(super) const KEPT_CHECKPOINTS: u8 = 2;
 pub(super) fn write(
     dir: &Path,
     seed: u64,
-    compares_restores: bool,
+    is_live: bool,
     mut hypervisors: BTreeMap<&str, Table>,
 ) -> Result<FabricFiles, CommandError> {
     let truth = table([
         ("dir", text(dir.join("truth").display())),
         ("keep", KEPT_CHECKPOINTS.into()),
-        ("disabled", (!compares_restores).into()),
+        ("disabled", is_live.into()),
     ]);
-    let plan = FabricPlan {
+    let mut plan = FabricPlan {
         has_spare: false,
         realm: REALM,
         operator: "demo",
@@ -48,5 +48,9 @@ pub(super) fn write(
         // Short intervals, because the demo waits until a restarted node has caught up.
         storage: toml! { limits = { catch_up_every = "2s", status_every = "1s" } },
     };
+    if is_live {
+        // It kills no member, and a busy machine would lose short leases.
+        plan.coordinator.remove("lease");
+    }
     plan.write(dir)
 }

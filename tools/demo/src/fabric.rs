@@ -118,7 +118,9 @@ impl LabDemo {
             return Ok(output.stdout);
         }
         let error = CommandError::new(format!("`{line}` failed"));
-        Err(String::from_utf8_lossy(&output.stderr).lines().fold(error, CommandError::because))
+        let printed = String::from_utf8_lossy(&output.stderr);
+        let lines = printed.lines().map(|it| it.trim().trim_start_matches("error: "));
+        Err(lines.map(|it| it.trim_start_matches("because: ")).fold(error, CommandError::because))
     }
 
     /// Requests a backup of a VM, or of the group.

@@ -126,7 +126,7 @@ async fn start_fabric<'a>(
         ]);
         hypervisors.insert(host, table([("hypervisor", text("qemu")), ("qemu", qemu.into())]));
     }
-    let configs = configs::write(dir, seed, true, hypervisors)?;
+    let configs = configs::write(dir, seed, false, hypervisors)?;
     let processes = Processes::new(dir, false, progress)?;
     let started = processes.start(&configs.members).await;
     for (index, (name, disks)) in VMS.iter().enumerate() {

@@ -185,7 +185,7 @@ pub(super) async fn start_fabric(
     processes: &Arc<Processes>,
 ) -> Result<LabDemo, CommandError> {
     let seed = options.seed;
-    let configs = configs::write(dir, seed, !options.live, BTreeMap::new())?;
+    let configs = configs::write(dir, seed, options.live, BTreeMap::new())?;
     processes.start(std::slice::from_ref(&configs.lab)).await?;
     let lab = Lab(LabControl::connect(configs.lab_address).await?);
     let mut vms = Vec::new();
