@@ -12,6 +12,6 @@ mod source;
 pub(crate) mod test_restore;
 pub(crate) mod watch;
 
-pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget};
+pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPart};
 pub(crate) use source::ScannedFile;
 pub use source::{WalSource, base_label, insists_on_target};

@@ -216,7 +216,22 @@ impl ExternalCopy {
 
     /// The points of one VM or of all, with their condition on a target.
     pub async fn list(&self, vm: &str) -> Result<Vec<rpc::Point>, ExternalCopyError> {
-        let mut listed = self.index.list(vm);
+        self.with_conditions(self.index.list(vm)).await
+    }
+
+    /// Marks the points of a database that lack packs as suspect, so that no window has them.
+    pub async fn check_database(&mut self, vm: &str) -> Result<(), ExternalCopyError> {
+        let mut damaged = self.with_conditions(self.index.with_logs(&self.index.list(vm))).await?;
+        damaged.retain(|point| point.copies.iter().any(|copy| copy.state == "damaged"));
+        let marked = damaged.into_iter().map(|it| rpc::Point { suspicion: "damaged".into(), ..it });
+        self.index = PointIndex::new(marked.chain(self.index.list("")));
+        Ok(())
+    }
+
+    async fn with_conditions(
+        &self,
+        mut listed: Vec<rpc::Point>,
+    ) -> Result<Vec<rpc::Point>, ExternalCopyError> {
         let CopyStorage::Target { repository, points, .. } = &self.storage else {
             return Ok(listed);
         };

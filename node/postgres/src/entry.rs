@@ -1,6 +1,7 @@
 //! What a recovery point holds of a database. It travels with the point, so that each place can
 //! tell by itself what it recovers. Times are Unix milliseconds; a 0 stands for unknown.
 
+use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
 use crate::files::segment_start;
@@ -97,12 +98,14 @@ pub struct Promotion {
 pub enum LogQuery {
     /// Gives a [`DatabaseStatus`].
     Status,
-    /// Gives the result of [`crate::WalArchive::plan`].
+    /// Gives the result of [`crate::WalArchive::plan_from`].
     Plan {
         /// `None`: the end of the log.
         to_ms: Option<u64>,
         /// `None`: the one that production was on.
         timeline: Option<String>,
+        /// `None`: the newest base backup that leads there.
+        base: Option<PointId>,
     },
     /// Gives the ids of the points with the log of one base backup.
     LogOfPoint,

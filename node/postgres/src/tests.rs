@@ -82,7 +82,7 @@ impl Scene {
     }
 
     fn choices(&self, to_ms: Option<u64>, timeline: Option<&str>) -> Vec<String> {
-        let all = self.archive().plan(to_ms, timeline).expect_err("a refusal");
+        let all = self.archive().plan_from(None, to_ms, timeline).expect_err("a refusal");
         all.into_iter().map(|it| it.timeline).collect()
     }
 
@@ -111,7 +111,7 @@ impl Scene {
     /// When each segment was written that a recovery reads.
     fn replayed(&self, to_ms: Option<u64>) -> Vec<u64> {
         let lsns = |range: Range<u64>| range.step_by(SEGMENT as usize);
-        let log = self.archive().plan(to_ms, None).expect("a plan").log;
+        let log = self.archive().plan_from(None, to_ms, None).expect("a plan").log;
         let all = log.iter().flat_map(|it| lsns(it.start.lsn..it.end).map(|lsn| (it.point, lsn)));
         all.map(|(point, lsn)| self.written_ms(point, lsn)).collect()
     }
@@ -156,7 +156,7 @@ fn an_operator_chooses_for_the_time_in_which_two_servers_ran() {
     assert_eq!([None, Some(45)].map(|it| s.choices(it, None)), [["1", "2"]; 2]);
     assert_eq!(s.choices(Some(75), None), ["2"]);
     assert_eq!(s.archive().fetch(WalFile::History(2), 10), Ok(FetchAnswer::End));
-    assert_eq!(s.archive().plan(None, Some("2")).map(|plan| plan.to_ms), Ok(80));
+    assert_eq!(s.archive().plan_from(None, None, Some("2")).map(|plan| plan.to_ms), Ok(80));
     let production = s.write(&production, 1);
     assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 37), (81, 90)], vec![20, 30, 50, 90]));
     assert!(matches!(s.fault(), Some(ArchiveFault::Fork { followed: 1, .. })));
@@ -171,7 +171,7 @@ fn after_a_rollback_each_moment_recovers_what_the_server_had_then() {
     let server = s.write(&snapshot, 2);
     assert_eq!(s.windows(), [(10, 50), (60, 70)]);
     assert_eq!((s.replayed(Some(45)), s.replayed(None)), (vec![20, 30, 40, 50], vec![20, 60, 70]));
-    assert_eq!(s.archive().plan(Some(55), None), Err(vec![]));
+    assert_eq!(s.archive().plan_from(None, Some(55), None), Err(vec![]));
     assert_eq!((s.fetch(1, 4, 10), s.fetch(1, 5, 10)), (Ok(Some(70)), Ok(None)));
     assert!(s.fault().is_some_and(|fault| fault.is_fork()));
     s.write(&server, 2);
@@ -191,7 +191,7 @@ fn going_back_to_the_old_server_leaves_the_moments_of_its_replacement() {
     assert_eq!((s.windows(), s.replayed(Some(45))), (vec![(10, 20), (28, 50), (79, 90)], vec![50]));
     assert_eq!(s.choices(Some(65), None), ["1", "2-00003c"]);
     assert_eq!(s.choices(None, Some("2")).len(), 2);
-    let end = |timeline| s.archive().plan(None, timeline).map(|it| it.to_ms);
+    let end = |timeline| s.archive().plan_from(None, None, timeline).map(|it| it.to_ms);
     assert_eq!([None, Some("2-00003c")].map(end), [Ok(90), Ok(70)]);
 }
 

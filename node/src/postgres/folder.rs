@@ -69,6 +69,17 @@ pub struct DataFolder {
     pub wal_files: u64,
     /// Replaying them creates tablespaces in these folders, as on the original server.
     pub tablespaces: Vec<String>,
+    /// What the reader has failed at.
+    pub unread: Option<UnreadPart>,
+}
+
+/// The part of a plan that could not be read.
+#[derive(Debug)]
+pub enum UnreadPart {
+    /// The base backup.
+    Base,
+    /// This WAL file, and the time of the last commit before it in Unix milliseconds, or 0.
+    Wal(String, u64),
 }
 
 impl DataFolder {
@@ -88,7 +99,7 @@ impl DataFolder {
             },
         };
         let (path, created) = (path.to_owned(), Vec::new());
-        Ok(Self { path, is_new, created, wal_files: 0, tablespaces: Vec::new() })
+        Ok(Self { path, is_new, created, wal_files: 0, tablespaces: Vec::new(), unread: None })
     }
 
     /// Writes the base backup, the WAL and the settings.
@@ -105,24 +116,31 @@ impl DataFolder {
         let failed = |error| R::Error::from(FsError::io("write to", &root)(error).into());
         self.create().await.map_err(failed)?;
         let (mut to, from) = tokio::io::duplex(BUFFER_BYTES);
+        let mut is_unread = false;
         let reading = async {
-            reader.read(plan.base, "", &mut to).await?;
+            reader.read(plan.base, "", &mut to).await.inspect_err(|_| is_unread = true)?;
             to.shutdown().await.map_err(failed)
         };
-        tokio::try_join!(reading, async { self.unpack(from).await.map_err(failed) })?;
+        tokio::try_join!(reading, async { self.unpack(from).await.map_err(failed) })
+            .inspect_err(|_| self.unread = is_unread.then_some(UnreadPart::Base))?;
 
         let (mut log, mut timeline) = (WalScanner::default(), plan.base_timeline);
         log.target_us = target.time.map_or(u64::MAX, |it| it.as_microsecond().cast_unsigned());
         'log: for part in &plan.log {
             for name in Vec::from_iter(part.files()) {
-                let stop = log.behind_target;
+                let (stop, commit_ms) = (log.behind_target, log.last_commit_us / 1000);
                 let (mut to, from) = tokio::io::duplex(BUFFER_BYTES);
                 let reading = async {
-                    reader.read(part.point, &name, &mut to).await?;
+                    reader
+                        .read(part.point, &name, &mut to)
+                        .await
+                        .inspect_err(|_| is_unread = true)?;
                     to.shutdown().await.map_err(failed)
                 };
                 let writing = async { self.write_wal(&name, from, &mut log).await.map_err(failed) };
-                tokio::try_join!(reading, writing)?;
+                tokio::try_join!(reading, writing).inspect_err(|_| {
+                    self.unread = is_unread.then(|| UnreadPart::Wal(name.clone(), commit_ms));
+                })?;
                 self.wal_files += 1;
                 // The new timeline descends from that of the file in which the recovery stops.
                 let stops_earlier = stop != 0 && stop == log.behind_target;

@@ -74,6 +74,9 @@ async fn recover(
     context.phase("running");
     let plan = serde_json::from_str::<RecoveryPlan>(&work.recovery_plan);
     let plan = &plan.map_err(|_| failed("this agent is too old for the plan: upgrade it"))?;
+    if let Some(why) = &plan.warning {
+        return Err(failed(format!("it {why}; make a base backup")));
+    }
     let base = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
     let name = fetch_manifest(reader, base).await?.vm_name;
     let mut config = context.streams.configured.get(&name).cloned().unwrap_or_default();

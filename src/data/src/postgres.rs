@@ -95,7 +95,9 @@ async fn archive(path: &Path, stream: &LocalStream, json: bool) -> CommandResult
 }
 
 async fn status(database: &Database, json: bool) -> CommandResult {
-    let status = database.open_all().await?.ask(LogQuery::Status).await?;
+    let mut source = database.open_all().await?;
+    source.find_damage().await?;
+    let status = source.ask(LogQuery::Status).await?;
     print(database, &status, true, json);
     Ok(ExitCode::SUCCESS)
 }

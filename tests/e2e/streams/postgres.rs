@@ -215,6 +215,7 @@ async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup()
         .sh("unpack second; ! timeout 300 postgres -D second -p 5433 -c archive_mode=off 2>&1");
     let gap = &alarm.what[alarm.what.find("WAL file").expect("a file")..];
     assert!(log.contains(gap) && log.contains("FATAL:  could not restore"), "{gap}: {log}");
+    assert!(database.site.sh("! outrider verify restore --vm main --to $PWD 2>&1").contains(gap));
 
     database.base_backup().await;
     database.archive_has_no_gap().await;
@@ -243,6 +244,9 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
     let recover = "outrider postgres recover --name main";
     site.fails(&format!("{recover} --to latest live"), "server uses");
     site.fails(&format!("{recover} --to 2001-01-01 none"), "recovery windows are");
+    let in_berlin = format!("TZ=CET-1CEST,M3.5.0,M10.5.0/3 {recover} none --to");
+    site.fails(&format!("{in_berlin} '2001-10-28 02:30'"), "add its offset");
+    site.fails(&format!("{in_berlin} '2001-10-28 02:30 CET'"), "02:30:00.000+01:00");
     assert!(!site.path("none").exists());
     database.sh("stop live");
     eventually("both places have the same window", async || {

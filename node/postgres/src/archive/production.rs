@@ -46,7 +46,7 @@ impl Branch {
     }
 
     /// A server that returns after another one ran counts only when it works again.
-    fn active_until_ms(&self) -> u64 {
+    pub(super) fn active_until_ms(&self) -> u64 {
         self.pauses.iter().rfold(self.until_ms, |end, it| if it.1 > end { it.0 } else { end })
     }
 }

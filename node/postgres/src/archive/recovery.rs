@@ -17,7 +17,9 @@ const ARCHIVE_DELAY_MS: u64 = 15 * 60_000;
 pub struct RecoveryPlan {
     /// The base backup.
     pub base: PointId,
-    /// Its timeline.
+    /// The one before it from which the same log leads there.
+    pub earlier_base: Option<PointId>,
+    /// The timeline of the base backup.
     pub base_timeline: u32,
     /// Whether it is consistent before the first segment of `log`.
     pub is_base_complete: bool,
@@ -105,42 +107,61 @@ impl WalArchive {
 
     /// The newest one from which a branch reaches a moment.
     pub(super) fn base_for(&self, tip: usize, at_ms: u64) -> Option<&PlacedBase> {
-        self.bases.iter().rfind(|it| it.backup.consistent_ms <= at_ms && self.leads_to(it, tip))
+        self.bases_for(tip, at_ms).next()
+    }
+
+    fn bases_for(&self, tip: usize, at_ms: u64) -> impl Iterator<Item = &PlacedBase> {
+        let newest_first = self.bases.iter().rev();
+        newest_first.filter(move |it| it.backup.consistent_ms <= at_ms && self.leads_to(it, tip))
     }
 
     /// Plans the recovery to a moment, or to the end.
     ///
     /// # Errors
     /// The branches that have it, of which an operator must name one. There may be none.
-    pub fn plan(
+    pub fn plan_from(
         &self,
+        point: Option<PointId>,
         to_ms: Option<u64>,
         timeline: Option<&str>,
     ) -> Result<RecoveryPlan, Vec<BranchSpan>> {
+        let is_wanted = |base: &PlacedBase| point.is_none_or(|it| it == base.point);
         let along_log = self.choose(to_ms, timeline).and_then(|tip| {
-            let base = self.base_for(tip, to_ms.unwrap_or(self.branches[tip].until_ms));
-            Ok(self.plan_along(base.ok_or_else(Vec::new)?, Some(tip), to_ms))
+            let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].until_ms));
+            let base = bases.find(|it| is_wanted(it)).ok_or_else(Vec::new)?;
+            let earlier_base = bases.next().map(|it| it.point);
+            Ok(RecoveryPlan { earlier_base, ..self.plan_along(base, Some(tip), to_ms) })
         });
         let alone = self.complete_bases().rfind(|base| {
             let at_ms = base.backup.consistent_ms;
             let is_better = match &along_log {
                 Ok(plan) => plan.to_ms < at_ms,
-                Err(all) => to_ms.is_some() || all.iter().all(|it| it.until_unix_ms < at_ms),
+                Err(all) => {
+                    to_ms.is_some()
+                        || point.is_none() && all.iter().all(|it| it.until_unix_ms < at_ms)
+                }
             };
             is_better
+                && is_wanted(base)
                 && timeline.is_none_or(|it| it == base.backup.start.timeline.to_string())
                 && to_ms.is_none_or(|to_ms| to_ms == at_ms)
         });
         alone.map_or(along_log, |base| Ok(self.plan_along(base, None, None)))
     }
 
-    /// Plans the recovery of a base backup with its log, up to the next one.
+    /// Plans the recovery of a base backup with its log, up to the next one. It has a warning if
+    /// that is the newest one, and does not lead to the present of production.
     #[must_use]
     pub fn plan_test(&self, point: PointId) -> Option<RecoveryPlan> {
         let base = self.bases.iter().find(|base| base.point == point)?;
         let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
         let next = tip.and_then(|tip| self.next_base(base, tip));
-        Some(self.plan_along(base, tip, next.map(|next| next.backup.consistent_ms)))
+        let mut plan = self.plan_along(base, tip, next.map(|next| next.backup.consistent_ms));
+        let is_passed =
+            self.branches.iter().any(|it| !it.is_copy && it.active_until_ms() > plan.to_ms);
+        let is_newest = self.bases.last().is_some_and(|it| it.point == point);
+        plan.warning.take_if(|_| !is_newest || !is_passed);
+        Some(plan)
     }
 
     /// Where [`Self::fetch`] finds the segments for the base backup with this label.
@@ -172,6 +193,7 @@ impl WalArchive {
         let timelines = self.branches.iter().map(|it| it.timeline);
         RecoveryPlan {
             base: base.point,
+            earlier_base: None,
             base_timeline: base.backup.start.timeline,
             is_base_complete: base.backup.anchor.is_some(),
             log,

@@ -4,15 +4,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use jiff::Timestamp;
-use outrider_node::postgres::{DataFolder, RecoveryTarget};
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use outrider_node::postgres::{DataFolder, RecoveryTarget, UnreadPart};
 use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, RecoveryPlan};
 use outrider_process::causes::with_causes;
+use outrider_proto::ids::PointId;
 use outrider_proto::shell::quote;
 use outrider_terminal::output::{self, exact_time};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::Database;
+use crate::restore::stream::StreamSource;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Recover {
@@ -25,6 +29,9 @@ pub(crate) struct Recover {
     /// Follow this timeline. Needed where the log does not show which server was production
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
+    /// Begin with this base backup, by its full id. Without it, the newest one that can be read
+    #[arg(long, value_name = "ID")]
+    point: Option<PointId>,
     /// Leave archiving on, for a server that replaces production
     #[arg(long)]
     keep_archiving: bool,
@@ -45,10 +52,28 @@ fn moment(text: &str) -> Result<Moment, String> {
         return Ok(Moment(None));
     }
     let text = text.strip_suffix(" UTC").map_or(text.to_owned(), |time| format!("{time}Z"));
-    let civil = text.trim_end_matches('Z').parse::<jiff::civil::DateTime>();
+    if let Some(local) = local_time(&text, &TimeZone::system()) {
+        return local.map(|time| Moment(Some(time)));
+    }
+    let civil = text.trim_end_matches('Z').parse::<DateTime>();
     let micros = crate::restore::past(&text)?.cast_signed() * 1000
         + civil.map_or(0, |time| i64::from(time.microsecond()));
     Timestamp::from_microsecond(micros).map(|time| Moment(Some(time))).map_err(|it| it.to_string())
+}
+
+/// A time without an offset, or with the abbreviation that PostgreSQL's log has in this zone.
+fn local_time(text: &str, zone: &TimeZone) -> Option<Result<Timestamp, String>> {
+    let named = text.rsplit_once(' ').filter(|it| it.1.chars().all(|c| c.is_ascii_uppercase()));
+    let (civil, name) = named.unwrap_or((text, ""));
+    let civil = civil.parse::<DateTime>().ok().filter(|_| civil.parse::<Timestamp>().is_err())?;
+    let both = zone.to_ambiguous_timestamp(civil);
+    let mut times = vec![both.earlier().ok()?, both.later().ok()?];
+    times.dedup();
+    times.retain(|it| name.is_empty() || zone.to_offset_info(*it).abbreviation() == name);
+    Some(match times[..] {
+        [time] => Ok(time),
+        _ => Err("that is not one moment in this time zone: add its offset, as in +01:00".into()),
+    })
 }
 
 #[derive(Serialize)]
@@ -62,29 +87,16 @@ struct RecoverOutput<'a> {
 }
 
 pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
-    let Recover { folder: dir, to: Moment(time), database, .. } = args;
-    let mut folder =
-        DataFolder::check(dir).map_err(|it| CommandError::refused(with_causes(&it)))?;
-    let mut source = database.open_all().await?;
-    let to_ms = time.map(|time| time.as_millisecond().cast_unsigned());
-    let query = LogQuery::Plan { to_ms, timeline: args.timeline.clone() };
-    let plan = match source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query).await? {
-        Ok(plan) => plan,
-        Err(branches) if !branches.is_empty() => return Err(undecided(&branches)),
-        Err(_) => return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?)),
+    let (dir, mut warnings) = (&args.folder, Vec::new());
+    let mut source = args.database.open_all().await?;
+    let prepared = tokio::select! {
+        prepared = Box::pin(prepare(args, &mut source, &mut warnings)) => prepared,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::new("interrupted")),
     };
+    source.close().await;
+    let (folder, plan) = prepared?;
     let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
-    let mut warnings = Vec::from_iter(plan.warning.iter().map(|it| format!("the database {it}")));
-    if !args.dry_run {
-        let target = RecoveryTarget { time: *time, keeps_archiving: args.keep_archiving };
-        let filled = tokio::select! {
-            filled = Box::pin(folder.fill(&mut source, &plan, target)) => filled,
-            Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::new("interrupted")),
-        };
-        source.close().await;
-        filled.map_err(|error| error.during(format!("{} was not prepared", dir.display())))?;
-        folder.pass_to("postgres")?;
-    }
+    warnings.extend(plan.warning.iter().map(|it| format!("the database {it}")));
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
         if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -121,6 +133,54 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Plans and fills the folder, with the next older base backup if one cannot be read.
+async fn prepare(
+    args: &Recover,
+    source: &mut StreamSource,
+    warnings: &mut Vec<String>,
+) -> Result<(DataFolder, RecoveryPlan), CommandError> {
+    let (Moment(time), mut base) = (args.to.clone(), args.point);
+    let to_ms = time.map(|time| time.as_millisecond().cast_unsigned());
+    let target = RecoveryTarget { time, keeps_archiving: args.keep_archiving };
+    loop {
+        let mut folder = DataFolder::check(&args.folder)
+            .map_err(|it| CommandError::refused(with_causes(&it)))?;
+        let query = LogQuery::Plan { to_ms, timeline: args.timeline.clone(), base };
+        let plan = match source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query).await? {
+            Ok(plan) => plan,
+            Err(branches) if !branches.is_empty() => return Err(undecided(&branches)),
+            Err(_) => return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?)),
+        };
+        if args.dry_run {
+            return Ok((folder, plan));
+        }
+        let Err(mut error) = Box::pin(folder.fill(source, &plan, target)).await else {
+            folder.pass_to("postgres")?;
+            return Ok((folder, plan));
+        };
+        match &folder.unread {
+            Some(UnreadPart::Base) if args.point.is_none() && plan.earlier_base.is_some() => {
+                warnings.push(format!(
+                    "base backup {} was not read: {}",
+                    plan.base,
+                    error.sentence()
+                ));
+                base = plan.earlier_base;
+                continue;
+            }
+            Some(UnreadPart::Wal(file, at_ms)) => {
+                let before = match at_ms {
+                    0 => "there is no commit between the base backup and it".to_owned(),
+                    _ => format!("--to {} does not need it", exact_time(at_ms - 1)),
+                };
+                error = error.during(format!("WAL file {file} cannot be read; {before}"));
+            }
+            _ => {}
+        }
+        return Err(error.during(format!("{} was not prepared", args.folder.display())));
+    }
+}
+
 fn undecided(branches: &[BranchSpan]) -> CommandError {
     let error = CommandError::refused("the log does not show which server was production");
     branches
@@ -134,6 +194,9 @@ fn outside(args: &Recover, to_ms: Option<u64>, status: &DatabaseStatus) -> Comma
     let along = args.timeline.as_ref().map_or(String::new(), |it| format!(" on timeline {it}"));
     let name = &args.database.name;
     let error = CommandError::refused(format!("{name:?} cannot be recovered{moment}{along}"));
+    if args.point.is_some() {
+        return error.hint("Name another base backup, or omit --point.");
+    }
     if args.timeline.is_some() {
         return error.hint("Without --timeline, the command lists the timelines or the windows.");
     }

@@ -116,6 +116,16 @@ impl StreamSource {
         Ok(Some(point.id.to_string()))
     }
 
+    /// A fabric knows its damaged points; a copy has to be searched for them.
+    pub(crate) async fn find_damage(&mut self) -> Result<(), CommandError> {
+        if let Place::Offline(fabric) = &mut self.place
+            && let Fabric::Copy { copy, .. } = &mut **fabric
+        {
+            Box::pin(copy.check_database(&self.name)).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
         query: LogQuery,

@@ -93,3 +93,26 @@ async fn a_damaged_file_leaves_the_earlier_ones_of_its_run_in_the_window() {
     .await;
     assert_eq!(database.count_at("latest"), rows);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_lacks_packs_recovers_what_it_shows() {
+    let Some(mut database) = Database::start().await else { return };
+    let from = database.site.copy_off_site("databases").await;
+    let site = &database.site;
+    let copy = "outrider target copy vault --wait; find offsite -path '*/packs/*' -type f | sort";
+    let largest_new = format!("{copy} >now; ls -S $(comm -13 known now) | sed -n 1p >>lost");
+    database.sh("work");
+    site.sh(&format!("{copy} >known"));
+    database.base_backup().await;
+    site.sh(&largest_new);
+    let moment = database.sh("work; sql 'select now()'; work");
+    site.sh(&format!("{copy} >known"));
+    database.sh("work; stop live; mkdir back");
+    site.sh(&format!("{largest_new}; cp -a offsite kept; sed s/offsite/kept/ lost | xargs rm"));
+
+    let from = from.replace("--from offsite", "--from kept");
+    assert!(site.sh(&format!("outrider postgres status --name main {from}")).contains("problem"));
+    site.fails(&format!("{RECOVER} --to latest back {from}"), "does not need it");
+    assert!(site.sh(&format!("{RECOVER} --to '{moment}' back {from} 2>&1")).contains("not read"));
+    assert_eq!(database.sh("open back; count"), "300|t");
+}

@@ -57,11 +57,11 @@ pub(super) fn answer(
         LogQuery::LogOfPoint => serde_json::to_string(&state.log_of(point.as_slice())),
         LogQuery::Route { label } => serde_json::to_string(&state.database(vm).route(label)),
         LogQuery::Status => serde_json::to_string(&describe(state, vm, &r.vm)),
-        LogQuery::Plan { to_ms, timeline } => {
+        LogQuery::Plan { to_ms, timeline, base } => {
             if let Some(doubt) = doubt.filter(|_| to_ms.is_none()) {
                 return Err(Status::failed_precondition(format!("{doubt}; or name a time")));
             }
-            serde_json::to_string(&state.database(vm).plan(to_ms, timeline.as_deref()))
+            serde_json::to_string(&state.database(vm).plan_from(base, to_ms, timeline.as_deref()))
         }
     };
     text.map_err(invalid)
