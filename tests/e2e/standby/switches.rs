@@ -3,10 +3,10 @@
 use outrider_lab::{
     DiskSource, Fault, FaultKind, GuestWrite, HostSetup, MigrationKind, NicSetup, VmSetup, VmState,
 };
-use outrider_proto::rpc::BackupKind;
+use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, text};
-use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, eventually};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -206,14 +206,31 @@ async fn a_group_is_tested_together_on_the_named_switch_but_never_on_its_own() {
 async fn a_standby_stays_before_an_unusual_change_until_that_is_cleared() {
     let sites = Sites::with_standby("").await;
     let (fabric, clean) = (&sites.fabric, sites.assert_follows(2).await);
-    fabric.lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
-    let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
-    fabric.lab.guest_write(noise).await.expect("written");
-    let encrypted = fabric.operator.backed_up("web", BackupKind::Incremental).await;
-    reaches(fabric, "held").await;
+    let encrypted = encrypt(fabric).await;
     run(fabric, "standby update --vm web");
     refuses(fabric, "standby failover --vm web --planned", "clear-change");
     fabric.assert_disks_are(&sites.standby().await, &clean).await;
     run(fabric, "vm clear-change web");
     holds(fabric, "web", &encrypted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_a_restore_has_discarded_never_reaches_the_standby() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, clean) = (&sites.fabric, sites.assert_follows(2).await);
+    encrypt(fabric).await;
+    run(fabric, "restore --vm web --before-change --overwrite --keep-guid --power-on --wait");
+    run(fabric, "vm clear-change web");
+    run(fabric, "standby update --vm web");
+    assert_eq!(reaches(fabric, "held").await["point_id"], clean.point_id);
+    sites.assert_follows(3).await;
+}
+
+async fn encrypt(fabric: &Fabric) -> Point {
+    fabric.lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
+    let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
+    fabric.lab.guest_write(noise).await.expect("written");
+    let encrypted = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    reaches(fabric, "held").await;
+    encrypted
 }

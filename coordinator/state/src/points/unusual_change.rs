@@ -145,6 +145,9 @@ impl State {
         if self.unusual_change_of(vm).is_none() {
             return Outcome::Done;
         }
+        if !expected {
+            self.keep_change_from_standby(vm);
+        }
         let points = &self.points;
         self.changes.unusual.retain(|held, _| points.get(held).is_some_and(|held| held.vm != *vm));
         if let Some(history) = self.changes.histories.get_mut(vm)
