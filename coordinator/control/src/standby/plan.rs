@@ -157,6 +157,12 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         (Kind::Undo, _) if is_of_original => warnings.extend(clean.map(unusual)),
         _ => {}
     }
+    if operation.kind == Kind::Failback
+        && present(state, key).is_some_and(|it| it.state == "running")
+    {
+        let text = "the original has been running, too: its own writes stay only as a point";
+        warnings.push(text.to_owned());
+    }
     warnings
 }
 

@@ -45,10 +45,17 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
                 0
             })
         };
+        let describe = |step: &Step| match (step.describe(), &standby.host) {
+            (step, host) if is_attached(host) || !state.hosts.contains_key(host) => step.to_owned(),
+            (step, host) => format!(
+                "{step}; host {host} is not connected: start its agent, or run \
+                 `outrider host remove --force` if it is lost"
+            ),
+        };
         let progress = standby.operation.as_ref().map(|it| rpc::StandbyProgress {
             id: it.id.to_string(),
             operation: it.kind.into(),
-            step: it.steps.front().map(|step| step.describe().to_owned()).unwrap_or_default(),
+            step: it.steps.front().map(describe).unwrap_or_default(),
             job_id: it.job.map(|id| id.to_string()).unwrap_or_default(),
         });
         // After a commit, the workload's name is that of its next standby.
