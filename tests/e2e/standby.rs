@@ -195,6 +195,10 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     run(fabric, "backup run --vm web --wait");
     assert_eq!(fabric.operator.points("web").await.len(), 5);
 
+    // A group with VMs on both sites has mappings for both directions.
+    let both = "standby enable gold --to-host dr1 --switch Production=DR --switch DR=Production";
+    let said = cli(fabric, &Vec::from_iter(both.split(' '))).stderr;
+    assert!(said.contains("no longer has --start-order, --test-every"), "{said}");
     let written = sites.standby_writes(4).await;
     follow("Fail back");
     let back = fabric.seen("web").await;

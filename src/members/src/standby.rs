@@ -118,13 +118,24 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 start_order,
                 test_network: test_network.unwrap_or_default(),
             };
-            return Ok(list(
-                &connection
-                    .open()?
-                    .set_standby_policy(rpc::GroupStandbyPolicy { group, policy: Some(policy) })
-                    .await?,
-                json,
-            ));
+            let operator = connection.open()?;
+            let before = operator.standbys("").await?.policies;
+            let request = rpc::GroupStandbyPolicy { group, policy: Some(policy) };
+            let after = operator.set_standby_policy(request).await?;
+            for old in before {
+                let kept =
+                    after.policies.iter().filter(|it| it.group == old.group).flat_map(options);
+                let (kept, mut dropped) = (Vec::from_iter(kept), options(&old));
+                dropped.retain(|it| !kept.contains(it));
+                if !dropped.is_empty() {
+                    eprintln!(
+                        "warning: the policy no longer has {}: `enable` replaces all of it, and \
+                         `outrider audit` shows the old values",
+                        dropped.join(", ")
+                    );
+                }
+            }
+            return Ok(list(&after, json));
         }
         Command::Disable { group, connection } => {
             return Ok(list(
@@ -163,6 +174,19 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
     };
     pending.run(json).await
+}
+
+/// The optional flags that a policy was given.
+fn options(of: &rpc::GroupStandbyPolicy) -> Vec<&'static str> {
+    let Some(policy) = &of.policy else { return Vec::new() };
+    let all = [
+        ("--switch", policy.switches.is_empty()),
+        ("--volume", policy.volumes.is_empty()),
+        ("--start-order", policy.start_order.is_empty()),
+        ("--test-every", policy.test_every_ms == 0),
+        ("--test-network", policy.test_network.is_empty()),
+    ];
+    all.into_iter().filter(|(_, is_unset)| !is_unset).map(|(flag, _)| flag).collect()
 }
 
 fn millis(time: Duration) -> u64 {

@@ -70,8 +70,8 @@ impl OpenStandby<'_> {
         if own.is_none() || policy.hosts.len() > 1 {
             let others = if own.is_none() { "the other VMs" } else { "VMs on other hosts" };
             self.notes.push(format!(
-                "it could not reach {others} of the test: name an isolated switch with \
-                 `outrider standby enable --test-network`"
+                "it could not reach {others} of the test: add an isolated switch to the \
+                 standby policy as its test network"
             ));
         }
         Ok(own)
@@ -126,6 +126,7 @@ impl OpenStandby<'_> {
             self.host.forget_autostart(vm).await;
         }
         self.save(|it| {
+            it.last_active = it.guid;
             (it.phase, it.guid, it.change) =
                 (Phase::Idle, None, Some("it has run in a failover".into()));
         })

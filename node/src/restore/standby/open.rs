@@ -376,6 +376,8 @@ impl Record {
         }
         let group =
             contents.machine.group.clone().filter(|_| takes_over && hypervisor.cluster().is_some());
+        let is_done = |from: &str| contents.is_mapped && switches.iter().any(|it| it.to == from);
+        let open = switches.iter().filter(|it| !is_done(&it.from));
         Ok(NewVm {
             definition: folder.join(DEFINITION_FOLDER).join(config_name(definition)),
             config,
@@ -387,7 +389,7 @@ impl Record {
             clustered: group.is_some(),
             group,
             networks: NetworkMapping {
-                choices: switches.iter().map(|it| (it.from.clone(), it.to.clone())).collect(),
+                choices: open.map(|it| (it.from.clone(), it.to.clone())).collect(),
                 disconnect: !takes_over,
             },
             discard_saved_state: true,

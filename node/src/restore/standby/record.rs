@@ -51,6 +51,8 @@ pub(super) struct Record {
     pub(super) is_dormant: bool,
     /// Since when the VM of its test runs on for the others of its group.
     pub(super) test_passed: Option<SystemTime>,
+    /// The VM of its last failover that has ended.
+    pub(super) last_active: Option<VmGuid>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,9 @@ pub(super) struct Contents {
     /// How its hardware is adapted to this host.
     #[serde(default)]
     pub(super) adjustments: Vec<String>,
+    /// Whether it is a backup of the standby itself, and so names this host's networks.
+    #[serde(default)]
+    pub(super) is_mapped: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use outrider_hypervisor::{NewDisk, TrialDepth, VmDisk};
 use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
-use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork, SwitchChoice};
+use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
 use outrider_proto::standby::standby_name;
 
 use super::Host;
@@ -58,6 +58,7 @@ pub(super) async fn new_record(
         order: None,
         is_dormant: false,
         test_passed: None,
+        last_active: None,
     })
 }
 
@@ -117,12 +118,6 @@ impl OpenStandby<'_> {
             point_id: work.point_id.clone(),
             manifest_id: work.manifest_id.clone(),
             target_folder: self.record.folder.display().to_string(),
-            switches: self
-                .record
-                .switches
-                .iter()
-                .map(|it| SwitchChoice { from: it.from.clone(), to: it.to.clone() })
-                .collect(),
             discard_saved_state: true,
             ..RestoreWork::default()
         };
@@ -131,7 +126,7 @@ impl OpenStandby<'_> {
             RestoreInputs::of(context, reader, manifest, &restore),
             context.hypervisor.host_facts().await?,
         );
-        // Its warnings are about mappings, which a policy has for all VMs of a group.
+        // Without the mappings, which a policy has for all VMs and hosts of a group.
         inputs.check_options(&facts)?;
         let guardians =
             guardians::provide(inputs, Some(&context.lease), &facts, false).await?.require()?;
@@ -223,6 +218,7 @@ impl OpenStandby<'_> {
             subfolder,
             disks: planned,
             adjustments: Vec::new(),
+            is_mapped: self.record.last_active == Some(manifest.vm.guid),
         };
         contents.adjustments = self.check_host(inputs, &contents).await?;
         let mut earlier = self.record.disks().to_vec();
