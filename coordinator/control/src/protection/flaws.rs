@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
-use outrider_proto::workload::WorkloadAction;
+use outrider_proto::source::WAL_SUFFIX;
+use outrider_proto::workload::{PointContent, WorkloadAction};
 use outrider_state::State;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
@@ -82,11 +83,27 @@ pub fn change_warning(state: &State, point: &Point) -> Option<String> {
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
     let (why, id) = (point.vm_obstacle()?, point.id);
-    let remedy = match !point.workload_kind().supports(WorkloadAction::RestoreDisk) {
-        true => format!("`outrider restore --point {id} --to -` prints it"),
-        false => format!("`outrider export --point {id} --to DIR` writes its disks"),
-    };
-    Some(format!("no VM can be created from recovery point {id}: {why}; {remedy}"))
+    let detail = if point.content == PointContent::Volumes { ", but no boot disk" } else { "" };
+    Some(format!(
+        "no VM can be created from recovery point {id}: {why}{detail}; {}",
+        way_back(point)
+    ))
+}
+
+/// The command that restores a point without a hypervisor.
+pub fn way_back(point: &Point) -> String {
+    let (kind, id) = (point.workload_kind(), point.id);
+    let export = format!("`outrider export --point {id} --to DIR` writes its disks");
+    if point.log_entry().is_some() {
+        let name = quote(point.vm_name.trim_end_matches(WAL_SUFFIX));
+        format!("`outrider postgres recover --name {name} --to latest DIR` recovers the database")
+    } else if kind.supports(WorkloadAction::WriteDevice) {
+        format!("{export}, and `outrider disk write` puts one on a device")
+    } else if kind.supports(WorkloadAction::RestoreDisk) {
+        export
+    } else {
+        format!("`outrider restore --point {id} --to -` prints it")
+    }
 }
 
 pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {

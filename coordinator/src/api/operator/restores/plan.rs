@@ -64,6 +64,10 @@ pub(crate) fn plan(
         all.push(obstacle);
         Vec::new()
     });
+    if !point.workload_kind().profile().has_disks {
+        // No other host or name would help.
+        all = flaws::obstacles(state, point, &live.storage_outage);
+    }
     let replaced = in_the_way.filter(|_| restore.options.overwrite);
     let continues =
         |old: &VmKey| *old == job.vm && !restore.options.keep_guid && state.tracks_workloads();

@@ -102,7 +102,6 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
     let id = names::group(state, group).map_err(named)?;
     let mut members = state.members(id);
     let action = match (request.disks_only, request.hosts.is_empty()) {
-        _ if !request.test => WorkloadAction::RestoreVm,
         (true, _) => WorkloadAction::TestRestore,
         (false, true) => WorkloadAction::BootTest,
         (false, false) => WorkloadAction::RestoreVm,
@@ -111,6 +110,7 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
     let takes_all = !request.test && request.options.is_none();
     members.retain(|key| {
         takes_all
+            || !request.test && !key.is_log()
             || state.kind_of(key).supports(action)
             || request.test && request.hosts.is_empty() && state.log_key(key).is_some()
     });

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_control::protection::flaws::way_back;
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::test_restores::{can_read, only_reads, recovery_plan};
 use outrider_proto::ids::{JobId, VmKey};
@@ -170,6 +171,23 @@ fn one(
         true => being_tested(state, &chosen),
         false => done(state, live, &chosen, options.overwrite, only_here.then_some(&hosts), now_ms),
     };
+    // What is no VM has its line, too, or the group would seem to be restored without it.
+    if let Ok(point) = chosen.point
+        && !request.test
+        && request.options.is_some()
+        && !point.workload_kind().profile().has_definition
+    {
+        let why = format!("it is not a VM, and is not restored: {}", way_back(point));
+        shown.point = Some(view::point(state, point));
+        if let Some((Step::There(None), host, _)) = done {
+            (shown.host, shown.remarks) = (host, vec![why]);
+            return (PlannedVm { step: Step::There(None), request: options, shown }, None);
+        }
+        if options.overwrite && !only_here || point.vm_obstacle().is_some() {
+            shown.obstacles.push(why);
+            return blocked(shown);
+        }
+    }
     if let Some((step, host, why)) = done {
         let point = chosen.point.as_ref().ok();
         shown.point = point.map(|point| view::point(state, point));
