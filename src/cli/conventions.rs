@@ -38,7 +38,8 @@ fn each_thing_has_one_spelling() {
         check(["to-dir", "out", "output"].into_iter().all(|old| option(old).is_none()), "use --to");
         check(option("folder").is_none() || option("match").is_some(), "--folder chooses members");
         check(option("on-host").is_none(), "use --to-host");
-        check(option("point").is_none() || option("vm").is_some(), "--point goes with --vm");
+        let workload = option(if path.contains(" postgres ") { "name" } else { "vm" });
+        check(option("point").is_none() || workload.is_some(), "--point goes with --vm");
         let deletes_data = path.contains(" point ") || path.ends_with("-points");
         check(!command.get_name().starts_with("delete") || deletes_data, "use `remove`");
         for time in ["before", "after", "since", "until", "timeout"].into_iter().filter_map(option)
