@@ -104,10 +104,22 @@ impl Mounts {
         tables.into_iter().map(|(root, table)| Self::build(volumes, root, table)).collect()
     }
 
+    /// The mounts of a machine whose point has no `fstab`. Its root directory means nothing.
+    pub(crate) fn of_slots(volumes: &[Volume]) -> Option<Self> {
+        let at = volumes.iter().position(|it| MountEntry::of_slot(it).is_some())?;
+        Some(Self::build(volumes, (at, volumes[at].root().ok()?.found), Ok(Vec::new())))
+    }
+
     fn build(volumes: &[Volume], (root, base): Node, table: MountTable) -> Self {
         let unreadable = table.as_ref().err().cloned();
         let mut mounts = Self { root, base, points: BTreeMap::new(), unreadable };
-        let entries = table.unwrap_or_default();
+        let mut entries = table.unwrap_or_default();
+        for mounted in volumes.iter().filter_map(MountEntry::of_slot) {
+            let names = reversed_parts(&mounted.point);
+            if entries.iter().all(|it| reversed_parts(&it.point) != names) {
+                entries.push(mounted);
+            }
+        }
         let identified = device::identify(volumes, root, &entries);
         let mut entries: Vec<_> = entries.iter().zip(identified).collect();
         // Parents first; bind mounts last, since they refer to the others.
@@ -192,7 +204,7 @@ impl Mounts {
     }
 
     /// The innermost mount that holds a path. `None` for the root volume.
-    fn covering(&self, names: &[Name]) -> Option<(&[Name], &Mount)> {
+    pub(crate) fn covering(&self, names: &[Name]) -> Option<(&[Name], &Mount)> {
         let found =
             (1..=names.len()).rev().find_map(|len| self.points.get_key_value(&names[..len]));
         found.map(|(point, mount)| (&point[..], mount))

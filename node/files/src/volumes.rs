@@ -24,6 +24,8 @@ pub struct Volumes {
     pub doubts: Vec<String>,
     /// The mounts of each Linux installation.
     mounts: OnceLock<Vec<Mounts>>,
+    /// Used if there is no installation.
+    slots: OnceLock<Option<Mounts>>,
 }
 
 /// A volume of one of a VM's disks.
@@ -80,7 +82,12 @@ impl Volumes {
     /// read in `doubts`. Blocks.
     #[must_use]
     pub fn open(disks: Vec<GuestSource>) -> Self {
-        let mut all = Self { volumes: Vec::new(), doubts: Vec::new(), mounts: OnceLock::new() };
+        let mut all = Self {
+            volumes: Vec::new(),
+            doubts: Vec::new(),
+            mounts: OnceLock::new(),
+            slots: OnceLock::new(),
+        };
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {
             let disk = match GuestDisk::open(source.disk, Limits::default()) {
@@ -154,6 +161,13 @@ impl Volumes {
         let mut chosen = self.choose(choice)?;
         let (mut places, mut errors) = (Vec::<GuestFile<'_>>::new(), Vec::new());
         if *choice == VolumeSelector::default() {
+            if self.mounts().is_empty()
+                && let Some(mounts) = self.slots.get_or_init(|| Mounts::of_slots(&self.volumes))
+                && let Ok(Ok(place)) = mounts.locate(&self.volumes, path, follow)
+                && mounts.covering(place.names()).is_some()
+            {
+                return Ok(place);
+            }
             for mounts in self.mounts() {
                 chosen
                     .retain(|volume| !std::ptr::eq(*volume, &raw const self.volumes[mounts.root]));

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use outrider_lab::DiskSource;
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::done;
+use outrider_tests::command::{cli, done};
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
 use outrider_tests::wait::within;
 use outrider_tests::{Fabric, Plan};
@@ -76,6 +76,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
         output(Command::new("sh"), &format!("mtype -i {:?} ::boot", export(&fabric, "/efi"))),
         "loader"
     );
+    assert_eq!(cli(&fabric, &["files", "get", "--vm", NAME, "/efi/boot"]).stdout, "loader\n");
     assert_clean(&guest);
 
     println!("its VM has the first disk as a pass-through disk");

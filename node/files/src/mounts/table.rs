@@ -21,6 +21,17 @@ pub(super) struct MountEntry {
 }
 
 impl MountEntry {
+    /// Where a machine had mounted this volume, unless that is `/`.
+    pub(super) fn of_slot(volume: &Volume) -> Option<Self> {
+        let slot = volume.slot.as_deref().filter(|it| *it != "/" && !it.starts_with("/dev/"))?;
+        Some(Self {
+            point: slot.starts_with('/').then(|| slot.as_bytes().to_vec())?,
+            device: format!("UUID={}", volume.file_system().ok()?.facts().id),
+            kind: "auto".to_owned(),
+            options: String::new(),
+        })
+    }
+
     pub(super) fn has_option(&self, option: &str) -> bool {
         self.options.split(',').any(|given| given == option)
     }
