@@ -293,6 +293,14 @@ fn a_base_backup_is_not_continued_by_another_segment_of_the_same_name() {
 }
 
 #[test]
+fn a_base_backup_of_a_timeline_that_is_not_archived_is_soon_a_fault() {
+    let (mut s, server) = scene();
+    let start = WalPosition { timeline: 2, lsn: server.end() };
+    s.add(LogEntry::Base(BaseBackup { start, consistent_ms: 30, ..BaseBackup::default() }));
+    assert_eq!((s.fault(), s.archive().fault(61_000)), (None, Some(ArchiveFault::NotContinued)));
+}
+
+#[test]
 fn files_without_entries_are_one_log_with_later_ones() {
     let mut s = Scene { now_ms: 30, ..Scene::default() };
     let start = WalPosition { timeline: 1, lsn: SEGMENT + 40 };

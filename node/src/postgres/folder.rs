@@ -126,6 +126,8 @@ impl DataFolder {
 
         let (mut log, mut timeline) = (WalScanner::default(), plan.base_timeline);
         log.target_us = target.time.map_or(u64::MAX, |it| it.as_microsecond().cast_unsigned());
+        // A crashed server has not written its last file to the end.
+        let last_file = plan.log.last().and_then(|part| part.files().last());
         'log: for part in &plan.log {
             for name in Vec::from_iter(part.files()) {
                 let (stop, commit_ms) = (log.behind_target, log.last_commit_us / 1000);
@@ -151,7 +153,7 @@ impl DataFolder {
                 if log.last_commit_us > log.target_us {
                     break 'log;
                 }
-                if log.is_lost {
+                if log.is_lost && last_file.as_ref() != Some(&name) {
                     let why =
                         format!("WAL file {name} has an invalid record: name an earlier time");
                     return Err(failed(io::Error::other(why)));
@@ -332,6 +334,8 @@ impl Drop for DataFolder {
 fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, is_base_complete: bool) -> String {
     let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
     match time {
+        // Only checksums show which record is the last complete one.
+        _ if log.is_lost && log.last_commit_us <= log.target_us => String::new(),
         Some(_) if is_base_complete && log.behind_target != 0 => {
             at(log.behind_target) + "\nrecovery_target_inclusive = off"
         }

@@ -86,7 +86,7 @@ fn segment(
     let mut run =
         SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
     // A primary confirms no later commit before it has written the end of this segment.
-    if server.is_some_and(|it| !is_replica(it)) {
+    if !scanner.is_lost && server.is_some_and(|it| !is_replica(it)) {
         let written = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         run.until_ms = run.until_ms.max(written.as_millis() as u64);
         run.first_ms = run.until_ms;

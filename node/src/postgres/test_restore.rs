@@ -75,7 +75,7 @@ async fn recover(
     let plan = serde_json::from_str::<RecoveryPlan>(&work.recovery_plan);
     let plan = &plan.map_err(|_| failed("this agent is too old for the plan: upgrade it"))?;
     if let Some(why) = &plan.warning {
-        return Err(failed(format!("it {why}; make a base backup")));
+        return Err(failed(format!("it {why}; make a base backup, and test that")));
     }
     let base = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
     let name = fetch_manifest(reader, base).await?.vm_name;
@@ -112,6 +112,12 @@ async fn recover(
             .map(str::to_owned);
     config.command = words.into();
     match command::output(config).try_for_each(|_| std::future::ready(Ok(()))).await {
+        Err(StreamError::Command(why)) if !plan.is_base_complete && why.contains("consistent") => {
+            Err(failed(
+                "the WAL of its base backup is not archived yet; run `outrider postgres check` on \
+             the primary, and test again",
+            ))
+        }
         Err(StreamError::Command(why)) => Err(failed(why)),
         Ok(()) if !path.join("recovery.signal").exists() => Ok(format!(
             "PostgreSQL {version} recovered the base backup and {files} WAL files, and opened"

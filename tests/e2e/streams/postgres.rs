@@ -218,8 +218,17 @@ async fn a_gap_raises_an_alarm_and_stops_a_recovery_until_the_next_base_backup()
     assert!(database.site.sh("! outrider verify restore --vm main --to $PWD 2>&1").contains(gap));
 
     database.base_backup().await;
+    database.site.sh("outrider verify restore --vm main --to $PWD");
     database.archive_has_no_gap().await;
     assert_eq!(database.sh("work; stop live; recover third 'archive_mode = off'; count"), "500|t");
+
+    let rescue = "stop third; start live; pgbench -n -t 7 >&2
+        file=$(sql 'select pg_walfile_name(pg_current_wal_lsn())'); archived; stop live
+        outrider postgres archive --name main live/pg_wal/$file";
+    assert_eq!(
+        database.sh(&format!("{rescue}; prepare back --to latest; open back; count")),
+        "507|t"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -134,7 +134,14 @@ pub fn due(
         let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
         let Some(point) = latest else { continue };
         let boots = !super::only_reads(state, point, &rule.host);
-        let recovers = super::recovery_plan(state, point).is_some();
+        let plan = super::recovery_plan(state, point);
+        let recovers = plan.is_some();
+        // The base backup of a replica opens only with the primary's next WAL file.
+        let awaits_wal =
+            plan.is_some_and(|it| !it.is_base_complete && it.to_ms <= point.committed_ms);
+        if awaits_wal && now_ms.abs_diff(point.committed_ms) < HOUR_MS {
+            continue;
+        }
         // A group may have both kinds, and a host suits only one.
         let host = match rule.host.as_str() {
             host if boots && !host.is_empty() && !is_guest(host) => host,

@@ -11,6 +11,8 @@ use crate::{WalPosition, segment_name};
 
 /// How long after a base backup its last segment may still be waiting for the archive.
 const ARCHIVE_DELAY_MS: u64 = 15 * 60_000;
+/// The same if nothing of its timeline is archived, as after a recovery that turned archiving off.
+const NEW_TIMELINE_DELAY_MS: u64 = 60_000;
 
 /// What one recovery reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +90,11 @@ impl ArchiveFault {
         match self {
             Self::NoBase => "let its stream run `pg_basebackup -D - -Ft -X fetch`",
             _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
-            _ => "check `archive_command` in PostgreSQL's log",
+            Self::Gap(_) => {
+                "if a server still has that file, run `outrider postgres archive --name NAME FILE` \
+                 there; otherwise check `archive_command`"
+            }
+            _ => "run `outrider postgres check` on its server",
         }
     }
 }
@@ -245,7 +251,12 @@ impl WalArchive {
     #[must_use]
     pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
         let Some(newest) = self.bases.last() else { return Some(ArchiveFault::NoBase) };
-        let is_due = now_ms.saturating_sub(newest.backup.consistent_ms) > ARCHIVE_DELAY_MS;
+        let timeline = newest.backup.start.timeline;
+        let is_new = timeline > 1
+            && self.histories.iter().all(|it| it.1 != timeline)
+            && self.branches.iter().all(|it| it.timeline != timeline);
+        let delay_ms = if is_new { NEW_TIMELINE_DELAY_MS } else { ARCHIVE_DELAY_MS };
+        let is_due = now_ms.saturating_sub(newest.backup.consistent_ms) > delay_ms;
         let (since_ms, expected) = (newest.backup.consistent_ms, newest.backup.system);
         let later = || self.branches.iter().enumerate().filter(|(_, it)| it.until_ms > since_ms);
         if let Some((_, other)) = later().find(|(_, it)| !agree(it.system, expected)) {

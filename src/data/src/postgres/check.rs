@@ -11,9 +11,12 @@ use super::Database;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Conditions in SQL, each with the problem that it shows. After the first three, nothing is tried.
-const FAULTS: [(&str, &str); 5] = [
+const FAULTS: [(&str, &str); 6] = [
     ("pg_is_in_recovery()", "the server is a replica; run this check on the primary"),
-    ("current_setting('archive_mode') = 'off'", "`archive_mode` is off; set it, and restart"),
+    (
+        "current_setting('archive_mode') = 'off'",
+        "`archive_mode` is off; run `ALTER SYSTEM SET archive_mode = on`, and restart",
+    ),
     (
         "current_setting('archive_command') = ''",
         "`archive_command` is empty; set it to `outrider postgres archive --name NAME %p`",
@@ -25,6 +28,12 @@ const FAULTS: [(&str, &str); 5] = [
     (
         "(select count(*) > 2 from pg_tablespace)",
         "a base backup cannot hold further tablespaces; move their tables, and drop them",
+    ),
+    (
+        "current_setting('max_logical_replication_workers') = '0' and exists (select from \
+         pg_subscription where subenabled)",
+        "subscriptions are off; run `ALTER SYSTEM RESET max_logical_replication_workers`, and \
+         restart",
     ),
 ];
 
