@@ -9,7 +9,7 @@ use outrider_hypervisor::layout::{DiskLayout, Extent, MachineLayout};
 use rustix::fs::Dev;
 
 use super::device::Device;
-use super::disks::Node;
+use super::disks::{Node, attribute};
 use super::inventory::{DeviceInventory, memory_bytes};
 use super::lvm::PhysicalVolume;
 use super::raid::{MdArray, PatchedDevice};
@@ -101,7 +101,14 @@ pub(crate) fn survey(
     }
     let (tree, nodes) = (&inventory.tree, Vec::from_iter(inventory.nodes()));
     let (placement, is_uefi) = (Placement::of(inventory, volumes), is_uefi());
-    let Some(boot_disk) = placement.boot_disk(inventory) else { return Ok(None) };
+    let Some(boot_disk) = placement.boot_disk(inventory) else {
+        // A machine that had a layout until a disk failed must not lose it silently.
+        let missing = |node: &Node| attribute(node.number()?, "md/degraded");
+        return match nodes.iter().find(|it| missing(it).is_some_and(|count| count != "0")) {
+            Some(it) => Err(io::Error::other(format!("{} is degraded; repair it", it.name))),
+            None => Ok(None),
+        };
+    };
     let physical_at = |node: &Node| inventory.physical.iter().find(|it| it.device == node.number());
     // LVM activates a group only with all its disks.
     let groups: Vec<_> = nodes

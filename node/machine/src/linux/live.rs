@@ -98,7 +98,7 @@ impl LiveCapture {
                 self.machine.take().map_or((Vec::new(), Ok(None)), |it| (it.devices, it.layout));
             return Ok(PreCopyRound::Done(FrozenMachine { volumes, devices, layout }));
         }
-        let why = match &self.trace {
+        let mut why = match &self.trace {
             Ok(trace) if step != NextStep::GiveUp => {
                 let written = trace.read(DirtyMap::take).map_err(MachineError::Trace)?;
                 for (it, _) in self.live.iter().zip(&written).filter(|(_, it)| !it.is_empty()) {
@@ -109,6 +109,9 @@ impl LiveCapture {
             Ok(_) => "changes faster than it is stored".to_owned(),
             Err(error) => format!("its writes cannot be traced ({error})"),
         };
+        if self.all.iter().any(|it| it.ciphertext.is_some()) {
+            why += " (on LUKS, snapshots need `[machine] ciphertext = []`)";
+        }
         let largest = self.live.iter().zip(&left).max_by_key(|(_, left)| left.total_len());
         let volume = largest.map(|(it, _)| it.volume.name.clone()).unwrap_or_default();
         Err(MachineError::TooMuchLeft { volume, why, mib: total_bytes(&left).div_ceil(1 << 20) })
