@@ -292,7 +292,9 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             let kept = format!("the original's own data stays as points of \"{name} (original)\"");
             (home, last(), format!("nothing of the standby is lost; {kept}"))
         }
-        Kind::Undo if standby.failover.is_some() => (home, None, set_aside),
+        Kind::Undo if standby.failover.is_some() => {
+            (home, standby.overwritten.map(|it| it.to_string()), set_aside)
+        }
         Kind::Undo => (home, None, "the original starts as it is".into()),
         Kind::Commit => (&standby.host, None, "nothing is deleted; no failback can follow".into()),
         _ => return Vec::new(),

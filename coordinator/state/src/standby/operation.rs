@@ -245,7 +245,11 @@ impl State {
                 }
             }
             if let (Step::Rebuild, Work::Restore(restore)) = (step, &job.work) {
-                self.standbys.vms[vm].overwritten = Some(restore.point);
+                // An undo needs the last data of the lost one.
+                let standby = &self.standbys.vms[vm];
+                let own = self.latest(vm).filter(|it| it.origin() == vm);
+                let own = own.or(self.standby_point(standby)).map_or(restore.point, |it| it.id);
+                self.standbys.vms[vm].overwritten = Some(own);
             }
             if let Some(point) = job.committed.filter(|_| step != Step::BackUpAhead) {
                 if self.points.get(&point).is_none_or(|it| it.consistency != Consistency::Off) {

@@ -131,6 +131,14 @@ impl Operation {
             Kind::Undo if standby.overwritten.is_some() => {
                 &[CheckOriginal, StopOriginal, BackUpOriginal, Step::Revert, BackUpOriginal]
             }
+            // Another choice of point has left the standby's data as the original's latest.
+            Kind::Undo
+                if is_current
+                    && standby.failover.is_some()
+                    && state.latest(vm).is_some_and(|it| it.origin() != vm) =>
+            {
+                &[CheckOriginal, StopOriginal, BackUpOriginal]
+            }
             Kind::Undo if is_current && standby.failover.is_some() => &[CheckOriginal],
             Kind::UnplannedFailover if self.options.force && is_current => &[ConfirmOff],
             Kind::UnplannedFailover if is_current && main.contains(&StopStandby) => &[CheckStandby],
