@@ -27,6 +27,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failed update, unless there is a newer point.
 const RETRY_MS: u64 = 5 * 60_000;
 
+/// A standby outlives its host by this, so that the result of its last operation can be read.
+const RESULT_MS: u64 = 30_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct StandbyController {
     last_review: Option<Duration>,
@@ -206,7 +209,13 @@ fn routine(
     let (state, now_ms, phase) = (cx.state, cx.now.unix_ms, standby.report.phase());
     let is_over = match &standby.failover {
         Some(failover) => failover.is_permanent && !state.vms.contains_key(vm),
-        None => !state.hosts.contains_key(&standby.host),
+        None => {
+            !state.hosts.contains_key(&standby.host)
+                && standby
+                    .last_operation
+                    .iter()
+                    .all(|it| now_ms.abs_diff(it.ended_unix_ms) > RESULT_MS)
+        }
     };
     if is_over && standby.operation.is_none() {
         return Some(StandbyChange::Forget(vm.clone()));

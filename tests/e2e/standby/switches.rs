@@ -193,7 +193,7 @@ async fn a_group_is_tested_together_on_the_named_switch_but_never_on_its_own() {
     // The first VM runs on while the second one waits for its turn.
     let map = fabric.dir().join("map.csv");
     std::fs::write(&map, "vm,order,delay\ndb,1,\nweb,2,1h\n").expect("written");
-    cli(fabric, &["standby", "test", "--timeout=1s", "--map", text(&map)]);
+    refuses(fabric, &format!("standby test --timeout=1s --map {}", text(&map)), "still");
     let tested = eventually("it runs", async || {
         let mut vms = lab.state().await.expect("a state").vms.into_iter();
         vms.find(|it| it.enabled_state == RUNNING).ok_or_else(String::new)
@@ -224,6 +224,30 @@ async fn a_change_that_a_restore_has_discarded_never_reaches_the_standby() {
     run(fabric, "standby update --vm web");
     assert_eq!(reaches(fabric, "held").await["point_id"], clean.point_id);
     sites.assert_follows(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_refuses_an_unusual_change_but_outlives_the_host_of_its_standby() {
+    let mut sites = Sites::with_standby("").await;
+    let (fabric, lab) = (&sites.fabric, &sites.second.lab);
+    run(fabric, "standby failover --vm web --planned");
+    let own = content(&fabric.seen("web").await);
+    lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
+    let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
+    lab.guest_write(noise).await.expect("written");
+    let written = sites.standby_writes(2).await;
+    refuses(fabric, "standby failback --vm web", "clear-change");
+    assert!(content(&fabric.seen("web").await) == own);
+    run(fabric, "vm clear-change web --expected");
+
+    sites.second.agent.kill();
+    host_is_lost(fabric, "dr1").await;
+    run(fabric, "host remove dr1 --force");
+    reaches(fabric, "interrupted").await;
+    let said = run(fabric, "standby failback --vm web").to_string();
+    assert!(said.contains("host is lost"), "{said}");
+    let back = fabric.seen("web").await;
+    assert!(back.enabled_state == RUNNING && content(&back) == written);
 }
 
 async fn encrypt(fabric: &Fabric) -> Point {

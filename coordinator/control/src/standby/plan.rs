@@ -43,6 +43,19 @@ pub fn is_dormant(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Stan
             || is_recent(standby.turned_off_ms) && state.standbys.vms.iter().any(ran_on))
 }
 
+/// Why a failback must not write: the standby has changed unusually since it took over.
+pub(super) fn infection(state: &State, standby: &Standby) -> Option<String> {
+    let failover = standby.failover.as_ref()?;
+    let (clean, change) = state.unusual_change_of(&failover.active)?;
+    (change.noticed_ms >= failover.since_ms).then(|| {
+        format!(
+            "the standby has changed unusually since point {}: `undo`, or fail over to that point; \
+             if the data is sound, run `outrider vm clear-change`",
+            clean.id
+        )
+    })
+}
+
 /// The VM's place in the order of its policy.
 pub fn start_order(state: &State, key: &VmKey) -> u32 {
     let standby = &state.standbys.vms[key];
@@ -162,6 +175,12 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
     {
         let text = "the original has been running, too: its own writes stay only as a point";
         warnings.push(text.to_owned());
+    }
+    if !state.hosts.contains_key(&standby.host)
+        && let Some(last) = standby.active().and_then(|it| state.latest(it))
+    {
+        let since = moment(last.taken_ms);
+        warnings.push(format!("the standby's host is lost, with what it wrote after {since}"));
     }
     warnings
 }
@@ -288,6 +307,10 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             (&standby.host, Some(id), lost)
         }
         Kind::UnplannedFailover => (&standby.host, None, "the standby starts as it is".into()),
+        Kind::Failback if !state.hosts.contains_key(&standby.host) => {
+            let point = standby.active().and_then(|it| state.latest(it));
+            (home, point.map(|it| it.id.to_string()), "the standby's last backup".to_owned())
+        }
         Kind::Failback => {
             let kept = format!("the original's own data stays as points of \"{name} (original)\"");
             (home, last(), format!("nothing of the standby is lost; {kept}"))

@@ -230,6 +230,13 @@ fn problem(
         );
         return Some(("interrupted", format!("neither side runs: {what}"), next));
     }
+    if is_idle
+        && !state.hosts.contains_key(&standby.host)
+        && standby.active().is_some_and(|it| !runs(it))
+    {
+        let next = format!("`outrider standby failback --vm {name}` starts from its last backup");
+        return Some(("interrupted", "it was lost with its host after a failover".into(), next));
+    }
     if is_idle && standby.overwritten.is_some() && standby.active().is_some() {
         let what = "a failback has partly written the original, which must stay off".to_owned();
         let next = format!("repeat `outrider standby failback --vm {name}`, or `undo` or `commit`");

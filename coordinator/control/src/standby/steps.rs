@@ -154,6 +154,9 @@ impl CurrentStep<'_> {
                 Step::Update | Step::Resync if self.operation.kind != Kind::UnplannedFailover => {
                     state.unassessed_point(self.original).is_some()
                 }
+                Step::CheckOriginal if self.operation.kind == Kind::Failback => {
+                    self.standby.active().is_some_and(|it| state.unassessed_point(it).is_some())
+                }
                 Step::EndTest => self.peers().any(|it| it.steps.contains(&Step::Test)),
                 _ => false,
             }
@@ -184,6 +187,12 @@ impl CurrentStep<'_> {
         let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {side}"));
         let at_standby = |action, point| self.work(&standby.host, action, point);
         let is_forced = operation.kind == Kind::UnplannedFailover && operation.options.force;
+        if operation.kind == Kind::Failback
+            && matches!(step, Step::CheckOriginal | Step::Rebuild | Step::WriteAhead)
+            && let Some(why) = super::plan::infection(state, standby)
+        {
+            return Err(why);
+        }
         let work = match step {
             Step::StopStandby | Step::BackUpStandby if is_deleted => return Ok(Advance::EndStep),
             Step::Deactivate | Step::ConfirmIdle | Step::Release if is_lost => {
@@ -228,11 +237,11 @@ impl CurrentStep<'_> {
             Step::WriteAhead => {
                 self.work(host_of_side?, StandbyAction::WriteAhead, self.returned_point()?)
             }
-            Step::Revert => {
-                self.work(host_of_side?, StandbyAction::WriteBack, self.returned_point()?)
-            }
-            Step::WriteBack => {
+            Step::WriteBack if !is_lost => {
                 self.work(host_of_side?, StandbyAction::WriteBack, Some(self.point(None)?))
+            }
+            Step::Revert | Step::WriteBack => {
+                self.work(host_of_side?, StandbyAction::WriteBack, self.returned_point()?)
             }
             Step::Rebuild => self.rebuild()?,
             Step::Fence => self.work(host_of_side?, StandbyAction::Fence, None),

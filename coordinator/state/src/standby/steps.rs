@@ -148,7 +148,11 @@ impl Operation {
             _ => &[],
         };
         let is_saved = self.kind == Kind::Failback && (rebuilds || standby.is_torn());
-        let steps = before.iter().chain(main).copied();
+        let is_lost =
+            self.kind == Kind::Failback && is_current && !state.hosts.contains_key(&standby.host);
+        let skipped = [CheckStandby, BackUpAhead, StopStandby, BackUpStandby];
+        let steps =
+            before.iter().chain(main).copied().filter(|it| !(is_lost && skipped.contains(it)));
         Ok(steps.filter(|it| !(is_saved && *it == BackUpOriginal)).collect())
     }
 
