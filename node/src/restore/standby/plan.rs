@@ -51,6 +51,23 @@ pub(super) fn released(path: &Path) -> String {
     )
 }
 
+/// What has happened to the files of an idle standby since the last survey. Blocks.
+fn tampered(record: &Record, is_forced: bool) -> Vec<PlanItem> {
+    let Record { phase: Phase::Idle, guid: Some(_), stamps, .. } = record else {
+        return Vec::new();
+    };
+    let found = record.disk_paths().into_iter().zip(stamps).filter_map(|(path, stamp)| {
+        let what = match path.metadata().and_then(|it| Ok((it.len(), it.modified()?))) {
+            Ok(now) if is_forced || now == *stamp => return None,
+            Ok(_) => "it was written to outside Outrider".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let text = format!("{}: {what}; run `outrider standby resync`", path.display());
+        Some(PlanItem::new(PlanItem::OBSTACLE, text))
+    });
+    found.collect()
+}
+
 fn lines(plan: StartPlan, needs_network: bool) -> Vec<PlanItem> {
     let lacks = plan.missing.iter().map(|it| PlanItem::lack(it, needs_network));
     plan.networks.into_iter().map(|it| PlanItem::new("network", it)).chain(lacks).collect()
@@ -104,6 +121,9 @@ impl Host<'_> {
                 Some(record) => {
                     let mut items =
                         self.plan_standby(&record, action == StandbyAction::CheckStandby).await?;
+                    let is_forced = work.options.as_ref().is_some_and(|it| it.force);
+                    let own = record.clone();
+                    items.extend(blocking(move || tampered(&own, is_forced)).await?);
                     items.extend(record.failure.map(|it| PlanItem::new(PlanItem::OBSTACLE, it)));
                     Ok(items)
                 }
