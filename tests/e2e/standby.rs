@@ -194,6 +194,7 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     );
     run(fabric, "backup run --vm web --wait");
     assert_eq!(fabric.operator.points("web").await.len(), 5);
+    assert!(fabric.operator.points("web (original)").await.is_empty());
 
     // A group with VMs on both sites has mappings for both directions.
     let both = "standby enable gold --to-host dr1 --switch Production=DR --switch DR=Production";

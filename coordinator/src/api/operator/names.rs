@@ -212,7 +212,14 @@ pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> 
 pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameError> {
     let mut keys = match vm(state, text) {
         Ok(key) if *state.workload_of(&key) != key && state.latest(&key).is_none() => {
-            return Ok(state.workload_of(&key).clone());
+            let current = state.workload_of(&key);
+            let has_name = |key: &VmKey| state.vms.get(key).is_some_and(|vm| vm.name == text);
+            if !has_name(&key) || has_name(current) {
+                return Ok(current.clone());
+            }
+            // `web (original)` never means the points of `web`.
+            let branches = vms_of_points(state, text);
+            if branches.is_empty() { vec![key] } else { branches }
         }
         Ok(key) if is_running_somewhere(state, &key) || key.to_string() == text => return Ok(key),
         Ok(key) => {
