@@ -58,7 +58,7 @@ impl StandbyController {
         changes.extend(standbys.iter().filter_map(|(vm, it)| steps::advance(vm, it, live, cx)));
         if self.last_review.is_none_or(|last| cx.now.since(last) >= REVIEW_INTERVAL) {
             self.last_review = Some(cx.now.monotonic);
-            changes.extend(self.additions(live, cx.state));
+            changes.extend(self.additions(live, cx));
             changes.extend(standbys.iter().filter_map(|(vm, it)| routine(vm, it, live, cx)));
             changes.extend(due_tests(live, cx));
         }
@@ -99,11 +99,23 @@ impl StandbyController {
     }
 
     /// A host may have the standby from before a recovery, so all attached hosts report first.
-    fn additions(&self, live: &LeaderFacts, state: &State) -> Vec<StandbyChange> {
+    fn additions(&self, live: &LeaderFacts, cx: &Context<'_>) -> Vec<StandbyChange> {
+        let state = cx.state;
         let mut load: BTreeMap<&String, usize> = BTreeMap::new();
         state.standbys.vms.values().for_each(|it| *load.entry(&it.host).or_default() += 1);
         let mut changes = Vec::new();
         for (key, vm, policy) in without_standby(state) {
+            // A standby that takes over is in the inventory before its host reports the failover.
+            let may_be_it = |it: &Standby| {
+                let starts = it.operation.iter().any(|it| it.steps.contains(&Step::Activate));
+                it.name == vm.name
+                    && Some(&it.host) == vm.host.as_ref()
+                    && (starts || cx.now.unix_ms.abs_diff(vm.first_seen_ms) < RETRY_MS)
+                    && it.failover.is_none()
+            };
+            if state.standbys.vms.values().any(may_be_it) {
+                continue;
+            }
             let hosts =
                 suitable_hosts(state, key, vm, policy).filter(|it| live.attached.contains_key(*it));
             let ranks = hosts.map(|host| {

@@ -145,8 +145,9 @@ fn original(state: &State, text: &str) -> Result<VmKey, Status> {
     if let (Some((key, _)), None) = (matching.next(), matching.next()) {
         return Ok(key.clone());
     }
-    let found =
-        state.standbys.of(&names::vm(state, text).map_err(named)?).map(|(key, _)| key.clone());
+    let vm = names::vm(state, text).map_err(named)?;
+    let failed_over = state.standbys.vms.iter().find(|(_, it)| it.active() == Some(&vm));
+    let found = failed_over.or(state.standbys.of(&vm)).map(|(key, _)| key.clone());
     found.ok_or_else(|| {
         refused(&Refusal::Standby {
             name: text.to_owned(),
