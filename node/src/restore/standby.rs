@@ -124,7 +124,13 @@ async fn carry_out(
         WriteAhead | WriteBack => {
             return Box::pin(host.write_back(&context.host, reader, work, outcome)).await;
         }
-        Start => return host.start(side, &work.name, options.boot_check).await,
+        Start => {
+            // Only the node that has fenced it knows its own.
+            if let Ok(action @ 1..) = u16::try_from(work.start_action) {
+                support(host.hypervisor)?.set_autostart(host.lease, side, Some(action)).await?;
+            }
+            return host.start(side, &work.name, options.boot_check).await;
+        }
         _ => {}
     }
     let file =

@@ -188,6 +188,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     assert!(updated.contains("GPU partition is removed"), "{updated}");
     run(fabric, "standby failover --vm web --planned");
     assert_eq!(sites.standby().await.tpm_starts, 1);
+    let start_action = sites.standby().await.start_action;
     // This node lacks the keys.
     fabric.lab.migrate("web", "beta", MigrationKind::Quick).await.expect("it moves");
     eventually("the original is placed", async || {
@@ -199,6 +200,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     let back = run(fabric, "standby failback --vm web").to_string();
     assert!(back.contains("imported from the recovery point into host beta"), "{back}");
     assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 2));
+    assert_eq!(fabric.seen("web").await.start_action, start_action);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -383,6 +383,7 @@ impl CurrentStep<'_> {
         let common = common.into_iter().flat_map(|it| it.disks.iter());
         let work = StandbyWork {
             common_slots: common.map(|it| it.slot.clone()).collect(),
+            start_action: if is_current { standby.report.start_action } else { 0 },
             present_disks: Vec::new(),
             keeps_autostart: is_current && step == operation.shutdown(),
             is_dormant: is_current

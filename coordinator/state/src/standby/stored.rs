@@ -81,6 +81,7 @@ stored! {
         group_test: String,
         common_slots: Vec<String>,
         present_disks: Vec<PresentDisk> => each,
+        start_action: u32,
     }
     PresentDisk {
         slot: String,
@@ -97,6 +98,7 @@ stored! {
         guid: String,
         name: String,
         is_dormant: bool,
+        start_action: u32,
     }
 }
 

@@ -117,8 +117,9 @@ impl OpenStandby<'_> {
                 disk.is_released = self.host.attachment(&vm.disks, disk, &path).is_none();
                 self.notes.extend(disk.is_released.then(|| plan::released(&path)));
             }
-            if contents != self.record.contents {
-                self.save(|it| it.contents = contents).await?;
+            let action = support(self.host.hypervisor)?.autostart(vm.guid).await?;
+            if contents != self.record.contents || action.is_some() {
+                self.save(|it| (it.contents, it.start_action) = (contents, action)).await?;
             }
         }
         self.unregister().await?;

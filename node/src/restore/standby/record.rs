@@ -53,6 +53,8 @@ pub(super) struct Record {
     pub(super) test_passed: Option<SystemTime>,
     /// The VM of its last failover that has ended.
     pub(super) last_active: Option<VmGuid>,
+    /// That VM's autostart, until the next update.
+    pub(super) start_action: Option<u16>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +140,7 @@ impl Record {
             id: self.id.to_string(),
             revision: self.revision,
             is_dormant: self.is_dormant,
+            start_action: self.start_action.map_or(0, u32::from),
             phase: phase.into(),
             detail: detail.cloned().unwrap_or_default(),
             point_id: self.contents.as_ref().map(|it| it.point.to_string()).unwrap_or_default(),

@@ -59,6 +59,7 @@ pub(super) async fn new_record(
         is_dormant: false,
         test_passed: None,
         last_active: None,
+        start_action: None,
     })
 }
 
@@ -159,7 +160,7 @@ impl OpenStandby<'_> {
             (record.phase, record.contents, record.guid, record.change) =
                 (Phase::Applying, Some(contents), None, None);
             record.name.clone_from(&work.name);
-            record.is_dormant = work.is_dormant;
+            (record.is_dormant, record.start_action) = (work.is_dormant, None);
         })
         .await?;
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
