@@ -78,7 +78,9 @@ pub(super) fn choose(
     }
     let replaces = conflicting_vm(manifest, work, inventory, &name)?;
     let folder = if work.target_folder.is_empty() {
-        free_folder(&root_for(&work.volume, original, roots)?, &name)?
+        // The point may be of another instance, such as a standby on another volume.
+        let replaced = inventory.vms.iter().find(|vm| Some(vm.guid) == replaces);
+        free_folder(&root_for(&work.volume, replaced.or(original), roots)?, &name)?
     } else if work.discard {
         free_folder(Path::new(&work.target_folder), &name)?
     } else {
