@@ -137,4 +137,5 @@ async fn the_guide_backs_up_a_dump_and_reads_it_back() {
         site.sh(&reader.commands("guides/streams.md", heading));
     }
     assert_eq!(site.sh("cmp erp erp.sql; cat erp"), "-u postgres pg_dump erp");
+    assert!(site.sh("outrider audit --csv | grep 'read recovery point'").contains(GUEST));
 }

@@ -17,6 +17,7 @@ use outrider_state::{Change, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use super::AgentService;
+use crate::access::actor::{Actor, acting, noted};
 use crate::api::operator::points::{database, read_access};
 use crate::leader::{Leader, backup};
 
@@ -187,7 +188,11 @@ impl Streams for AgentService {
         &self,
         request: Request<rpc::ReadAccessRequest>,
     ) -> Result<Response<rpc::ReadAccessReply>, Status> {
-        let host = caller::require(&request, Role::Node)?.name;
+        let peer = caller::require(&request, Role::Node)?;
+        let from = request.remote_addr().map(|it| it.ip().to_canonical().to_string());
+        let actor =
+            Actor { name: peer.to_string(), from: from.unwrap_or_default(), ..Actor::default() };
+        let host = peer.name;
         // With shared keys, its ticket would also open the points of others.
         if !is_guest(&host) {
             return Err(Status::failed_precondition(format!(
@@ -210,6 +215,14 @@ impl Streams for AgentService {
             ));
         }
         let access = read_access::grant(&self.leader, &request, answer, &host).await?;
+        // A recovery reads one base backup, and thousands of WAL files.
+        if let Some(point) = point.filter(|it| !it.vm.is_log())
+            && self.read(|state| state.members.level) >= outrider_state::levels::AUDITED
+            && let Some(entry) =
+                acting(actor, async { noted("read recovery point", &point.vm_name) }).await
+        {
+            self.propose(entry).await?;
+        }
         Ok(Response::new(rpc::ReadAccessReply { wrapped_keys: Vec::new(), ..access }))
     }
 }
