@@ -132,7 +132,18 @@ impl ProtectionOverview {
 
     /// Determines the protection of all VMs. `outage`: see [`flaws::storage_outage`].
     pub fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
-        let judge = ProtectionEvaluator::new(state, outage, now_ms);
+        Self::with_silent_hosts(state, outage, &[], now_ms)
+    }
+
+    /// The same, while the agents of some hosts have been away for longer than a restart takes.
+    pub fn with_silent_hosts(
+        state: &State,
+        outage: &[String],
+        hosts: &[String],
+        now_ms: u64,
+    ) -> Self {
+        let mut judge = ProtectionEvaluator::new(state, outage, now_ms);
+        judge.silent_hosts = hosts;
         let vms = state.listed().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
         let vms: BTreeMap<_, _> = vms.collect();
         let mut by_name: Vec<_> = state.listed().map(|(_, vm)| vm).zip(&vms).collect();

@@ -228,6 +228,11 @@ impl SessionController {
         }
     }
 
+    /// The hosts whose agents have timed out.
+    pub(crate) fn unreachable_hosts(&self) -> impl Iterator<Item = &String> {
+        self.liveness.iter().filter(|(_, it)| it.reported_unreachable).map(|(host, _)| host)
+    }
+
     /// The numbers of attached agents and storage nodes.
     pub fn counts(&self) -> (usize, usize) {
         (self.agents.len(), self.storage.len())

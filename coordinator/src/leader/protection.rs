@@ -66,7 +66,9 @@ fn judge_all(leader: &Leader) -> CachedOverview {
     let outage = leader.ask(|c, cx| c.is_settled(cx).then(|| c.storage_outage(cx)));
     // While storage nodes are still attaching, only missing disks count.
     let outage = outage.unwrap_or_else(|| storage_outage(&state, |_| true));
-    let overview = Arc::new(ProtectionOverview::new(&state, &outage, leader.now().unix_ms));
+    let (silent, now_ms) = (leader.ask(|c, _| c.silent_hosts()), leader.now().unix_ms);
+    let overview =
+        Arc::new(ProtectionOverview::with_silent_hosts(&state, &outage, &silent, now_ms));
     let ended = leader.now();
     let factor = if overview.vms.len() < MIN_CACHED_VMS { 0 } else { REUSE_FACTOR };
     CachedOverview { until: ended.monotonic + ended.since(began.monotonic) * factor, overview }

@@ -378,6 +378,23 @@ mod tests {
     }
 
     #[test]
+    fn a_later_blackout_does_not_excuse_a_missed_run() {
+        let mut site = Site::new();
+        site.0.now = 102 * DAY_MS;
+        site.observe();
+        site.group().policy.every_ms = 62 * DAY_MS;
+        site.group().schedule = Some(outrider_state::groups::calendar::Schedule {
+            rules: vec!["daily at 00:00".into()],
+            zone: "UTC".into(),
+            blackouts: vec!["04-01..05-31".into()],
+            ..Default::default()
+        });
+        assert_eq!(site.report(101..999).condition, "late");
+        site.back_up([103], true);
+        assert_eq!(site.report(101..999).condition, "protected");
+    }
+
+    #[test]
     fn time_without_a_coordinator_is_a_gap_unless_the_clock_was_ahead() {
         let mut site = Site::new();
         site.back_up([101], true);

@@ -27,7 +27,7 @@ async fn mixed_site() -> Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
-    let site = mixed_site().await;
+    let mut site = mixed_site().await;
     let fabric = &site.fabric;
     for (name, kind, actions) in [
         ("dump", "stream", "forget read_stream test_restore"),
@@ -62,6 +62,13 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
     let jobs = fabric.operator.jobs("later").await;
     let has_read_all = |job: &rpc::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
     assert!(jobs.len() == 2 && jobs.iter().all(has_read_all), "{jobs:?}");
+
+    site.agent.kill();
+    eventually("a database without its agent is failing", async || {
+        let shown = site.sh("outrider vm show main");
+        if shown.contains("cannot archive its WAL") { Ok(()) } else { Err(shown) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

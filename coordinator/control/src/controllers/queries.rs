@@ -75,6 +75,12 @@ impl Controllers {
         is_ready.then(|| Change::Lease { job: job.id, host: host.to_owned(), boot_id, placement })
     }
 
+    /// The hosts whose agents have been away for longer than a lease.
+    pub fn silent_hosts(&self) -> Vec<String> {
+        let timed_out = self.sessions.unreachable_hosts();
+        timed_out.filter(|host| self.sessions.agent_of(host).is_none()).cloned().collect()
+    }
+
     /// The offline storage nodes without which nothing can be restored.
     pub fn storage_outage(&self, cx: &Context<'_>) -> Vec<String> {
         flaws::storage_outage(cx.state, |node| self.sessions.is_online(node))

@@ -31,11 +31,14 @@ const RESTORED_GRACE_MS: u64 = 24 * 3_600_000;
 /// run that it missed is this long ago.
 const MAX_SKIPPED_RUNS: u64 = 3;
 const MAX_SKIPPED_MS: u64 = 3 * 24 * 3_600_000;
+/// A verdict that is recorded so soon after a commit may have been made before it.
+const MAX_VERDICT_DELAY_MS: u64 = 60_000;
 
 /// What is needed to judge one VM after another.
 pub(super) struct ProtectionEvaluator<'s> {
     state: &'s State,
     outage: &'s [String],
+    pub(super) silent_hosts: &'s [String],
     now_ms: u64,
     roster: MembershipIndex<'s>,
     gates: BackupWindows<'s>,
@@ -94,6 +97,7 @@ impl<'s> ProtectionEvaluator<'s> {
         Self {
             state,
             outage,
+            silent_hosts: &[],
             now_ms,
             roster: MembershipIndex::of(state),
             gates: BackupWindows::new(state),
@@ -240,6 +244,7 @@ impl<'s> ProtectionEvaluator<'s> {
             flaws::mismatched(self.state, point, || subject.back_up()),
             flaws::incomplete(point, self.missing_disks(subject, point), accept),
             super::wal::stopped(self.state, key),
+            super::wal::without_agent(self.state, key, self.silent_hosts),
             subject
                 .database
                 .as_ref()
@@ -396,6 +401,15 @@ impl<'s> ProtectionEvaluator<'s> {
         Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing)
     }
 
+    /// A blackout or backup window that is set afterwards does not excuse a run that was missed.
+    fn late_since(&self, subject: &Subject<'_>, group: &Group) -> Option<u64> {
+        group.schedule.as_ref().filter(|it| !it.blackouts.is_empty() || !it.window.is_empty())?;
+        let after_ms = subject.newest?.0.committed_ms + MAX_VERDICT_DELAY_MS;
+        let recorded = self.state.conditions.vms.get(subject.key)?.iter();
+        let late = recorded.filter(|(_, verdict)| verdict.condition == Condition::Late.as_str());
+        late.map(|(at_ms, _)| *at_ms).find(|at_ms| (after_ms..=self.now_ms).contains(at_ms))
+    }
+
     /// Judges a VM of a running group by the age of its newest usable point.
     fn by_age(&self, subject: &Subject<'_>, group: &Group) -> Finding {
         let (key, newest_ms) = (subject.key, subject.newest_ms());
@@ -498,7 +512,7 @@ impl<'s> ProtectionEvaluator<'s> {
             scheduled.filter(|due| subject.newest_ms().is_none_or(|taken| taken < *due));
         // A schedule that is changed again and again never has a run due. The age of the point shows
         // that all the same.
-        scheduled.or_else(|| {
+        scheduled.or_else(|| self.late_since(subject, group)).or_else(|| {
             let since_ms = subject.waits_since_ms(group);
             let latest_ms = self.now_ms.checked_sub(grace_ms(every))?;
             let is_old = since_ms.saturating_add(every) <= latest_ms;

@@ -19,6 +19,15 @@ pub(super) fn stopped(state: &State, database: &VmKey) -> Option<Finding> {
     Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::WalStopped))
 }
 
+/// The host has an alarm of its own.
+pub(super) fn without_agent(state: &State, database: &VmKey, silent: &[String]) -> Option<Finding> {
+    let host = state.vms.get(&state.log_key(database)?)?.host.as_ref()?;
+    silent.contains(host).then(|| {
+        let why = format!("cannot archive its WAL: the agent on {host} is not connected");
+        Finding::new(Condition::Failing, why, "start that agent, and check its network")
+    })
+}
+
 pub(super) fn fault(archive: &WalArchive, back_up: &str, now_ms: u64) -> Option<Finding> {
     let fault = archive.fault(now_ms)?;
     let next = format!("{}, then make a base backup: {back_up}", fault.remedy());
