@@ -5,6 +5,7 @@ pub mod history;
 pub mod monthly;
 pub mod recorder;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use outrider_api::reports::{
     Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy, ReportedRestore,
     VmProtection,
 };
-use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_state::State;
 use outrider_state::access::audit;
 use outrider_state::groups::Group;
@@ -99,9 +100,11 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
             immutable_for_ms: target.settings.immutable_for_ms,
         })
     });
+    let blackouts = group.schedule.iter().flat_map(|it| &it.blackouts);
+    let blackouts = blackouts.map(|days| format!("not on {days}"));
     ReportedPolicy {
         group: group.name.clone(),
-        schedule: group.schedule_rules(),
+        schedule: group.schedule_rules().into_iter().chain(blackouts).collect(),
         zone: group.zone_name().to_owned(),
         paused: group.paused.is_some(),
         keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
@@ -114,13 +117,39 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
     }
 }
 
+/// For each job that starts one side of a standby after the other was shut down: when that began.
+fn stop_times(state: &State) -> BTreeMap<JobId, u64> {
+    let mut steps = Vec::from_iter(state.jobs.iter().filter_map(|job| match &job.work {
+        Work::Standby(it) => Some((job, it.step)),
+        _ => None,
+    }));
+    steps.sort_by_key(|(job, _)| (job.number, job.created_ms));
+    let (mut stopped, mut found) = (BTreeMap::new(), BTreeMap::new());
+    for (job, step) in steps {
+        let vm = state.workload_of(&job.vm);
+        if !matches!(job.stage, JobStage::Ended { end: JobEnd::Completed, .. }) {
+            continue;
+        }
+        match step {
+            Step::StopOriginal | Step::StopStandby => _ = stopped.insert(vm, job.created_ms),
+            Step::Activate | Step::StartOriginal => {
+                found.extend(stopped.remove(vm).map(|at_ms| (job.id, at_ms)));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
 /// The restores of whole VMs and the starts of standbys that have passed or failed in a period.
 fn restores<'s>(
     state: &'s State,
     period: &Range<u64>,
 ) -> impl Iterator<Item = (&'s VmKey, ReportedRestore)> {
-    state.jobs.iter().filter_map(|job| {
+    let stops = stop_times(state);
+    state.jobs.iter().filter_map(move |job| {
         let JobStage::Ended { at_ms, end } = job.stage else { return None };
+        let began_ms = stops.get(&job.id).copied().or(job.attempts.first().map(|it| it.started_ms));
         let (is_test, boot_check) = match &job.work {
             Work::Restore(restore)
                 if !matches!(restore.kind, RestoreKind::Files(_) | RestoreKind::Disk(_)) =>
@@ -128,7 +157,7 @@ fn restores<'s>(
                 (job.test_restore().is_some(), restore.options.boot_check.is_some())
             }
             Work::Standby(it) if it.step == Step::Test => (true, true),
-            Work::Standby(it) if it.step == Step::Activate => {
+            Work::Standby(it) if matches!(it.step, Step::Activate | Step::StartOriginal) => {
                 (false, it.work.options.iter().any(|it| it.boot_check.is_some()))
             }
             _ => return None,
@@ -139,12 +168,10 @@ fn restores<'s>(
                 vm_name: job.vm_name.clone(),
                 is_test,
                 is_standby: matches!(job.work, Work::Standby(_)),
+                is_failback: matches!(&job.work, Work::Standby(it) if it.step == Step::StartOriginal),
                 boot_check,
                 ended_unix_ms: at_ms,
-                took_ms: job
-                    .attempts
-                    .first()
-                    .map_or(0, |first| at_ms.saturating_sub(first.started_ms)),
+                took_ms: began_ms.map_or(0, |began_ms| at_ms.saturating_sub(began_ms)),
                 failure: (end == JobEnd::Failed || !job.error_code.is_empty())
                     .then(|| job.message.clone()),
             });

@@ -202,6 +202,7 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     assert!(said.contains("no longer has --start-order, --test-every"), "{said}");
     let written = sites.standby_writes(4).await;
     follow("Fail back");
+    assert!(run(fabric, "report").to_string().contains("\"is_failback\":true"));
     let back = fabric.seen("web").await;
     assert!(content(&back) == written);
     let jobs = fabric.operator.jobs("").await.into_iter().filter(|job| job.kind == "standby");

@@ -145,10 +145,13 @@ pub struct ReportedRestore {
     /// A failover to a standby, or a test of one.
     #[serde(default)]
     pub is_standby: bool,
+    /// It has started the original again: a failback, or an undone failover.
+    #[serde(default)]
+    pub is_failback: bool,
     /// Whether the VM had to boot.
     pub boot_check: bool,
     pub ended_unix_ms: u64,
-    /// From its first attempt to its end.
+    /// From its first attempt, or from the shutdown of the other side, to its end.
     pub took_ms: u64,
     /// Null if it has passed.
     pub failure: Option<String>,

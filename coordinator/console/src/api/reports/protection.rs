@@ -135,9 +135,13 @@ fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
         "Immutable until (UTC)",
         "Last proven restore (UTC)",
         "Missed objectives",
+        "Not protected (UTC)",
     ];
     let time = |unix_ms: u64| spreadsheet::time((unix_ms > 0).then_some(unix_ms));
     let row = |vm: VmProtection| {
+        let gaps = vm.gaps.iter().map(|gap| {
+            format!("{} from {} to {}", gap.cause, time(gap.from_unix_ms), time(gap.to_unix_ms))
+        });
         let throughout = match (vm.throughout, vm.protected_since_unix_ms) {
             (_, Some(_)) => "no, only since its first backup",
             (Some(true), _) => "yes",
@@ -164,6 +168,7 @@ fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
             time(vm.recovery.immutable_until_unix_ms),
             time(vm.recovery.restored_unix_ms),
             vm.recovery.missed.join(" "),
+            gaps.collect::<Vec<_>>().join("; "),
         ]
     };
     Spreadsheet::new("report", now_ms, headers, vms.into_iter().map(row))

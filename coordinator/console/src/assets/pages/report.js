@@ -68,6 +68,7 @@ function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, outages = [
 }
 
 function restoreKind(/** @type {Api.ReportedRestore} */ one) {
+  if (one.is_failback) return t("report.failback");
   return (one.is_standby ? [t("report.failover"), t("report.testFailover")] : [t("restore"), t("testRestore")])[Number(one.is_test)];
 }
 

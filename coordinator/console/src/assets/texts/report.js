@@ -32,6 +32,7 @@ addTexts({
   "report.schedule": ["Schedule", "Zeitplan", "计划"],
   "report.copies": ["Off-site copies", "Externe Kopien", "异地副本"],
   "report.locked": ["locked for {time}", "für {time} gesperrt", "锁定 {time}"],
+  "report.failback": ["Back to the original", "Zurück zum Original", "切回原虚拟机"],
   "report.failover": ["Failover", "Failover", "故障转移"],
   "report.testFailover": ["Test failover", "Test-Failover", "测试故障转移"],
   "report.restores": ["Restores and test restores", "Wiederherstellungen und Tests", "恢复与测试恢复"],
