@@ -59,9 +59,10 @@ impl Application<'_> {
                 self.service.set_retention(request).await?;
             }
         }
-        let expiring =
-            effects::of_vms(&self.planned, &self.planned.members(group), self.service.now())
-                .expiring;
+        let (members, now) = (self.planned.members(group), self.service.now());
+        let due_anyway = effects::of_vms(&before, &members, now).expiring;
+        let expiring = effects::of_vms(&self.planned, &members, now).expiring;
+        let expiring = if expiring == due_anyway { 0 } else { expiring };
         self.warn_of_losses((expiring, "recovery points"), losses::between(&before, &self.planned));
         for (only_for, policy) in vm_policies {
             let current = names::vm(&self.planned, &only_for)
