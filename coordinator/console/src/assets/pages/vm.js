@@ -16,6 +16,7 @@ import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
+import "../texts/standbys.js";
 import "../texts/vm.js";
 import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeDisk, lock, pauseAll, release, remove, testRestore, undelete, verify } from "../vm-actions.js";
 import { windowCard } from "../windows.js";
@@ -23,17 +24,17 @@ import { windowCard } from "../windows.js";
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
 
-/** Whether the VM or its host is gone, and its standby can start. Scoped users see no standbys. */
-async function isLostWithStandby(/** @type {Api.Vm} */ found) {
-  if (!found?.standby_host || !may("restore-operator")) return false;
-  const answers = await Promise.all([ask("GET", "/standbys"), ask("GET", "/hosts")]).catch(() => null);
-  if (!answers) return false;
+/** Its standby, and whether that should start because the VM or its host is gone. Scoped users see no standbys. */
+async function loadStandby(/** @type {Api.Vm} */ found) {
+  const answers = found?.standby_host && (await Promise.all([ask("GET", "/standbys"), ask("GET", "/hosts")]).catch(() => null));
+  if (!answers) return { standby: null, failsOver: false };
+  const standby = answers[0].standbys.find((one) => [one.vm, one.active_vm].includes(found.vm));
   const isLost = found.condition === "gone" || answers[1].hosts.some((one) => one.name === found.host && !one.state.startsWith("up"));
-  return isLost && answers[0].standbys.some((one) => one.vm === found.vm && one.point_id && ["ready", "held", "lagging"].includes(one.state));
+  return { standby, failsOver: isLost && may("restore-operator") && Boolean(standby?.point_id) && ["ready", "held", "lagging"].includes(standby.state) };
 }
 
 export const vm = definePage({
-  topics: ["vms", "points", "jobs", "groups", "targets", "hosts"],
+  topics: ["vms", "points", "jobs", "groups", "targets", "hosts", "standbys"],
   async load({ vm: wanted }) {
     // Users who are scoped to groups are not shown holds, locks and deleted points.
     const optional = (call) => call.then(({ points }) => points, () => []);
@@ -43,7 +44,7 @@ export const vm = definePage({
       optional(ask("POST", "/retention/preview", { vm: wanted })),
       optional(ask("GET", `/points/deleted${toQuery({ vm: wanted })}`)),
     ]);
-    return { ...found, ...numbers, failsOver: await isLostWithStandby(found.vm), kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
+    return { ...found, ...numbers, ...(await loadStandby(found.vm)), kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data, { vm: wanted }, query) {
@@ -63,6 +64,7 @@ export const vm = definePage({
           hasDisks || offers(found, "compare") ? [t("state"), word("power", found.state)] : [t("size"), bytes(found.size_bytes)],
           [t("group"), found.group_id ? h("a", { href: `#/groups/${found.group_id}` }, found.group_name) : t("none")],
           found.guests?.length > 0 && [t("vm.guests"), found.guests.map((guest) => h("a", { class: "next", href: `#/hosts/${encodeURIComponent(guest)}` }, guest))],
+          data.standby && [t("type.standby"), h("a", { href: "#/standbys" }, `${data.standby.host}: ${word("standbyState", data.standby.state)}`)],
           onlyDisk && [t("disks"), diskName(onlyDisk, 0)],
           found.cluster_group && [t("vm.role"), found.cluster_group],
           hasDisks && found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
