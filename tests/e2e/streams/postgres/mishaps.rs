@@ -36,6 +36,7 @@ async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `.ci/full random`"]
 async fn a_recovery_spares_production_and_ends_where_the_log_is_incomplete() {
     let Some(database) = Database::start().await else { return };
     let show = "sql 'show archive_mode'; sql 'show max_logical_replication_workers'";
@@ -61,6 +62,7 @@ async fn a_recovery_spares_production_and_ends_where_the_log_is_incomplete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `.ci/full random`"]
 async fn a_damaged_file_leaves_the_earlier_ones_of_its_run_in_the_window() {
     let Some(database) = Database::start().await else { return };
     let fabric = &database.site.fabric;
@@ -95,6 +97,7 @@ async fn a_damaged_file_leaves_the_earlier_ones_of_its_run_in_the_window() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `.ci/full random`"]
 async fn a_copy_that_lacks_packs_recovers_what_it_shows() {
     let Some(mut database) = Database::start().await else { return };
     let from = database.site.copy_off_site("databases").await;
