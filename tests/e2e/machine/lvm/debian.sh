@@ -151,7 +151,7 @@ install_agent() {
     # A debug build is as large as the system.
     mount --mkdir -t tmpfs program /usr/local/lib/outrider-node
     printf '%s\n' 'limits = { read_size = "1 MiB", in_flight = "2 MiB" }' \
-        '[machine]' 'exclude = ["/mnt"]' 'restore_in_place = ["/etc", "/home"]' 'freeze_timeout = "5m"' >/run/settings
+        '[machine]' 'exclude = ["/mnt"]' 'restore_in_place = ["/home"]' 'freeze_timeout = "5m"' >/run/settings
     /mnt/outrider node install --join "$1" --connect-timeout 5m --settings /run/settings 2>&1 | tee /run/installed
     if grep -i warning /run/installed; then false; fi
     grep -q 'or as whole disks' /run/installed
@@ -199,6 +199,9 @@ stop_writing() {
     journalctl -u outrider-node -o cat | tail -20
     rm -r /home/site
     echo lost >/etc/site/rows
+    sed -i 's|"/home"|&, "/etc"|' /etc/outrider/node.toml
+    systemctl stop outrider-node
+    outrider node install --connect-timeout 5m
 }
 
 check_files() {
