@@ -15,8 +15,10 @@ use outrider_proto::ids::PointId;
 pub use self::fetch::{FetchAnswer, WalGap};
 pub use self::production::{BranchSpan, RecoveryWindow};
 pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan};
-use crate::entry::{agree, joined};
-use crate::{BaseBackup, LogEntry, MAX_RUN_SEGMENTS, SegmentLink, SegmentRun, WalPosition};
+use crate::entry::{advanced, agree, joined};
+use crate::{
+    BaseBackup, ClockStep, LogEntry, MAX_RUN_SEGMENTS, SegmentLink, SegmentRun, WalPosition,
+};
 
 /// A target has a pack for each segment, and checks all packs of each point that it gets. So runs
 /// stay this short until they fill a long one together.
@@ -57,6 +59,7 @@ struct Branch {
     /// As in [`SegmentRun`]; at its beginning.
     is_beside: bool,
     commits: Option<(u64, u64)>,
+    steps: Vec<ClockStep>,
     /// In the end, only those in which another server ran.
     pauses: Vec<(u64, u64)>,
     /// The times for which it has the commits of its server, and a base backup.
@@ -196,8 +199,10 @@ impl WalArchive {
             && branch.takes(run, piece.start)
         {
             branch.pauses.extend(run.pauses_since(branch.until_ms));
+            // The first commit of a trimmed run is in a segment that the branch has.
+            branch.steps.extend(run.steps_after(branch.commits.filter(|_| !is_trimmed)));
             branch.commits = joined(branch.commits, run.commits);
-            (branch.end, branch.until_ms) = (run.end(), branch.until_ms.max(run.until_ms));
+            (branch.end, branch.until_ms) = (run.end(), advanced(branch.until_ms, run.until_ms));
             branch.system = branch.system.max(run.system);
             if branch.began_ms == 0 {
                 branch.began_ms = run.until_ms;
@@ -235,6 +240,7 @@ impl WalArchive {
             is_beside: run.is_beside,
             commits: run.commits,
             pauses: run.pauses_since(began_ms).collect(),
+            steps: run.steps.clone(),
             spans: Vec::new(),
         });
     }

@@ -12,6 +12,8 @@ pub const MAX_RUN_SEGMENTS: usize = 100;
 const MAX_JSON_BYTES: usize = 256 << 10;
 /// Far above any real position, and low enough that no sum overflows.
 const MAX_LSN: u64 = 1 << 62;
+/// Commits reach the log in the order of their times, give or take this.
+const MAX_DISORDER_MS: u64 = 5000;
 
 /// The part of a database in one recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +80,29 @@ pub struct SegmentRun {
     /// A server that had archived before this one was still running on the same machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_beside: bool,
+    /// Where the server's clock was set back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<ClockStep>,
+}
+
+/// Times that the log passes twice. A recovery from before would stop at the first pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockStep {
+    /// The first one of its segment.
+    pub lsn: u64,
+    /// The time before it.
+    pub high_ms: u64,
+    /// The time after it.
+    pub low_ms: u64,
+}
+
+impl ClockStep {
+    /// The step between two consecutive times, if there is one.
+    #[must_use]
+    pub fn between(lsn: u64, high_ms: u64, low_ms: u64) -> Option<Self> {
+        let is_step = low_ms != 0 && high_ms.saturating_sub(low_ms) > MAX_DISORDER_MS;
+        is_step.then_some(Self { lsn, high_ms, low_ms })
+    }
 }
 
 /// Tells segments of one name apart, by what their successor can know: a hash of the first page,
@@ -147,9 +172,14 @@ pub(crate) fn agree<T: Default + PartialEq>(a: T, b: T) -> bool {
     a == b || a == T::default() || b == T::default()
 }
 
+/// The later of two consecutive times, or the second one if the clock was set back.
+pub(crate) fn advanced(old_ms: u64, new_ms: u64) -> u64 {
+    ClockStep::between(0, old_ms, new_ms).map_or(old_ms.max(new_ms), |step| step.low_ms)
+}
+
 /// From the beginning of the first period to the end of the last.
 pub(crate) fn joined(a: Option<(u64, u64)>, b: Option<(u64, u64)>) -> Option<(u64, u64)> {
-    a.into_iter().chain(b).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+    a.into_iter().chain(b).reduce(|a, b| (a.0, advanced(a.1, b.1)))
 }
 
 impl LogEntry {
@@ -242,7 +272,8 @@ impl SegmentRun {
             && next.start == WalPosition { lsn: self.end(), ..self.start };
         fits.then(|| Self {
             segments: [&self.segments[..], &next.segments].concat(),
-            until_ms: self.until_ms.max(next.until_ms),
+            until_ms: advanced(self.until_ms, next.until_ms),
+            steps: self.steps_after(None).chain(next.steps_after(self.commits)).collect(),
             earlier_ms: [&self.earlier_ms[..], &[self.until_ms], &next.earlier_ms].concat(),
             commits: joined(self.commits, next.commits),
             pauses: self.pauses_since(0).chain(next.pauses_since(self.until_ms)).collect(),
@@ -259,11 +290,23 @@ impl SegmentRun {
         let commits = self.commits.map(|it| (it.0, it.1.min(until_ms))).filter(|it| it.0 <= it.1);
         let mut part = Self { segments, until_ms, commits, earlier_ms: Vec::new(), ..self.clone() };
         if let Some(before) = index.checked_sub(1) {
+            let since_ms = *self.earlier_ms.get(before)?;
+            part.commits = commits.map(|it| (it.0.max(since_ms).min(it.1), it.1));
             part.start.lsn += index as u64 * self.segment_bytes;
             (part.follows, part.first_ms) = (self.segments[before].1, until_ms);
             (part.history, part.promotion) = (Vec::new(), None);
         }
         Some(part)
+    }
+
+    /// Its steps, and the one from these earlier commits to its own.
+    pub(crate) fn steps_after(
+        &self,
+        commits: Option<(u64, u64)>,
+    ) -> impl Iterator<Item = ClockStep> {
+        let own_ms = self.commits.map_or(self.first_ms, |it| it.0);
+        let first = commits.and_then(|it| ClockStep::between(self.start.lsn, it.1, own_ms));
+        first.into_iter().chain(self.steps.iter().copied())
     }
 
     /// Its pauses from a time on, and up to its end.

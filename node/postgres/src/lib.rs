@@ -15,8 +15,8 @@ pub use archive::{
 };
 pub use base::{BaseScanner, TAR_BLOCK};
 pub use entry::{
-    BaseBackup, DatabaseStatus, LogEntry, LogQuery, MAX_RUN_SEGMENTS, Promotion, SegmentLink,
-    SegmentRun, fingerprint,
+    BaseBackup, ClockStep, DatabaseStatus, LogEntry, LogQuery, MAX_RUN_SEGMENTS, Promotion,
+    SegmentLink, SegmentRun, fingerprint,
 };
 pub use files::{InvalidWalFile, WalFile, WalPosition, history_text, parse_history, segment_name};
 pub use records::{HEAD_BYTES, WalScanner};

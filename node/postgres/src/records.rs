@@ -2,7 +2,7 @@
 //! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 12.
 
 use crate::entry::{fingerprint, joined, truncate};
-use crate::{Promotion, SegmentRun, WalPosition};
+use crate::{ClockStep, Promotion, SegmentRun, WalPosition};
 
 /// The size of a page. A segment's link has a hash of the first one.
 pub const HEAD_BYTES: usize = 8192;
@@ -96,7 +96,8 @@ impl WalScanner {
     /// Describes the segment that was fed since the last call.
     pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
         let hash = truncate(std::mem::take(&mut self.hash).finalize());
-        let (run, commit_ms) = (std::mem::take(&mut self.run), self.last_commit_us.div_ceil(1000));
+        let run = std::mem::take(&mut self.run);
+        let commit_ms = run.commits.map_or(self.last_commit_us.div_ceil(1000), |it| it.1);
         let last = if self.is_lost { 0 } else { self.started as u32 };
         SegmentRun {
             start: WalPosition { timeline, ..run.start },
@@ -166,7 +167,13 @@ impl WalScanner {
                 if self.last_commit_us <= self.target_us {
                     self.behind_target = 0;
                 }
-                let at_ms = self.last_commit_us.div_ceil(1000);
+                let (at_ms, lsn) = (time_us().div_ceil(1000), self.run.start.lsn);
+                let last_ms = self.run.commits.map_or(0, |it| it.1);
+                if let Some(new) = ClockStep::between(lsn, last_ms, at_ms) {
+                    let old = self.run.steps.pop().unwrap_or(new);
+                    let (high_ms, low_ms) = (old.high_ms.max(last_ms), old.low_ms.min(at_ms));
+                    self.run.steps.push(ClockStep { lsn, high_ms, low_ms });
+                }
                 self.run.commits = joined(self.run.commits, Some((at_ms, at_ms)));
                 if let Some(pause) = self.run.pauses.last_mut() {
                     pause.1 = pause.1.min(at_ms);

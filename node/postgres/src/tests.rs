@@ -301,6 +301,20 @@ fn a_base_backup_of_a_timeline_that_is_not_archived_is_soon_a_fault() {
 }
 
 #[test]
+fn times_that_the_log_passes_twice_are_in_no_window_until_a_base_backup() {
+    let (mut s, server) = scene();
+    s.now_ms = 7_200_000;
+    let server = s.write(&server, 1);
+    s.now_ms = 30;
+    let server = s.write(&server, 2);
+    assert_eq!((s.windows(), s.fault()), (vec![(10, 38)], Some(ArchiveFault::ClockSetBack)));
+    assert_eq!((s.choices(Some(45), None).len(), s.replayed(None).len()), (0, 4));
+    let server = s.base(&server);
+    s.write(&server, 1);
+    assert_eq!((s.windows(), s.fault()), (vec![(10, 38), (60, 70)], None));
+}
+
+#[test]
 fn files_without_entries_are_one_log_with_later_ones() {
     let mut s = Scene { now_ms: 30, ..Scene::default() };
     let start = WalPosition { timeline: 1, lsn: SEGMENT + 40 };

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use outrider_postgres::{
-    HEAD_BYTES, LogEntry, SegmentRun, WalFile, WalPosition, WalScanner, fingerprint, parse_history,
-    segment_name,
+    ClockStep, HEAD_BYTES, LogEntry, SegmentRun, WalFile, WalPosition, WalScanner, fingerprint,
+    parse_history, segment_name,
 };
 use outrider_proto::ids::DiskId;
 use outrider_proto::seal::is_zero;
@@ -89,6 +89,11 @@ fn segment(
     if !scanner.is_lost && server.is_some_and(|it| !is_replica(it)) {
         let written = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         run.until_ms = run.until_ms.max(written.as_millis() as u64);
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        if let Some(step) = ClockStep::between(start.lsn, run.until_ms, now_ms) {
+            run.steps.push(step);
+            run.until_ms = now_ms;
+        }
         run.first_ms = run.until_ms;
     }
     let history = std::fs::read(path.with_file_name(format!("{timeline:08X}.history")));

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,10 @@ pub struct BranchSpan {
 impl Branch {
     fn covers(&self, at_ms: u64) -> bool {
         self.spans.iter().any(|it| it.contains(&at_ms))
+    }
+
+    pub(super) fn highest_ms(&self) -> u64 {
+        self.steps.iter().map(|it| it.high_ms).fold(self.until_ms, u64::max)
     }
 
     fn last_commit_ms(&self) -> u64 {
@@ -105,9 +109,9 @@ impl WalArchive {
         let (mut found, lives) = (self.ranked(), self.lives());
         found.retain(|&at| {
             let branch = &self.branches[at];
-            let moment = to_ms.unwrap_or(branch.until_ms);
+            let moment = to_ms.unwrap_or(branch.highest_ms());
             timeline.is_none_or(|it| it == branch.timeline.to_string() || it == self.full_name(at))
-                && moment <= branch.until_ms
+                && to_ms.is_none_or(|it| it <= branch.until_ms)
                 && self.base_for(at, moment).is_some()
         });
         let covers = |at: &usize| to_ms.is_none_or(|to_ms| self.branches[*at].covers(to_ms));
@@ -240,8 +244,29 @@ impl WalArchive {
                 spans.push(first_ms.max(self.branches[parent].until_ms)..=branch.inherited_ms);
             }
         }
+        for times in self.repeated_times(at) {
+            let outside = |it: &RangeInclusive<u64>| {
+                let (from, until) = (*it.start(), *it.end());
+                [from..=until.min(times.start.saturating_sub(1)), from.max(times.end)..=until]
+            };
+            spans = spans.iter().flat_map(outside).filter(|it| !it.is_empty()).collect();
+        }
         spans.retain(|span| !span.is_empty());
         spans
+    }
+
+    /// The times that the way to a branch passes twice, up to a base backup behind that step.
+    pub(super) fn repeated_times(&self, tip: usize) -> Vec<Range<u64>> {
+        let mut times = Vec::new();
+        for (at, end) in self.path(tip) {
+            for step in self.branches[at].steps.iter().filter(|it| it.lsn < end) {
+                let bases = self.bases_for(tip, step.high_ms);
+                let first = bases.take_while(|it| it.backup.start.lsn >= step.lsn).last();
+                times.push(step.low_ms..first.map_or(step.high_ms, |it| it.backup.consistent_ms));
+            }
+        }
+        times.retain(|it| !it.is_empty());
+        times
     }
 
     fn full_name(&self, at: usize) -> String {

@@ -6,7 +6,7 @@ use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
 use super::{BranchSpan, Piece, PlacedBase, WalArchive, WalGap};
-use crate::entry::agree;
+use crate::entry::{advanced, agree};
 use crate::{WalPosition, segment_name};
 
 /// How long after a base backup its last segment may still be waiting for the archive.
@@ -68,6 +68,8 @@ pub enum ArchiveFault {
     NotContinued,
     #[error("has a gap in its log that no recovery gets past: {0}")]
     Gap(WalGap),
+    #[error("has commits with later times than the end of its log: its clock was set back")]
+    ClockSetBack,
     #[error(
         "has a fork in its log at WAL file {file}: a copy was promoted, or the server was set \
          back; timeline {followed} counts as production"
@@ -90,6 +92,7 @@ impl ArchiveFault {
         match self {
             Self::NoBase => "let its stream run `pg_basebackup -D - -Ft -X fetch`",
             _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
+            Self::ClockSetBack => "check the server's clock",
             Self::Gap(_) => {
                 "if a server still has that file, run `outrider postgres archive --name NAME FILE` \
                  there; otherwise check `archive_command`"
@@ -116,7 +119,7 @@ impl WalArchive {
         self.bases_for(tip, at_ms).next()
     }
 
-    fn bases_for(&self, tip: usize, at_ms: u64) -> impl Iterator<Item = &PlacedBase> {
+    pub(super) fn bases_for(&self, tip: usize, at_ms: u64) -> impl Iterator<Item = &PlacedBase> {
         let newest_first = self.bases.iter().rev();
         newest_first.filter(move |it| it.backup.consistent_ms <= at_ms && self.leads_to(it, tip))
     }
@@ -133,7 +136,7 @@ impl WalArchive {
     ) -> Result<RecoveryPlan, Vec<BranchSpan>> {
         let is_wanted = |base: &PlacedBase| point.is_none_or(|it| it == base.point);
         let along_log = self.choose(to_ms, timeline).and_then(|tip| {
-            let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].until_ms));
+            let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].highest_ms()));
             let base = bases.find(|it| is_wanted(it)).ok_or_else(Vec::new)?;
             let earlier_base = bases.next().map(|it| it.point);
             Ok(RecoveryPlan { earlier_base, ..self.plan_along(base, Some(tip), to_ms) })
@@ -190,8 +193,8 @@ impl WalArchive {
             log.extend((lsn < end).then_some(part));
             // The time of a run that the way leaves is that of another branch.
             if end == run.end() {
-                reached_ms = reached_ms.max(run.until_ms);
-                if to.is_some_and(|to_ms| run.until_ms > to_ms) {
+                reached_ms = advanced(reached_ms, run.until_ms).max(base.backup.consistent_ms);
+                if to.zip(run.commits).is_some_and(|(to_ms, (_, last_ms))| last_ms > to_ms) {
                     break;
                 }
             }
@@ -277,6 +280,10 @@ impl WalArchive {
         let followed = *self.ranked().first()?;
         if let Some(gap) = self.gap_after(followed) {
             return Some(ArchiveFault::Gap(gap));
+        }
+        if self.repeated_times(followed).iter().any(|it| it.end > self.branches[followed].until_ms)
+        {
+            return Some(ArchiveFault::ClockSetBack);
         }
         let (_, other) = later().find(|(at, _)| !self.includes(tip, *at))?;
         let file = segment_name(other.timeline, other.start, other.segment_bytes);
