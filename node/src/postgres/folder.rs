@@ -69,6 +69,8 @@ pub struct DataFolder {
     pub wal_files: u64,
     /// Replaying them creates tablespaces in these folders, as on the original server.
     pub tablespaces: Vec<String>,
+    /// The base backup has no `postgresql.conf`.
+    pub lacks_configuration: bool,
     /// What the reader has failed at.
     pub unread: Option<UnreadPart>,
 }
@@ -99,7 +101,15 @@ impl DataFolder {
             },
         };
         let (path, created) = (path.to_owned(), Vec::new());
-        Ok(Self { path, is_new, created, wal_files: 0, tablespaces: Vec::new(), unread: None })
+        Ok(Self {
+            path,
+            is_new,
+            created,
+            wal_files: 0,
+            tablespaces: Vec::new(),
+            lacks_configuration: false,
+            unread: None,
+        })
     }
 
     /// Writes the base backup, the WAL and the settings.
@@ -287,6 +297,7 @@ impl DataFolder {
         lines.push(if archives { include.as_bytes() } else { own.as_bytes() });
         fs::write(auto, lines.join(&b'\n')).await?;
         // Debian keeps these outside the data folder.
+        self.lacks_configuration = !self.path.join("postgresql.conf").exists();
         for (name, content) in [
             ("postgresql.conf", PLAIN_CONF),
             ("pg_hba.conf", "local all all peer\n"),
@@ -352,7 +363,13 @@ async fn detach(configuration: &Path) -> io::Result<()> {
     let (old, mut new) = (fs::read(configuration).await?, Vec::new());
     for line in old.split_inclusive(|byte| *byte == b'\n') {
         let setting = line.trim_ascii_start().to_ascii_lowercase();
-        if setting.starts_with(b"data_directory") || setting.starts_with(b"external_pid_file") {
+        let named = line.split(|byte| *byte == b'\'').nth(1).map(String::from_utf8_lossy);
+        let is_gone = (setting.starts_with(b"hba_file") || setting.starts_with(b"ident_file"))
+            && named.is_some_and(|path| path.starts_with('/') && !Path::new(&*path).exists());
+        if is_gone
+            || setting.starts_with(b"data_directory")
+            || setting.starts_with(b"external_pid_file")
+        {
             new.push(b'#');
         }
         new.extend_from_slice(line);

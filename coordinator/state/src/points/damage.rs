@@ -118,6 +118,9 @@ impl State {
         let which = point.map_or_else(|| "ID".to_owned(), |point| point.id.to_string());
         let salvage = format!("`outrider export --point {which} --zero-lost --to DIR`");
         let remedy = match (here, whole) {
+            _ if vm.is_log() => "archive the file that `outrider postgres status` names again \
+                 while the server has it, or make a base backup"
+                .to_owned(),
             (Some(_), Some(whole)) if newest_is_whole => format!(
                 "later backups are intact, and what is lost is not on the VM's disks any more: \
                  restore recovery point {}, or save the rest of the damaged one with {salvage} \

@@ -97,6 +97,11 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     let (folder, plan) = prepared?;
     let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     warnings.extend(plan.warning.iter().map(|it| format!("the database {it}")));
+    warnings.extend((args.keep_archiving && folder.lacks_configuration).then(|| {
+        "the base backup has no postgresql.conf, so `pg_ctl` starts a server that does not \
+         archive: set `data_directory` in /etc/postgresql to this folder, and start the service"
+            .to_owned()
+    }));
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
         if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
