@@ -90,6 +90,15 @@ pub(crate) fn plan(
              sure that only one of them runs."
         ));
     }
+    let had_role = state.vms.get(&job.vm).is_some_and(|vm| !vm.traits.cluster_group.is_empty());
+    let gets_role = restore.options.keep_guid || restore.options.highly_available;
+    if had_role && !gets_role && present.is_none() && restore.name == point.vm_name {
+        copy_warnings.push(
+            "The lost VM had a cluster role. Without --keep-guid or --highly-available it gets \
+             none, and does not fail over; Add-ClusterVirtualMachineRole adds one later."
+                .to_owned(),
+        );
+    }
     if wants_guid && !restore.options.keep_guid {
         copy_warnings.push(
             "The VM had another GUID when this point was taken, so it is replaced under a new one. \

@@ -183,7 +183,10 @@ fn one(
             (shown.host, shown.remarks) = (host, vec![why]);
             return (PlannedVm { step: Step::There(None), request: options, shown }, None);
         }
-        if options.overwrite && !only_here || point.vm_obstacle().is_some() {
+        // Its copy would have the identity of its agent, so it has to be named on its own.
+        let host = state.vms.get(&point.vm).and_then(|vm| vm.host.as_deref());
+        let runs = !request.group.is_empty() && host.is_some_and(|it| answers(state, live, it));
+        if runs || options.overwrite && !only_here || point.vm_obstacle().is_some() {
             shown.obstacles.push(why);
             return blocked(shown);
         }
