@@ -180,7 +180,9 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     run(fabric, "standby enable gold --to-host dr1");
     sites.back_up(1).await;
     reaches(fabric, "lagging").await;
+    refuses(fabric, "standby failover --vm web --planned --dry-run", "dr1 cannot open");
     refuses(fabric, "standby failover --vm web --planned", "dr1 cannot open");
+    refuses(fabric, "standby undo --group gold", "applies to no standby");
     assert_eq!(sites.running().await, [true, false]);
     run(fabric, "group edit gold --keep-guardians");
     sites.back_up(2).await;

@@ -205,6 +205,13 @@ pub fn outline(
         items.push(PlanItem::new(PlanItem::WARNING, text));
         return Some((items, jobs));
     }
+    if operation.kind == Kind::PlannedFailover
+        && let Some(last) = standby.last_update.as_ref().filter(|it| !it.failure.is_empty())
+        && last.operation() == Kind::Update
+    {
+        let text = format!("its last update failed {}; then back the VM up", last.failure);
+        items.push(PlanItem::new(PlanItem::OBSTACLE, text));
+    }
     items.extend(disks(state, original, operation));
     for &step in &steps {
         let current = CurrentStep { original, standby, operation, step, live, cx };

@@ -231,7 +231,13 @@ fn members(
     let is_failover = matches!(kind, Kind::PlannedFailover | Kind::UnplannedFailover);
     let mut members = Vec::new();
     for (key, standby) in &state.standbys.vms {
-        let has_failed = standby.last_operation.as_ref().is_some_and(|it| !it.failure.is_empty());
+        let has_failed = standby.last_operation.as_ref().is_some_and(|it| {
+            let stopped_nothing = it.operation() == Kind::PlannedFailover
+                && it.stopped_unix_ms == 0
+                && standby.failover.is_none()
+                && state.plans_switches(key, standby);
+            !it.failure.is_empty() && !stopped_nothing
+        });
         let is_off = |vm| state.vms.get(vm).is_some_and(|it| it.state == "off");
         let applies = match (kind, standby.active()) {
             (Kind::Failback | Kind::Commit, active) => active.is_some(),
