@@ -60,8 +60,9 @@ impl Database {
         let is_local = |socket: &PathBuf| {
             !self.offline.is_requested() && socket.exists() && self.connection.open().is_err()
         };
+        let socket = std::env::var_os("OUTRIDER_AGENT").unwrap_or_else(|| DEFAULT_SOCKET.into());
         let agent =
-            self.through.agent.clone().or_else(|| Some(DEFAULT_SOCKET.into()).filter(is_local));
+            self.through.agent.clone().or_else(|| Some(PathBuf::from(socket)).filter(is_local));
         let place = (&ThroughAgent { agent }, &self.offline, &self.connection);
         StreamSource::open(place, scope, &self.name).await
     }

@@ -61,7 +61,13 @@ pub(super) fn answer(
             if let Some(doubt) = doubt.filter(|_| to_ms.is_none()) {
                 return Err(Status::failed_precondition(format!("{doubt}; or name a time")));
             }
-            serde_json::to_string(&state.database(vm).plan_from(base, to_ms, timeline.as_deref()))
+            let mut plan = state.database(vm).plan_from(base, to_ms, timeline.as_deref());
+            let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
+            if let (Ok(plan), Some(log), None) = (&mut plan, log, to_ms) {
+                let why = format!("has later WAL that is not archived: {}", log.traits.notes);
+                plan.warning.get_or_insert(why);
+            }
+            serde_json::to_string(&plan)
         }
     };
     text.map_err(invalid)
