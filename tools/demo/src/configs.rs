@@ -49,8 +49,9 @@ pub(super) fn write(
         storage: toml! { limits = { catch_up_every = "2s", status_every = "1s" } },
     };
     if is_live {
-        // It kills no member, and a busy machine would lose short leases.
+        // It kills no member, and a busy machine would lose short leases and its leader.
         plan.coordinator.remove("lease");
+        return plan.write_with_coordinators(dir, 1);
     }
     plan.write(dir)
 }

@@ -209,8 +209,9 @@ async fn run_demo(
         HypervisorKind::Lab => "of a simulated cluster",
         HypervisorKind::Qemu => "with real VMs",
     };
+    let coordinators = if options.live { "one coordinator" } else { "three coordinators" };
     progress.step(&format!(
-        "Setup: three coordinators, three storage nodes, three hosts {hosts} with their agents"
+        "Setup: {coordinators}, three storage nodes, three hosts {hosts} with their agents"
     ));
     let given = setup::given_disks(options.disks.clone(), progress).await?;
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);

@@ -86,6 +86,16 @@ pub struct MemberProcess {
 impl FabricPlan {
     /// Creates the fabric and writes a configuration file for every process below `dir`.
     pub fn write(self, dir: &Path) -> Result<FabricFiles, CommandError> {
+        let count = self.replicas;
+        self.write_with_coordinators(dir, count)
+    }
+
+    /// The same with another number of coordinators.
+    pub fn write_with_coordinators(
+        self,
+        dir: &Path,
+        count: u64,
+    ) -> Result<FabricFiles, CommandError> {
         let fabric = FabricDir::create(&dir.join("fabric"))?;
         let unused = || outrider_process::net::ports::unused([127, 0, 0, 1].into());
         let conf = dir.join("conf");
@@ -108,7 +118,7 @@ impl FabricPlan {
         lab.extend(self.lab);
         let lab = write(LAB.to_owned(), LAB, lab)?;
 
-        let coordinators = (0..self.replicas).map(|_| Ok(unused()?.to_string()));
+        let coordinators = (0..count).map(|_| Ok(unused()?.to_string()));
         let coordinators = coordinators.collect::<Result<Vec<_>, CommandError>>()?;
         let shared = FabricConfig::new(fabric.id(), &coordinators);
         let (mut members, mut watch) = (Vec::new(), Vec::new());
@@ -126,7 +136,7 @@ impl FabricPlan {
             members.push(write(process, command, config(&member))?);
             Ok::<_, CommandError>(())
         };
-        for id in 1..=self.replicas {
+        for id in 1..=count {
             let mut more = self.coordinator.clone();
             more.insert("zone".into(), text(format!("zone-s{id}")));
             let listen = if id == 1 { console } else { unused()? };
