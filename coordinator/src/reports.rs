@@ -117,6 +117,19 @@ fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
     }
 }
 
+fn leads_back(step: Step) -> bool {
+    matches!(
+        step,
+        Step::CheckOriginal
+            | Step::Rebuild
+            | Step::WriteAhead
+            | Step::StopStandby
+            | Step::WriteBack
+            | Step::RestoreOriginal
+            | Step::StartOriginal
+    )
+}
+
 /// For each job that starts one side of a standby after the other was shut down: when that began.
 fn stop_times(state: &State) -> BTreeMap<JobId, u64> {
     let mut steps = Vec::from_iter(state.jobs.iter().filter_map(|job| match &job.work {
@@ -160,6 +173,14 @@ fn restores<'s>(
             Work::Standby(it) if matches!(it.step, Step::Activate | Step::StartOriginal) => {
                 (false, it.work.options.iter().any(|it| it.boot_check.is_some()))
             }
+            // A switch that fails early starts nothing.
+            Work::Standby(it)
+                if end == JobEnd::Failed
+                    && it.work.is_urgent
+                    && !matches!(it.step, Step::Fence | Step::Announce | Step::Remove) =>
+            {
+                (false, false)
+            }
             _ => return None,
         };
         let reported =
@@ -168,7 +189,7 @@ fn restores<'s>(
                 vm_name: job.vm_name.clone(),
                 is_test,
                 is_standby: matches!(job.work, Work::Standby(_)),
-                is_failback: matches!(&job.work, Work::Standby(it) if it.step == Step::StartOriginal),
+                is_failback: matches!(&job.work, Work::Standby(it) if leads_back(it.step)),
                 boot_check,
                 ended_unix_ms: at_ms,
                 took_ms: began_ms.map_or(0, |began_ms| at_ms.saturating_sub(began_ms)),

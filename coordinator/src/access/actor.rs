@@ -115,7 +115,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
             }
             StandbyChange::SetPolicy(id, None) => ("remove standby policy", group(id)),
             StandbyChange::Begin(all) => (
-                "operate standby",
+                "start standby operation",
                 Vec::from_iter(all.iter().map(|(key, it)| format!("{} of {}", it.kind, vm(key))))
                     .join(", "),
             ),
