@@ -3,7 +3,7 @@
 import { dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { instant } from "./format.js";
-import { badge, copyable, field, option } from "./parts.js";
+import { badge, copyable, field, option, problem } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/database.js";
 
@@ -24,7 +24,7 @@ export function addDatabase() {
   return guide(t("addDatabase"), field(t("name"), name), () => (name.validity.valid ? h("ol", null, steps()) : badge("bad", t("database.badName"))));
 }
 
-export function recoverDatabase(/** @type {Api.Vm} */ { name, recovery }) {
+export function recoverDatabase(/** @type {Api.Vm} */ { name, host, recovery, condition, condition_why: why }) {
   const windows = (recovery?.windows ?? []).filter((one) => !one.target);
   const time = h("input", { type: "datetime-local", name: "moment", step: 1 });
   const replaces = h("input", { type: "checkbox", name: "replaces" });
@@ -32,10 +32,11 @@ export function recoverDatabase(/** @type {Api.Vm} */ { name, recovery }) {
     const at = time.value ? new Date(time.value) : null;
     if (at && !windows.some((one) => one.from_unix_ms <= at.getTime() && at.getTime() <= one.until_unix_ms)) return badge("bad", t("database.outside"));
     const recover = `outrider postgres recover --name ${name.replace(/\.wal$/, "")} --to ${at?.toISOString() ?? "latest"}${replaces.checked ? " --keep-archiving" : ""} ~/recovered`;
-    return [t("database.run"), copyable(`${recover}\npg_ctl -D ~/recovered${replaces.checked ? "" : " -o '-p 5433'"} start`)];
+    return [host.startsWith("guest:") ? t("database.run") : t("database.runAsOperator"), copyable(`${recover}\npg_ctl -D ~/recovered${replaces.checked ? "" : " -o '-p 5433'"} start`)];
   };
   const fields = [
-    h("p", null, t("database.windows", { times: windows.map((one) => `${instant(one.from_unix_ms + 999)} – ${instant(one.until_unix_ms)}`).join("; ") || t("none") })),
+    ["failing", "incomplete"].includes(condition) && problem({ level: "bad", what: `${name} ${why}`, open: true, actions: null }),
+    h("p", null, t("database.windows", { times: windows.map((one) => `${instant(Math.min(one.from_unix_ms + 999, one.until_unix_ms))} – ${instant(one.until_unix_ms)}`).join("; ") || t("none") })),
     field(t("database.moment", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), time),
     option(replaces, t("database.replaces")),
   ];

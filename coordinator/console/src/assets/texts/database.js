@@ -11,5 +11,6 @@ addTexts({
   "database.moment": ["Moment, in {zone}. Empty: the end of the log", "Zeitpunkt, in {zone}. Leer: das Ende des Protokolls", "时间点（{zone}）。留空：日志末尾"],
   "database.replaces": ["It replaces production, which is stopped", "Sie ersetzt die angehaltene Produktion", "用于替换已停止的生产库"],
   "database.outside": ["Choose a moment within these times.", "Wählen Sie einen Zeitpunkt innerhalb dieser Zeiten.", "请选择上述范围内的时间点。"],
+  "database.runAsOperator": ["Run as the user postgres, with an operator's identity (OUTRIDER_CONFIG):", "Als Benutzer postgres mit der Identität eines Operators (OUTRIDER_CONFIG) ausführen:", "以 postgres 用户并使用操作员身份（OUTRIDER_CONFIG）运行："],
   "database.run": ["Run on its server, as the user postgres:", "Auf dem Server als Benutzer postgres ausführen:", "在其服务器上以 postgres 用户运行："],
 });
