@@ -107,9 +107,13 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         0 => String::new(),
         count => format!(", {count} {what}"),
     };
+    let silent = match s.alarm_list.iter().filter(|it| it.code == "host-silent").count() {
+        0 => String::new(),
+        count => format!(" ({count} without an agent)"),
+    };
     println!("fabric      {}", s.fabric);
     println!(
-        "hosts       {} up, {} down\n\
+        "hosts       {} up{silent}, {} down\n\
          vms         {} seen, {}\njobs        {} running{}\n\
          points      {}{}\ncleanups    {} open",
         s.hosts_up,

@@ -134,7 +134,11 @@ impl<'s> ProtectionEvaluator<'s> {
         others.retain(|other| other.alarm.is_some());
         let Finding { condition, why, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
-        let recovery = self.copies.status(self.state, key, self.now_ms);
+        let mut recovery = self.copies.status(self.state, key, self.now_ms);
+        if newest_ms.is_none() && subject.damaged_ms.is_some() {
+            // Nothing is left of what was restored.
+            recovery.restored_ms = None;
+        }
         let kind = self.state.kind_of(key);
         let mut protection =
             Protection { kind, condition, group, newest_ms, recovery, why, next, alarm, others };
