@@ -197,7 +197,8 @@ pub fn outline(
     let mut items = effect(state, original, operation);
     let described = Vec::from_iter(steps.iter().map(|it| it.describe()));
     items.push(PlanItem::new("steps", described.join(", ")));
-    let warnings = warnings(state, original, operation).into_iter();
+    let admitted = Some(operation.log.warnings.clone()).filter(|it| !it.is_empty());
+    let warnings = admitted.unwrap_or_else(|| warnings(state, original, operation)).into_iter();
     items.extend(warnings.map(|it| PlanItem::new(PlanItem::WARNING, it)));
     if !state.plans_switches(original, standby) {
         let text = "until the coordinators and both hosts are upgraded, the hosts check nothing \

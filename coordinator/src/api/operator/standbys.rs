@@ -9,6 +9,7 @@ use outrider_control::standby::{plan, status, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
+use outrider_proto::workload::WorkloadAction;
 use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
 use outrider_state::{Change, Refusal, State};
 use tonic::Status;
@@ -213,6 +214,17 @@ fn operations(
             Err(refusal) if !request.partial => return Err(refusal),
             Err(refusal) => refusals.push((state.standbys.vms[&key].name.clone(), refusal)),
         }
+    }
+    if matches!(kind, Kind::PlannedFailover | Kind::UnplannedFailover)
+        && let Ok(group) = names::group(state, &request.group)
+        && let Some((key, first)) = operations.first_mut()
+        && state.plans_switches(key, &state.standbys.vms[&*key])
+    {
+        let mut others = state.members(group);
+        others.retain(|it| !state.kind_of(it).supports(WorkloadAction::Standby));
+        first.log.warnings.extend(others.iter().filter_map(|it| state.vms.get(it)).map(|it| {
+            format!("{:?} of its group can have no standby: restore it separately", it.name)
+        }));
     }
     Ok((operations, refusals))
 }
