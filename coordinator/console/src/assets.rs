@@ -110,6 +110,8 @@ mod tests {
     fn texts(path: &str) -> Vec<(String, [String; 3])> {
         let script =
             if path.starts_with("/assets/texts/") { ASSETS[path].text() } else { String::new() };
+        // The formatter wraps long entries.
+        let script = script.replace("\n    ", "").replace(",\n  ]", "]");
         let entries = script.lines().filter_map(|line| line.strip_prefix("  "));
         let parse = |entry: &str| {
             let (name, translations) = entry.split_once(": ")?;

@@ -96,7 +96,7 @@ impl SavedLayout {
             disk.layout.extents.sort_by_key(|it| it.disk_offset);
             match (disk.layout, disk.raid) {
                 (device, Some(geometry)) => {
-                    saved.layout.arrays.push(RaidArray { device, geometry })
+                    saved.layout.arrays.push(RaidArray { device, geometry });
                 }
                 (device, None) => saved.layout.disks.push(device),
             }

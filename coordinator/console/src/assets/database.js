@@ -10,18 +10,41 @@ import "./texts/database.js";
 /** A dialog whose `result()` follows its fields. */
 function guide(title, fields, result) {
   const shown = h("div", { "aria-live": "polite" }, result());
-  return dialog({ title, wide: true, content: [h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields), shown] });
+  return dialog({
+    title,
+    wide: true,
+    content: [h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields), shown],
+  });
 }
 
 export function addDatabase() {
-  const name = h("input", { name: "name", value: "main", required: true, pattern: "[A-Za-z0-9][\\w\\-]*", autocomplete: "off" });
+  const name = h("input", {
+    name: "name",
+    value: "main",
+    required: true,
+    pattern: "[A-Za-z0-9][\\w\\-]*",
+    autocomplete: "off",
+  });
   const step = (text, ...lines) => h("li", null, text, lines.length > 0 && copyable(lines.join("\n")));
   const steps = () => [
-    step(t("database.agent"), `[streams.${name.value}]`, 'command = ["/usr/bin/pg_basebackup", "-D", "-", "-Ft", "-X", "fetch", "-c", "fast"]', 'user = "postgres"'),
-    step(t("database.server"), "archive_mode = on", `archive_command = 'outrider postgres archive --name ${name.value} %p'`, "archive_timeout = 5min", "wal_keep_size = 4GB"),
+    step(
+      t("database.agent"),
+      `[streams.${name.value}]`,
+      'command = ["/usr/bin/pg_basebackup", "-D", "-", "-Ft", "-X", "fetch", "-c", "fast"]',
+      'user = "postgres"',
+    ),
+    step(
+      t("database.server"),
+      "archive_mode = on",
+      `archive_command = 'outrider postgres archive --name ${name.value} %p'`,
+      "archive_timeout = 5min",
+      "wal_keep_size = 4GB",
+    ),
     step(t("database.protect"), `outrider postgres check --name ${name.value}`),
   ];
-  return guide(t("addDatabase"), field(t("name"), name), () => (name.validity.valid ? h("ol", null, steps()) : badge("bad", t("database.badName"))));
+  return guide(t("addDatabase"), field(t("name"), name), () =>
+    name.validity.valid ? h("ol", null, steps()) : badge("bad", t("database.badName")),
+  );
 }
 
 export function recoverDatabase(/** @type {Api.Vm} */ { name, host, recovery, condition, condition_why: why }) {
@@ -30,13 +53,30 @@ export function recoverDatabase(/** @type {Api.Vm} */ { name, host, recovery, co
   const replaces = h("input", { type: "checkbox", name: "replaces" });
   const commands = () => {
     const at = time.value ? new Date(time.value) : null;
-    if (at && !windows.some((one) => one.from_unix_ms <= at.getTime() && at.getTime() <= one.until_unix_ms)) return badge("bad", t("database.outside"));
+    if (at && !windows.some((one) => one.from_unix_ms <= at.getTime() && at.getTime() <= one.until_unix_ms))
+      return badge("bad", t("database.outside"));
     const recover = `outrider postgres recover --name ${name.replace(/\.wal$/, "")} --to ${at?.toISOString() ?? "latest"}${replaces.checked ? " --keep-archiving" : ""} ~/recovered`;
-    return [host.startsWith("guest:") ? t("database.run") : t("database.runAsOperator"), copyable(`${recover}\npg_ctl -D ~/recovered${replaces.checked ? "" : " -o '-p 5433'"} start`)];
+    return [
+      host.startsWith("guest:") ? t("database.run") : t("database.runAsOperator"),
+      copyable(`${recover}\npg_ctl -D ~/recovered${replaces.checked ? "" : " -o '-p 5433'"} start`),
+    ];
   };
   const fields = [
-    ["failing", "incomplete"].includes(condition) && problem({ level: "bad", what: `${name} ${why}`, open: true, actions: null }),
-    h("p", null, t("database.windows", { times: windows.map((one) => `${instant(Math.min(one.from_unix_ms + 999, one.until_unix_ms))} – ${instant(one.until_unix_ms)}`).join("; ") || t("none") })),
+    ["failing", "incomplete"].includes(condition) &&
+      problem({ level: "bad", what: `${name} ${why}`, open: true, actions: null }),
+    h(
+      "p",
+      null,
+      t("database.windows", {
+        times:
+          windows
+            .map(
+              (one) =>
+                `${instant(Math.min(one.from_unix_ms + 999, one.until_unix_ms))} – ${instant(one.until_unix_ms)}`,
+            )
+            .join("; ") || t("none"),
+      }),
+    ),
     field(t("database.moment", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), time),
     option(replaces, t("database.replaces")),
   ];

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::manifest::StreamManifest;
 use outrider_state::State;
 use outrider_state::retention::RetentionChange;
@@ -58,7 +58,7 @@ impl WalController {
             return Vec::new();
         }
         self.next_search = cx.now.monotonic + SEARCH_INTERVAL;
-        let has_logs = cx.state.keeps_logs() && cx.state.vms.keys().any(|vm| vm.is_log());
+        let has_logs = cx.state.keeps_logs() && cx.state.vms.keys().any(VmKey::is_log);
         let scan = Scan::WalRuns { began: cx.now.monotonic, now_ms: cx.now.unix_ms };
         Vec::from_iter(has_logs.then_some(Action::Scan(scan)))
     }
@@ -86,7 +86,7 @@ impl WalController {
         for (old, new) in query.superseded {
             match found.files.get(&old).zip(found.files.get(&new)) {
                 Some((short, long)) if short.iter().all(|it| long.contains(it)) => {
-                    runs.push((old, new))
+                    runs.push((old, new));
                 }
                 Some(_) => _ = self.refuted.insert((old, new)),
                 None => {}
