@@ -207,7 +207,6 @@ pub(crate) fn wanted_point<'s>(
     }
     let latest = state.latest(vm).filter(|it| is_sound(it) && state.unassessed_point(vm).is_none());
     latest
-        .filter(|it| standby.accepts(it))
         .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
         .or(held.filter(|_| !is_undone))
 }

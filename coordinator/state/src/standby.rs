@@ -42,8 +42,6 @@ pub struct Standby {
     pub report: StandbyReport,
     /// The commit number of the reported point, which may leave the catalogue. 0: unknown.
     pub point_number: u64,
-    /// The commit number of the last point with an unusual change that a restore has discarded.
-    pub discarded_number: Option<u64>,
     /// When the original was last seen to turn off, or 0.
     pub turned_off_ms: u64,
     pub failover: Option<Failover>,
@@ -140,11 +138,6 @@ impl Standby {
         self.overwritten.is_some() && !self.has_run_overwritten
     }
 
-    /// False for a point that no update may write.
-    pub fn accepts(&self, point: &Point) -> bool {
-        self.discarded_number.is_none_or(|it| point.number > it)
-    }
-
     pub fn is_ready(&self) -> bool {
         self.report.phase() == StandbyPhase::Ready
     }
@@ -208,20 +201,6 @@ impl State {
         move |number, taken_ms| match held.min(number) {
             0 => taken_ms <= held_ms,
             _ => number <= held,
-        }
-    }
-
-    /// The newest point of a VM that was restored since still has the change that is cleared.
-    pub(crate) fn keep_change_from_standby(&mut self, key: &VmKey) {
-        let is_replaced = |point: &&Point| {
-            point.origin() != key
-                || self.vms.get(key).is_some_and(|vm| vm.incarnation != point.incarnation)
-        };
-        let number = self.history(key).pop().filter(is_replaced).map(|it| it.number);
-        if self.has_switch_plans()
-            && let Some(standby) = self.standbys.vms.get_mut(key)
-        {
-            standby.discarded_number = number;
         }
     }
 

@@ -222,7 +222,9 @@ async fn a_change_that_a_restore_has_discarded_never_reaches_the_standby() {
     run(fabric, "restore --vm web --before-change --overwrite --keep-guid --power-on --wait");
     run(fabric, "vm clear-change web");
     run(fabric, "standby update --vm web");
-    assert_eq!(reaches(fabric, "held").await["point_id"], clean.point_id);
+    assert_eq!(reaches(fabric, "ready").await["point_id"], clean.point_id);
+    run(fabric, "restore --vm web --name copy --wait");
+    fabric.assert_disks_are(&fabric.seen("copy").await, &clean).await;
     sites.assert_follows(3).await;
 }
 

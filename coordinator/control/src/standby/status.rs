@@ -286,16 +286,6 @@ fn problem(
                 ),
             ))
         }
-        _ if state
-            .latest(vm)
-            .is_some_and(|it| !standby.accepts(it) && state.is_ahead_of_standby(it, standby)) =>
-        {
-            Some((
-                "held",
-                "it can start, but the VM's newest point is from before its restore".into(),
-                format!("run `outrider backup run --vm {name}`"),
-            ))
-        }
         _ => {
             let is_late = policy.is_some_and(|it| lag_ms > it.max_lag_ms);
             let late = failed(&standby.last_update).or_else(|| {

@@ -210,7 +210,7 @@ impl CurrentStep<'_> {
             ),
             Step::Resync => {
                 let clean = state.unusual_change_of(original).map(|(point, _)| point);
-                let latest = state.latest(original).filter(|it| standby.accepts(it));
+                let latest = state.latest(original);
                 at_standby(
                     StandbyAction::Resync,
                     Some(self.point(clean.or(latest).or(state.standby_point(standby)))?),

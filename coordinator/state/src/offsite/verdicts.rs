@@ -289,7 +289,7 @@ impl State {
     }
 
     /// A lasting suspicion replaces one that a restore can clear, and nothing else does.
-    fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
+    pub(crate) fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
         let weight = |it: &PointVerdict| it.is_suspect().then_some(!it.restore_clears);
         if weight(&verdict) > weight(&self.verdict(&id)) {
             let PointVerdict { suspicion, restore_clears, .. } = verdict;

@@ -13,8 +13,9 @@ use outrider_proto::ids::{PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::Point;
+use crate::offsite::PointVerdict;
 use crate::retention::Hold;
-use crate::{Outcome, State};
+use crate::{Outcome, State, levels};
 
 /// Who holds the point before an unusual change.
 const HOLDER: &str = "the change check";
@@ -145,8 +146,8 @@ impl State {
         if self.unusual_change_of(vm).is_none() {
             return Outcome::Done;
         }
-        if !expected {
-            self.keep_change_from_standby(vm);
+        if !expected && self.members.level >= levels::COPY_VERDICTS {
+            self.suspect_discarded_points(vm);
         }
         let points = &self.points;
         self.changes.unusual.retain(|held, _| points.get(held).is_some_and(|held| held.vm != *vm));
@@ -157,6 +158,20 @@ impl State {
             history.days.retain(|(day, _)| *day < rise.first_day);
         }
         Outcome::Done
+    }
+
+    /// The points between an unusual change and the restore that has undone it.
+    fn suspect_discarded_points(&mut self, key: &VmKey) {
+        // A VM that is gone has a new incarnation, too, and needs its newest point.
+        let Some(vm) = self.vms.get(key).filter(|vm| vm.gone_since_ms.is_none()) else { return };
+        let held = self.unusual_change_of(key).map(|(held, _)| held.id);
+        let later = self.history(key).into_iter().skip_while(|it| Some(it.id) != held).skip(1);
+        let discarded = later.filter(|it| it.origin() != key || it.incarnation != vm.incarnation);
+        let suspicion = "it was taken between an unusual change and the replacement of its VM, \
+                         and may hold encrypted files; restore another point";
+        for id in Vec::from_iter(discarded.map(|point| point.id)) {
+            self.suspect(id, PointVerdict { suspicion: suspicion.into(), ..Default::default() });
+        }
     }
 
     pub(crate) fn hold_for_unusual_change(&self, id: &PointId) -> Option<Hold> {
