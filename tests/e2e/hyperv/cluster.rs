@@ -10,8 +10,9 @@ use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::rpc::{BackupKind, StandbyPhase};
 use outrider_proto::standby::standby_name;
+use outrider_tests::command::cli;
 use outrider_tests::restores::{copy_to, restored};
-use outrider_tests::{Fabric, Plan};
+use outrider_tests::{Fabric, Plan, eventually};
 
 use super::fixture::{DEADLINE, Job, MIB, World, times, work};
 
@@ -34,6 +35,12 @@ async fn vms_are_followed_between_nodes_with_other_names_than_their_hosts() {
         .expect("set up");
     let point = fabric.operator.backed_up("db", BackupKind::Full).await;
     fabric.lab.delete_vm("db").await.expect("deleted");
+    eventually("the plan warns that the role is lost", async || {
+        let plan = cli(&fabric, &["restore", "--vm", "db", "--to-host", "beta", "--dry-run"]);
+        let plan = format!("{plan:?}");
+        if plan.contains("gets no cluster role") { Ok(()) } else { Err(plan) }
+    })
+    .await;
     let job = restored(&fabric, copy_to(&point, "beta", "db2")).await;
     assert!(fabric.seen("db2").await.nics[0].1.is_some(), "its original is gone: {job:?}");
 

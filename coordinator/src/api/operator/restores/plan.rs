@@ -90,12 +90,14 @@ pub(crate) fn plan(
              sure that only one of them runs."
         ));
     }
-    let had_role = state.vms.get(&job.vm).is_some_and(|vm| !vm.traits.cluster_group.is_empty());
+    // A role is deleted before its VM, so the inventory cannot tell whether a lost VM had one.
+    let may_need_role = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
+        && state.hosts.get(&restore.host).is_some_and(|host| host.cluster_node.is_some());
     let gets_role = restore.options.keep_guid || restore.options.highly_available;
-    if had_role && !gets_role && present.is_none() && restore.name == point.vm_name {
+    if may_need_role && !gets_role && present.is_none() && restore.name == point.vm_name {
         copy_warnings.push(
-            "The lost VM had a cluster role. Without --keep-guid or --highly-available it gets \
-             none, and does not fail over; Add-ClusterVirtualMachineRole adds one later."
+            "Without --keep-guid or --highly-available, the restored VM gets no cluster role \
+             and does not fail over; Add-ClusterVirtualMachineRole adds one later."
                 .to_owned(),
         );
     }
