@@ -246,7 +246,7 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
         (None, false) => "restored; no boot check".to_owned(),
     };
     let kind = match (restore.is_standby, restore.is_test) {
-        _ if restore.is_failback => "back to the original",
+        _ if restore.is_failback => "failback",
         (true, true) => "test failover",
         (true, false) => "failover",
         (false, true) => "test restore",

@@ -183,6 +183,7 @@ fn options(of: &rpc::GroupStandbyPolicy) -> Vec<&'static str> {
         ("--switch", policy.switches.is_empty()),
         ("--volume", policy.volumes.is_empty()),
         ("--start-order", policy.start_order.is_empty()),
+        ("--max-lag", matches!(policy.max_lag_ms, 0 | 3_600_000)),
         ("--test-every", policy.test_every_ms == 0),
         ("--test-network", policy.test_network.is_empty()),
     ];
