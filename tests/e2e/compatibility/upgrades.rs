@@ -15,8 +15,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 const VM: &str = "archive";
-/// The level of Raft commands that 3a40f23 understands.
-const LAST_LEVEL_OF_0_1_0: u32 = 7;
+/// The level of Raft commands that the last release understands.
+const LAST_RELEASED_LEVEL: u32 = 10;
 
 /// A process of the fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,7 +167,7 @@ async fn an_older_coordinator_does_no_harm_once_new_features_were_used() {
     .await;
     eventually("the log has a level that the earlier release lacks", async || {
         let level = level_in_log(&fabric.coordinator_dir(0));
-        (level > LAST_LEVEL_OF_0_1_0).then_some(()).ok_or(format!("level {level}"))
+        (level > LAST_RELEASED_LEVEL).then_some(()).ok_or(format!("level {level}"))
     })
     .await;
 
