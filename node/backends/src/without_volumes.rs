@@ -10,8 +10,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::VmArtifacts;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource, HostInventory,
-    HypervisorError, Inventory, InventoryEvent, PowerState, ReplicaRole, VmDisk, VmOperation,
-    VmState, VmSummary,
+    HypervisorError, Inventory, InventoryEvent, VmDisk, VmOperation, VmState, VmSummary,
 };
 use outrider_node::{Config, NodeError};
 use outrider_proto::ids::{CheckpointId, DiskId, FabricId, VmGuid};
@@ -47,21 +46,8 @@ impl ImageSource {
             uncapturable: None,
         };
         let machine = VmSummary {
-            guid: VmGuid::of_machine(fabric, &config.name),
-            name: config.name.clone(),
-            power: PowerState::Running,
-            replica: ReplicaRole::None,
-            realized: true,
-            clustered: false,
-            cluster_owner: None,
-            cluster_group: None,
-            generation: 0,
-            version: String::new(),
             disks: vec![volume],
-            volumes: Vec::new(),
-            notes: String::new(),
-            blocker: None,
-            images: None,
+            ..VmSummary::running(VmGuid::of_machine(fabric, &config.name), config.name.clone())
         };
         Ok(Self { machine: Some(machine), ..Self::default() })
     }

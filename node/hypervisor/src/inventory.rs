@@ -121,6 +121,28 @@ pub fn truncate_notes(text: &str) -> String {
 }
 
 impl VmSummary {
+    /// A running VM without disks, and without anything that only Hyper-V has.
+    #[must_use]
+    pub fn running(guid: VmGuid, name: String) -> Self {
+        Self {
+            guid,
+            name,
+            power: PowerState::Running,
+            replica: ReplicaRole::None,
+            realized: true,
+            clustered: false,
+            cluster_owner: None,
+            cluster_group: None,
+            generation: 0,
+            version: String::new(),
+            disks: Vec::new(),
+            volumes: Vec::new(),
+            notes: String::new(),
+            blocker: None,
+            images: None,
+        }
+    }
+
     /// The folders of the files of its disks, each once. The path may be one of Windows, on any
     /// machine.
     #[must_use]

@@ -271,21 +271,13 @@ fn describe(domain: Domain, state: DomainState, power: PowerState, arrived: bool
         ..VmImages::default()
     };
     let summary = VmSummary {
-        guid: domain.vm,
-        name: domain.name.clone(),
         power,
-        replica: ReplicaRole::None,
         realized,
-        clustered: false,
-        cluster_owner: None,
-        cluster_group: None,
-        generation: 0,
-        version: String::new(),
         disks: disks.collect(),
         volumes: volumes(domain.disks.iter().map(|disk| Path::new(&disk.top.path))),
         notes: outrider_hypervisor::truncate_notes(&domain.notes),
-        blocker: None,
         images: Some(images),
+        ..VmSummary::running(domain.vm, domain.name.clone())
     };
     DomainStatus { domain, state, headers, summary }
 }

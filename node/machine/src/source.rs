@@ -17,8 +17,8 @@ use outrider_hypervisor::pre_copy::{PreCopy, PreCopyRound};
 use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource,
-    HostInventory, HypervisorError, Inventory, InventoryEvent, PowerState, ReplicaRole,
-    VmOperation, VmState, VmSummary,
+    HostInventory, HypervisorError, Inventory, InventoryEvent, ReplicaRole, VmOperation, VmState,
+    VmSummary,
 };
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
@@ -407,22 +407,6 @@ fn state(name: String, settings: &Settings) -> Result<VmState, HypervisorError> 
         untracked: Some("everything is read: changes of a machine's volumes are not tracked"),
         ..facts
     };
-    let vm = VmSummary {
-        guid: VmGuid(settings.machine),
-        name,
-        power: PowerState::Running,
-        replica: ReplicaRole::None,
-        realized: true,
-        clustered: false,
-        cluster_owner: None,
-        cluster_group: None,
-        generation: 0,
-        version: String::new(),
-        disks,
-        volumes: Vec::new(),
-        notes: String::new(),
-        blocker: None,
-        images: None,
-    };
+    let vm = VmSummary { disks, ..VmSummary::running(VmGuid(settings.machine), name) };
     Ok(VmState { vm, busy: false, operation: VmOperation::None, facts, volumes: Vec::new() })
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use outrider_hypervisor::{BackupBlocker, InventoryEvent, PowerState, ReplicaRole, VmSummary};
+use outrider_hypervisor::{BackupBlocker, InventoryEvent, ReplicaRole, VmSummary};
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::VmGuid;
 use parking_lot::Mutex;
@@ -313,20 +313,7 @@ impl Fleet {
 /// A running VM whose disks are unknown, under an id that follows from `place`.
 fn unreachable_vm(place: &[PathBuf], name: String, why: BackupBlocker) -> VmSummary {
     VmSummary {
-        guid: clones::substitute_guid(uuid::Uuid::nil(), place),
-        name,
-        power: PowerState::Running,
-        replica: ReplicaRole::None,
-        realized: true,
-        clustered: false,
-        cluster_owner: None,
-        cluster_group: None,
-        generation: 0,
-        version: String::new(),
-        disks: Vec::new(),
-        volumes: Vec::new(),
-        notes: String::new(),
         blocker: Some(why),
-        images: None,
+        ..VmSummary::running(clones::substitute_guid(uuid::Uuid::nil(), place), name)
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::history::{BlockJobs, ImageFile};
 use outrider_hypervisor::truncate_notes;
-use outrider_hypervisor::{BackupBlocker, PowerState, ReplicaRole, VmDisk, VmImages, VmSummary};
+use outrider_hypervisor::{BackupBlocker, PowerState, VmDisk, VmImages, VmSummary};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
 use parking_lot::Mutex;
@@ -247,21 +247,14 @@ impl Machine {
             format: DiskFileFormat::Image,
         });
         let seen = VmSummary {
-            guid: self.vm,
-            name: self.name.clone(),
             power: power(&state),
-            replica: ReplicaRole::None,
             realized: is_realized(&state) && holds_disks,
-            clustered: false,
-            cluster_owner: None,
-            cluster_group: None,
-            generation: 0,
-            version: String::new(),
             disks: disks.collect(),
             volumes,
             notes: self.notes(),
             blocker: self.held_back.clone(),
             images: Some(images),
+            ..VmSummary::running(self.vm, self.name.clone())
         };
         Ok((seen, is_lent))
     }

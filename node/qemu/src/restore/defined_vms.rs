@@ -7,8 +7,8 @@ use std::time::Duration;
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, DiskToReplace, HypervisorError, InventoryEvent, NewVm, PowerState, ReplicaRole,
-    VmDisk, VmSummary, VmToReplace,
+    DefinedVm, DiskToReplace, HypervisorError, InventoryEvent, NewVm, PowerState, VmDisk,
+    VmSummary, VmToReplace,
 };
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::write_atomic;
@@ -111,18 +111,8 @@ impl Qemu {
         let all = self.definitions().into_iter().map(|(_, d)| d);
         all.filter(|d| running.iter().all(|vm| vm.guid.0 != d.uuid))
             .map(|d| VmSummary {
-                guid: VmGuid(d.uuid),
-                name: d.name,
                 power: PowerState::Off,
-                replica: ReplicaRole::None,
                 realized: false,
-                clustered: false,
-                cluster_owner: None,
-                cluster_group: None,
-                generation: 0,
-                version: String::new(),
-                volumes: Vec::new(),
-                notes: String::new(),
                 disks: d
                     .disks
                     .into_iter()
@@ -137,8 +127,7 @@ impl Qemu {
                         ),
                     })
                     .collect(),
-                blocker: None,
-                images: None,
+                ..VmSummary::running(VmGuid(d.uuid), d.name)
             })
             .collect()
     }
