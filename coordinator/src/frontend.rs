@@ -11,6 +11,7 @@ use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::net::ports::BindError;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::rpc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 
 use crate::config::Config;
@@ -56,6 +57,29 @@ impl FrontendContext<'_> {
             .comparer
             .get_or_init(|| Arc::new(FileComparer { reader, compare }));
     }
+
+    /// Lets the leader read the disks of a VM's point for the guest in that VM.
+    pub fn relay_with(&self, serve: Box<ServeRelay>) {
+        self.leader.relays.reader.get_or_init(|| (self.identity.peer().name.clone(), serve));
+    }
+}
+
+/// Answers the reads of one point, until they end or pause.
+pub type ServeRelay =
+    dyn Fn(rpc::ReadAccessReply, RelayReads) -> BoxFuture<'static, ()> + Send + Sync;
+
+/// Each request comes with the way for its answer.
+pub type RelayReads = mpsc::Receiver<RelayRead>;
+pub(crate) type RelayRead =
+    (rpc::RelayRequest, oneshot::Sender<Result<rpc::RelayReply, RelayError>>);
+
+/// Why a read for a guest failed.
+#[derive(Debug, Clone)]
+pub enum RelayError {
+    /// Storage does not answer; a retry may succeed.
+    Unavailable(String),
+    /// The data is lost or damaged, or the request is invalid.
+    Unreadable(String),
 }
 
 /// Yields `None` if the files cannot be read.

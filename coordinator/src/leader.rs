@@ -44,6 +44,7 @@ use crate::identity::kek::{self, ActiveKek};
 use crate::identity::keys::KeyRing;
 use crate::metrics::Metrics;
 use crate::points::file_changes::FileComparisons;
+use crate::points::relay::Relays;
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not read.
 const MAX_QUEUED_EVENTS: usize = 256;
@@ -61,6 +62,7 @@ pub struct Leader {
     pub(crate) board: AlarmBoard,
     pub(crate) signals: Signals,
     pub(crate) file_comparisons: FileComparisons,
+    pub(crate) relays: Relays,
     /// Held while the spelling of a new realm is recorded.
     pub(crate) attaching: tokio::sync::Mutex<()>,
     memory: Mutex<Memory>,
@@ -118,6 +120,7 @@ impl Leader {
             board: AlarmBoard::default(),
             signals: Signals::default(),
             file_comparisons: FileComparisons::default(),
+            relays: Relays::default(),
             memory: Mutex::new(Memory { backups, term: None }),
             attaching: tokio::sync::Mutex::default(),
             serials: AtomicU64::new(1),

@@ -2,5 +2,6 @@
 
 pub(crate) mod commit;
 pub(crate) mod file_changes;
+pub(crate) mod relay;
 pub(crate) mod replica_count;
 pub(crate) mod wal_runs;

@@ -12,7 +12,7 @@ use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, CommitReply, CommitRequest, Duty, FinishRequest,
     FoldClaimsReply, FoldClaimsRequest, OfferRestoreRequest, RaiseIncarnationRequest,
-    RecordDutyRequest, UpdateDutyRequest,
+    RecordDutyRequest, RelayReply, RelayRequest, UpdateDutyRequest,
 };
 use outrider_proto::{error_code, status};
 use tonic::service::interceptor::InterceptedService;
@@ -71,6 +71,8 @@ pub trait Coordinator: Send + Sync + 'static {
     ) -> Result<u64, CoordinatorError>;
     /// Says whether another host may continue the restore.
     async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError>;
+    /// Reads a point whose keys this guest may not have.
+    async fn relay(&self, request: RelayRequest) -> Result<RelayReply, CoordinatorError>;
     /// Reports the outcome of the attempt and ends it.
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError>;
 }
@@ -189,6 +191,11 @@ impl Coordinator for GrpcCoordinator {
         const DOING: &str = "record whether another host may continue a restore";
         self.call(DOING, request, |mut c, q| async move { c.offer_restore(q).await }).await?;
         Ok(())
+    }
+
+    async fn relay(&self, request: RelayRequest) -> Result<RelayReply, CoordinatorError> {
+        const DOING: &str = "read the recovery point";
+        self.call(DOING, request, |mut c, q| async move { c.relay(q).await }).await
     }
 
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError> {

@@ -13,8 +13,8 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, Binding, CommitOutcome, CommitReply,
     CommitRequest, Duty, DutyState, FinishRequest, FoldClaimsReply, FoldClaimsRequest,
-    OfferRestoreRequest, RaiseIncarnationRequest, RecordDutyRequest, UpdateDutyRequest,
-    WindowClaim,
+    OfferRestoreRequest, RaiseIncarnationRequest, RecordDutyRequest, RelayReply, RelayRequest,
+    UpdateDutyRequest, WindowClaim,
 };
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
@@ -406,6 +406,10 @@ impl Coordinator for MemoryCoordinator {
             d.binding = None;
             d.incarnation
         })
+    }
+
+    async fn relay(&self, request: RelayRequest) -> Result<RelayReply, CoordinatorError> {
+        self.call("relay", request.lease_epoch, |_| RelayReply::default())
     }
 
     async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError> {

@@ -71,6 +71,11 @@ impl BoundFrontend for BoundConsole {
                 identity: Arc::clone(&identity),
             }))
         }));
+        let (files, identity) = (Arc::clone(&self.files), Arc::clone(context.identity));
+        context.relay_with(Box::new(move |reply, reads| {
+            let identity = Arc::clone(&identity);
+            files.relay(PointAccess { reply: Arc::new(reply), identity }, reads)
+        }));
         let FrontendContext { identity, tasks, .. } = context;
         let [address, loopback] =
             [&self.listener, &self.loopback].map(|listener| listener.as_ref()?.local_addr().ok());

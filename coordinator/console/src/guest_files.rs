@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use outrider_api::files::{FileResults, FileVersion};
+use outrider_coordinator::frontend::RelayReads;
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
 
@@ -29,6 +30,9 @@ pub trait GuestFiles: Send + Sync + 'static {
 
     /// What has become of the first point's files in the second; `None` if they cannot be compared.
     fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>>;
+
+    /// Answers a guest's reads of the disks, until they end or pause.
+    fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()>;
 
     /// Writes a file, a folder as a zip archive, or without a path a stream. If this fails after
     /// [`Download::begin`], what was written is incomplete.

@@ -11,6 +11,7 @@ use outrider_api::files::{
 use outrider_console::guest_files::{
     Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
+use outrider_coordinator::frontend::RelayReads;
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
@@ -79,6 +80,10 @@ impl GuestFiles for ConsoleFiles {
             futures::join!(before.close(), after.close());
             changes
         })
+    }
+
+    fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()> {
+        Box::pin(crate::relay::serve(access, reads, MEMORY))
     }
 
     fn send(

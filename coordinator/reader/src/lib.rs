@@ -5,6 +5,7 @@ mod console;
 mod external_copy;
 mod image;
 mod import_cache;
+mod relay;
 pub mod views;
 mod volumes;
 

@@ -33,7 +33,7 @@ use tracing::Instrument;
 
 use super::departures;
 use crate::leader::Leader;
-use crate::points::commit;
+use crate::points::{commit, relay};
 
 /// How long the end of a job waits for the hypervisor's event about its VM, which may be lost.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,8 +68,16 @@ impl AgentService {
         }
     }
 
-    /// Like [`Self::holder`], but also refuses a host that names another host's lease.
+    /// Like [`Self::attempt_holder`], for calls that change what is known of the job's VM.
     fn lease_holder(&self, peer: &PeerName, id: JobId, epoch: u64) -> Result<(), Status> {
+        if self.read(|state| state.jobs.get(id).is_some_and(|job| job.work.relayed().is_some())) {
+            return Err(status(&error_code::DENIED, format!("job {id} only restores files")));
+        }
+        self.attempt_holder(peer, id, epoch)
+    }
+
+    /// Like [`Self::holder`], but also refuses a host that names another host's lease.
+    fn attempt_holder(&self, peer: &PeerName, id: JobId, epoch: u64) -> Result<(), Status> {
         self.holder(peer, id)?;
         let other = self.read(|state| {
             let job = state.jobs.get(id)?;
@@ -334,6 +342,16 @@ impl Agent for AgentService {
         Ok(Response::new(rpc::ProbeOriginalReply { obstacle }))
     }
 
+    async fn relay(
+        &self,
+        request: Request<rpc::RelayRequest>,
+    ) -> Result<Response<rpc::RelayReply>, Status> {
+        let peer = caller::require(&request, Role::Node)?;
+        self.prove().await?;
+        let read = relay::read(&self.leader, &self.tasks, &peer.name, request.into_inner());
+        read.await.map(Response::new)
+    }
+
     async fn storage_places(
         &self,
         request: Request<rpc::StoragePlacesRequest>,
@@ -350,7 +368,7 @@ impl Agent for AgentService {
         let peer = caller::require(&request, Role::Node)?;
         traced(request, "finish", async |r: rpc::FinishRequest| {
             let (job, epoch) = wire::held("FinishRequest", &r.job_id, r.lease_epoch)?;
-            self.lease_holder(&peer, job, epoch.0)?;
+            self.attempt_holder(&peer, job, epoch.0)?;
             let now = self.leader.member().clock().unix_millis();
             if r.error_code == error_code::BACKUP_WINDOW_CLOSED.code {
                 // The job continues in the next backup window. It has not failed.
@@ -405,7 +423,7 @@ impl Agent for AgentService {
             }
             if let Some((vm, report)) = self
                 .read(|state| Some(state.jobs.get(job)?.vm.clone()))
-                .zip(r.standby.map(Into::into))
+                .zip(r.standby.filter(|_| !is_guest(&peer.name)).map(Into::into))
             {
                 self.await_inventory(&vm, |state| !state.overtakes_inventory(&vm, &report)).await;
                 let change = StandbyChange::Report { vm, host: peer.name.clone(), report };

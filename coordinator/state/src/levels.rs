@@ -173,8 +173,8 @@ pub const FORMER_COPIES: u32 = 11;
 const ZERO_FILL: u32 = 11;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
-/// Since this level, machines restore their files in place.
-const FILES_IN_PLACE: u32 = 11;
+/// Since this level, machines restore their files in place, and guests those of their VMs.
+pub(crate) const FILES_IN_PLACE: u32 = 11;
 /// Since this level, another host continues a restore whose host is down.
 pub const TAKEOVERS: u32 = 7;
 /// Since this level, a boot check can wait for a port.
@@ -350,7 +350,7 @@ fn of_restore(restore: &Restore) -> u32 {
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
     match restore.kind {
         _ if restore.options.zero_lost => ZERO_FILL,
-        RestoreKind::Files(ref files) if files.in_place => FILES_IN_PLACE,
+        RestoreKind::Files(ref files) if files.in_place || files.relayed => FILES_IN_PLACE,
         RestoreKind::Files(_) => FILES,
         RestoreKind::Disk(_) => SINGLE_DISKS,
         RestoreKind::Test(_) => TEST_RESTORES,

@@ -1,7 +1,7 @@
 //! The source of an agent that leaves its machine's volumes alone. It is empty, except in the demo,
 //! where an image that never changes stands in for a volume.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskChain, DiskError, ReadDisk};
@@ -22,6 +22,7 @@ const MOUNT_POINT: &str = "/srv";
 #[derive(Default)]
 pub(crate) struct ImageSource {
     machine: Option<VmSummary>,
+    in_place_folders: Vec<PathBuf>,
     checkpoint: Mutex<Option<Checkpoint>>,
     /// Keeps the watcher's channel open.
     events: Mutex<Option<mpsc::Sender<InventoryEvent>>>,
@@ -29,8 +30,9 @@ pub(crate) struct ImageSource {
 
 impl ImageSource {
     pub(crate) fn new(config: &Config, fabric: FabricId) -> Result<Self, NodeError> {
+        let in_place_folders = config.machine.restore_in_place.clone();
         let Some(path) = config.lab.as_ref().and_then(|lab| lab.volume_image.as_ref()) else {
-            return Ok(Self::default());
+            return Ok(Self { in_place_folders, ..Self::default() });
         };
         let image = DiskChain::open(path).map_err(|error| NodeError::Config {
             key: "[lab] volume_image",
@@ -49,7 +51,7 @@ impl ImageSource {
             disks: vec![volume],
             ..VmSummary::running(VmGuid::of_machine(fabric, &config.name), config.name.clone())
         };
-        Ok(Self { machine: Some(machine), ..Self::default() })
+        Ok(Self { machine: Some(machine), in_place_folders, ..Self::default() })
     }
 
     fn machine(&self, vm: VmGuid) -> Result<&VmSummary, HypervisorError> {
@@ -124,6 +126,10 @@ impl BackupSource for ImageSource {
             ..BlockDevice::default()
         };
         Ok(self.disks().iter().map(device).collect())
+    }
+
+    fn in_place_folders(&self) -> &[PathBuf] {
+        &self.in_place_folders
     }
 
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {

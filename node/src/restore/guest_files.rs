@@ -1,7 +1,8 @@
-//! Restores files of a guest into a new folder, on this host or in the running VM. A machine also
-//! restores its own files in place.
+//! Restores files of a guest into a new folder, on this host or in the running VM. An agent in a
+//! machine or VM also restores them in place.
 
 mod into_vm;
+mod relay;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,8 +31,9 @@ use crate::pipeline::JobCounters;
 const CACHE_BYTES: usize = 64 << 20;
 /// Number of failed files that a job names.
 const MAX_REPORTED_FAILURES: usize = 20;
-const READ_ONLY_HINT: &str = "; if the service protects that folder, run `outrider node install` \
-    there again, and restart the service";
+/// The errors that the sandbox of a systemd unit causes, and the settings that end them.
+const SANDBOX_ERRORS: [(&str, &str); 2] =
+    [("Read-only file system", "ProtectSystem=no"), ("not permitted", "RestrictSUIDSGID=no")];
 
 pub(crate) async fn run(
     context: &JobContext,
@@ -55,7 +57,7 @@ pub(crate) async fn run(
             runtime: Handle::current(),
             failure: Mutex::default(),
         };
-        Arc::new(attempt).restore(&mut warnings).await.err()
+        Arc::new(attempt).restore(&mut warnings).await.err().map(with_sandbox_hint)
     };
     // Another attempt may be using the folder.
     let host_clean = !error.as_ref().is_some_and(JobError::is_superseded)
@@ -67,6 +69,20 @@ pub(crate) async fn run(
         warnings,
         ..JobOutcome::default()
     }
+}
+
+fn with_sandbox_hint(mut error: JobError) -> JobError {
+    // systemd sets this variable for a service.
+    if let JobError::Files(text) = &mut error
+        && std::env::var_os("INVOCATION_ID").is_some()
+        && let Some((_, setting)) = SANDBOX_ERRORS.iter().find(|(sign, _)| text.contains(sign))
+    {
+        *text += &format!(
+            "; if the agent's service forbids this, run `systemctl edit outrider-node` there, add \
+             the lines `[Service]` and `{setting}`, and restart it"
+        );
+    }
+    error
 }
 
 /// The folder for files on their way into the VM.
@@ -107,11 +123,14 @@ impl FileRestore {
         {
             return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
         }
-        let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
-        let manifest = fetch_manifest(&RestoreReader::of(context, &self.stats), id).await?;
+        let disks = if self.work.relayed {
+            relay::sources(&self).await?
+        } else {
+            let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
+            let manifest = fetch_manifest(&RestoreReader::of(context, &self.stats), id).await?;
+            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES)
+        };
         context.lease.wait_to_mutate().await?;
-        let disks =
-            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES);
         let attempt = Arc::clone(&self);
         let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
         context.lease.check()?;
@@ -130,11 +149,10 @@ impl FileRestore {
         match report.problems.first() {
             None => Ok(()),
             Some((path, why)) => Err(JobError::Files(format!(
-                "{} files are in {}, and {} could not be restored; the first is {path}: {why}{}",
+                "{} files are in {}, and {} could not be restored; the first is {path}: {why}",
                 report.files + report.same,
                 self.work.folder,
                 report.problem_count,
-                if self.work.in_place && why.contains("Read-only") { READ_ONLY_HINT } else { "" }
             ))),
         }
     }

@@ -223,6 +223,8 @@ pub struct VmDetails {
     pub latest_point_id: Option<String>,
     /// Those of the host that has it.
     pub host_features: Vec<String>,
+    /// The guest in the VM, if its agent can restore files now.
+    pub restoring_guest: Option<String>,
     pub jobs: Vec<Job>,
 }
 

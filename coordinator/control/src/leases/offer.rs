@@ -49,6 +49,7 @@ pub(super) fn describe(
     // A host knows a standby by the instance for which it has made it.
     let standby = state.standby_of_job(&job.vm).filter(|_| matches!(job.work, Work::Standby(_)));
     let recorded: Option<VmKey> = standby.and_then(|(_, standby)| standby.report.vm.parse().ok());
+    let is_trusted = job.work.relayed().is_none();
     rpc::JobLease {
         job_id: job.id.to_string(),
         attempt: job.attempts.last().map_or(0, |a| a.number),
@@ -61,8 +62,12 @@ pub(super) fn describe(
         traceparent: job.traceparent.clone(),
         chunk_size: if policy.chunk_size == 0 { default_chunk_size } else { policy.chunk_size },
         predecessor_open: state.jobs.has_open_predecessor(job),
-        duties: state.open_cleanup_tasks(&job.vm).map(wire::cleanup_task).collect(),
-        binding: state.bases.get(&job.vm).map(|base| (&base.binding).into()),
+        duties: state
+            .open_cleanup_tasks(&job.vm)
+            .filter(|_| is_trusted)
+            .map(wire::cleanup_task)
+            .collect(),
+        binding: state.bases.get(&job.vm).filter(|_| is_trusted).map(|base| (&base.binding).into()),
         no_base: state.missing_base_reasons.get(&job.vm).cloned().unwrap_or_default(),
         expected_change: churn::expected(state, &job.vm),
         work: Some(work),
@@ -192,6 +197,7 @@ fn work(work: &Work, policy: &BackupPolicy, state: &State) -> WireWork {
                 folder: r.folder.clone(),
                 into_vm: files.into_vm,
                 in_place: files.in_place,
+                relayed: files.relayed,
                 undo,
             }),
             (RestoreKind::Disk(disk), undo) => WireWork::RestoreDisk(rpc::DiskWork {

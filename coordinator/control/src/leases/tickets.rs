@@ -118,6 +118,7 @@ fn operations(work: &Work) -> Operations {
             Operations::BACKUP.and(Operations::COMPARE)
         }
         Work::Backup { .. } => Operations::BACKUP,
+        Work::Restore(_) if work.relayed().is_some() => Operations(0),
         Work::Restore(_) => Operations::RESTORE,
         Work::Standby(job) if job.point().is_some() => Operations::RESTORE,
         // These need only the hypervisor, not the storage nodes.

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::keys::{DedupDomain, GroupKeys};
 use crate::points::Point;
-use crate::{Outcome, Refusal, State};
+use crate::{Outcome, Refusal, State, levels};
 
 /// Bytes a day, until an operator sets another quota.
 const DEFAULT_QUOTA: u64 = 1 << 40;
+const FIRST_VERSION_WITH_RELAY: (u32, u32) = (0, 4);
 
 /// What the state knows of a guest. It outlasts the host, so a reinstalled one reads its old points.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -87,6 +88,22 @@ impl State {
     pub fn may_have_keys(&self, host: &str, domain: Option<DomainId>) -> bool {
         let keys = || self.keys.as_ref()?.domains.get(&domain?);
         !is_guest(host) || keys().is_some_and(|keys| keys.guest == guest_realm(host))
+    }
+
+    /// The guests that are linked to a VM.
+    pub fn guests_in<'s>(&'s self, vm: &'s VmKey) -> impl Iterator<Item = &'s str> {
+        let linked = self.guests.iter().filter(move |(_, guest)| guest.vm.as_ref() == Some(vm));
+        linked.map(|(name, _)| name.as_str())
+    }
+
+    /// The guest whose agent can restore files of this VM now.
+    pub fn restoring_guest<'s>(&'s self, vm: &'s VmKey) -> Option<&'s str> {
+        self.guests_in(vm).find(|name| {
+            self.members.level >= levels::FILES_IN_PLACE
+                && !is_guest(&vm.realm)
+                && self.hosts.get(*name).is_some_and(|host| host.up)
+                && self.agent_version(name) >= Some(FIRST_VERSION_WITH_RELAY)
+        })
     }
 
     /// Records the disks that a guest saw when it made a point of volumes.

@@ -104,6 +104,9 @@ pub struct FileSelection {
     /// Whether the folder exists, and files in it are replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,
+    /// Whether the host is the guest in the VM. It gets no keys of the point: the leader reads that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relayed: bool,
 }
 
 /// One disk of a recovery point.
@@ -173,6 +176,7 @@ impl Restore {
             true => format!("in VM {:?}", self.name),
             false => format!("on host {}", self.host),
         };
-        format!("{} to {} {place}", files.paths.join(", "), self.folder)
+        let agent = if files.relayed { format!(", through {}", self.host) } else { String::new() };
+        format!("{} to {} {place}{agent}", files.paths.join(", "), self.folder)
     }
 }

@@ -25,7 +25,11 @@ impl State {
             let Some(point) = self.points.get(&restore.point) else {
                 return Refusal::UnknownPoint(restore.point).into();
             };
-            if !self.may_have_keys(&restore.host, point.domain) {
+            let may_read = match new.work.relayed() {
+                Some(_) => self.guests_in(&point.vm).any(|guest| guest == restore.host),
+                None => self.may_have_keys(&restore.host, point.domain),
+            };
+            if !may_read {
                 return Refusal::ForeignToGuest(restore.host.clone()).into();
             }
             let RestoreOptions { overwrite, keep_guid, original_manifest, .. } = restore.options;
@@ -65,6 +69,9 @@ impl State {
                 let domain = self.domain_of(&new.vm);
                 self.leave_domain(&new.vm, domain);
                 domain
+            }
+            Work::Restore(restore) if new.work.relayed().is_some() => {
+                self.guests.get(&restore.host).map(|guest| guest.domain)
             }
             Work::Restore(restore) => self.points.get(&restore.point).and_then(|p| p.domain),
             Work::Standby(job) => job.point().and_then(|id| self.points.get(&id)?.domain),

@@ -38,6 +38,12 @@ pub enum JobKind {
 }
 
 impl Work {
+    /// The restore, if a guest does it for its VM.
+    pub fn relayed(&self) -> Option<&Restore> {
+        let Self::Restore(restore) = self else { return None };
+        matches!(&restore.kind, RestoreKind::Files(files) if files.relayed).then_some(&**restore)
+    }
+
     pub fn kind(&self) -> JobKind {
         match self {
             Self::Backup { .. } => JobKind::Backup,

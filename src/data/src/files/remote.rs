@@ -13,7 +13,8 @@ use crate::warnings::announce;
 #[derive(Debug, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
 pub(super) struct Remote {
-    /// DIR is in the running VM (Hyper-V) or machine. The files go into a new folder below it
+    /// DIR is in the running VM or machine, which has an agent or runs on Hyper-V. The files go
+    /// into a new folder below it
     #[arg(long)]
     into_vm: bool,
     /// DIR is on this host, or a share that it reaches; the files go into a new folder below it

@@ -39,7 +39,7 @@ pub(crate) struct Args {
     no_acls: bool,
     #[command(flatten)]
     remote: Remote,
-    /// Replace the files in DIR itself. Only on a machine whose `restore_in_place` allows it
+    /// Replace the files in DIR itself. Needs an agent there whose `restore_in_place` allows it
     #[arg(long, requires = "into_vm", conflicts_with_all = ["to_host", "zip", "tar"])]
     in_place: bool,
     #[command(flatten)]

@@ -75,6 +75,7 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
         points: points.map(|(_, point)| (&visible.show_point(point)).into()).collect(),
         latest_point_id: latest.map(|id| id.to_string()),
         host_features: host.map(host_features).unwrap_or_default(),
+        restoring_guest: visible.state.restoring_guest(&key).map(str::to_owned),
         jobs: own_jobs
             .select(&call.console.leader, &visible.state)?
             .take(MAX_JOBS)

@@ -26,7 +26,7 @@ function download(place) {
 }
 
 /** Restores files of one volume into a new folder. `call()` gives the path of the call. */
-function restoreInto(places, title, fields, /** @type {() => "/files/restore" | `/hosts/${string}/files/restore`} */ call) {
+function restoreInto(places, title, fields, /** @type {() => "/files/restore" | `/hosts/${string}/files/restore`} */ call, hasAgent = false) {
   const [{ point, disk, volume }] = places;
   const paths = places.map((place) => place.path);
   const folder = fields.at(-1).querySelector("input");
@@ -34,13 +34,17 @@ function restoreInto(places, title, fields, /** @type {() => "/files/restore" | 
     const { job } = await ask("POST", call(), { point, disk: Number(disk ?? 0), volume, paths, folder: folder.value.trim() });
     location.hash = `#/jobs/${job.job_id}`;
   };
-  return dialog({ title, text: t("intoVmText", { path: paths.join(", ") }), content: fields, yes: t("intoVmStart"), submit });
+  const path = paths.join(", ");
+  return dialog({ title, text: hasAgent ? t("files.agentText", { path }) : t("intoVmText", { path }), content: fields, yes: t("intoVmStart"), submit });
 }
 
 const folderInput = (placeholder) => h("input", { name: "folder", required: true, autofocus: true, placeholder });
 
-function intoVm(places) {
-  return action(t("intoVm"), () => restoreInto(places, t("intoVm"), [field(t("intoVmFolder"), folderInput(t("files.guestFolders")))], () => "/files/restore"));
+/** `runs` says what gets the files, and whether an agent in it writes them. */
+function intoVm(places, runs) {
+  const title = runs.isMachine ? t("files.ontoMachine") : t("intoVm");
+  const folder = () => field(runs.isMachine ? t("files.machineFolder") : t("intoVmFolder"), folderInput(t("files.guestFolders")));
+  return action(title, () => restoreInto(places, title, [folder()], () => "/files/restore", runs.hasAgent));
 }
 
 function ontoHost(places) {
@@ -82,11 +86,11 @@ function volumeTable(vm, point, /** @type {Api.GuestVolume[]} */ volumes) {
 }
 
 function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]} */ entries, placeOf, showPath, runs) {
-  const ways = (place) => [download(place), runs && intoVm([place])];
+  const ways = (place) => [download(place), runs && intoVm([place], runs)];
   const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
   const buttons = (entry) => h("span", { class: "buttons" }, entry.kind === "file" && versions(placeOf(entry)), ways(placeOf(entry)));
   // The results of a search may lie on several volumes.
-  const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf)), may("admin") && ontoHost(selected.map(placeOf))]);
+  const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf), runs), may("admin") && ontoHost(selected.map(placeOf))]);
   const name = (entry) => {
     const text = showPath ? entry.path : entry.name;
     if (entry.kind === "directory") return h("a", { class: "name", href: address(vm, placeOf(entry)) }, `${text}/`);
@@ -106,7 +110,7 @@ function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]}
 
 export const files = definePage({
   async load({ vm }, query) {
-    const { vm: found, points, latest_point_id, host_features: features } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+    const { vm: found, points, latest_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
     const change = found?.unusual_change;
@@ -122,7 +126,9 @@ export const files = definePage({
       Object.assign(place, { disk, volume, path: "/" });
       looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
     }
-    return { name, points, place, looked, change, runs: found?.state === "running" && (found.kind === "machine" || features.includes("guest_file_copy")) };
+    const isMachine = found?.kind === "machine";
+    const hasAgent = isMachine || Boolean(restoring_guest);
+    return { name, points, place, looked, change, runs: found?.state === "running" && (hasAgent || features.includes("guest_file_copy")) && { isMachine, hasAgent } };
   },
   render({ name, points, place, looked, change, runs }, { vm }) {
     const title = pageTitle(t("filesOf", { vm: name }));

@@ -25,23 +25,36 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     }
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
     let into_vm = r.host.is_empty();
-    let host = if into_vm { host_of(state, point)? } else { r.host };
-    let host = names::host(state, &host).map_err(named)?;
-    let by_own_agent = into_vm && !point.workload_kind().profile().has_definition;
+    let is_vm = point.workload_kind().profile().has_definition;
+    let guest = state.restoring_guest(&point.vm).filter(|_| into_vm && is_vm);
+    let host = match guest {
+        Some(guest) => guest.to_owned(),
+        None if into_vm => host_of(state, point)?,
+        None => r.host,
+    };
+    let (host, relayed) = (names::host(state, &host).map_err(named)?, guest.is_some());
+    let by_own_agent = relayed || into_vm && !is_vm;
+    let cure = match state.guests_in(&point.vm).next() {
+        Some(guest) => format!("start or upgrade the agent of {guest}"),
+        None => "install an agent in the VM (`outrider fabric token create --role guest`)".into(),
+    };
     if r.in_place && !by_own_agent {
-        return Err(Status::failed_precondition(
-            "only a machine with its own agent replaces its files; leave out --in-place",
-        ));
+        return Err(Status::failed_precondition(format!(
+            "only a machine or VM with its own agent replaces its files; {cure}, or leave out \
+             --in-place"
+        )));
     }
     if into_vm && !by_own_agent {
-        let lack = "copy files into a VM; restore them onto a host, or to your own machine";
-        super::require(state, &host, HostFeature::GuestFileCopy, lack)?;
+        let lack = format!(
+            "copy files into a VM; restore them onto a host, or to your own machine, or {cure}"
+        );
+        super::require(state, &host, HostFeature::GuestFileCopy, &lack)?;
     }
     let id = JobId::random();
     let (own, in_place) = (own_folder(&r.folder, id)?, r.in_place);
     let restore = Restore {
         folder: if in_place { r.folder } else { own },
-        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm, in_place }),
+        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm, in_place, relayed }),
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };
     Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })

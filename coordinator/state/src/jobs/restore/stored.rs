@@ -161,6 +161,7 @@ mod tests {
             volume: "C".into(),
             into_vm: true,
             in_place: false,
+            relayed: false,
         };
         let test = TestRestore { ends: Some(JobEnd::Failed) };
         for (kind, field, value) in [

@@ -186,6 +186,10 @@ impl Coordinator for Link {
             .map(|reply| reply.incarnation)
     }
 
+    async fn relay(&self, request: rpc::RelayRequest) -> Result<rpc::RelayReply, CoordinatorError> {
+        self.call(method!(AgentClient::relay), request).await
+    }
+
     async fn offer_restore(
         &self,
         request: rpc::OfferRestoreRequest,
