@@ -37,6 +37,8 @@ pub struct SessionController {
     certificates: BTreeMap<String, Validity>,
     /// Processes that were refused because their identity is in use, by alarm object.
     refused: BTreeMap<String, identity::RefusedProcess>,
+    /// The refused processes of each guest, by their boot ids.
+    refused_guests: BTreeMap<String, BTreeMap<u64, identity::RefusedProcess>>,
     health: storage_health::StorageHealth,
     liveness: BTreeMap<String, HostLiveness>,
     /// When each agent last sent a message, Unix milliseconds. It outlives the agent's session.

@@ -32,8 +32,9 @@ pub(super) async fn check(
         return Err(status(
             &IDENTITY_SHARED,
             format!(
-                "another process runs as {peer}, at {holder}: stop one of them; if both are wanted, give one an identity and a data \
-                 folder of its own"
+                "another process runs as {peer}, at {holder}: stop one of them; if both are \
+                 wanted, give one an identity and a data folder of its own; if the other one is \
+                 gone, restart this one"
             ),
         ));
     }

@@ -1,9 +1,11 @@
 //! Detects identity conflicts: two processes with one certificate. The attached one stays, the other
-//! one is refused, and an alarm names both.
+//! one is refused, and an alarm names both. The clone of a guest stays refused when the original
+//! leaves: its volumes would continue the history of the original.
 
 use std::time::Duration;
 
 use outrider_proto::layout::StorageNode;
+use outrider_proto::source::is_guest;
 use outrider_state::State;
 
 use super::SessionController;
@@ -18,6 +20,10 @@ const UNLISTED_PROCESS_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// A storage node that sends nothing for longer may be replaced. They report every few seconds.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A process that has run beside the attached one for this long is not its successor.
+const CLONE_OVERLAP: Duration = Duration::from_secs(5);
+const CLONE_MEMORY: Duration = Duration::from_secs(3600);
+const MAX_CLONES: usize = 64;
 
 /// A process that asks for a session.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +37,8 @@ pub(super) struct RefusedProcess {
     address: String,
     first: Duration,
     last: Duration,
+    /// For the clone of a guest: the address of the process beside which it has run.
+    original: Option<String>,
 }
 
 impl Claimant<'_> {
@@ -53,6 +61,34 @@ impl Claimant<'_> {
 impl SessionController {
     /// Refuses a process whose identity another live process holds, and returns that one's address.
     pub fn check_identity(&mut self, claimant: Claimant<'_>, cx: &Context<'_>) -> Option<String> {
+        let holder = self.live_holder(claimant, cx);
+        let Claimant::Agent { host, boot_id, address } = claimant else { return holder };
+        if !is_guest(host) {
+            return holder;
+        }
+        let (refused, now) =
+            (self.refused_guests.entry(host.into()).or_default(), cx.now.monotonic);
+        refused.retain(|_, it| cx.now.since(it.last) <= CLONE_MEMORY);
+        if holder.is_some() && refused.len() < MAX_CLONES {
+            let address = address.to_owned();
+            let new = RefusedProcess { address, first: now, last: now, original: None };
+            refused.entry(boot_id).or_insert(new);
+        }
+        let Some(process) = refused.get_mut(&boot_id) else { return holder };
+        process.last = now;
+        if let Some(other) = self.agents.get(host).filter(|it| it.hello.boot_id != boot_id)
+            && other.last_seen >= process.first + CLONE_OVERLAP
+        {
+            process.original = Some(other.hello.address.clone());
+        }
+        let holder = holder.or_else(|| process.original.clone());
+        if holder.is_none() {
+            refused.remove(&boot_id);
+        }
+        holder
+    }
+
+    fn live_holder(&mut self, claimant: Claimant<'_>, cx: &Context<'_>) -> Option<String> {
         let (object, address, timeout) = match claimant {
             Claimant::Agent { host, boot_id, address } => {
                 self.agents.get(host).filter(|agent| agent.hello.boot_id != boot_id)?;
@@ -72,7 +108,7 @@ impl SessionController {
             earlier.address == address && cx.now.since(earlier.last) <= MAX_RETRY_INTERVAL
         });
         let first = same.map_or(now, |earlier| earlier.first);
-        self.refused.insert(object, RefusedProcess { address, first, last: now });
+        self.refused.insert(object, RefusedProcess { address, first, last: now, original: None });
         Some(holder)
     }
 
@@ -92,7 +128,26 @@ impl SessionController {
                 "stop one of them; if both are wanted, give one an identity and a data folder of its own",
             ))
         });
-        conflicts.collect()
+        let mut alarms: Vec<Alarm> = conflicts.collect();
+        for (host, refused) in &self.refused_guests {
+            let mut retrying =
+                refused.values().filter(|it| now.since(it.last) <= MAX_RETRY_INTERVAL);
+            let clone = retrying.find_map(|it| Some((&it.address, it.original.as_ref()?)));
+            let Some((clone, original)) = clone else { continue };
+            let object = format!("host/{host}");
+            alarms.retain(|alarm| alarm.object != object);
+            alarms.push(Alarm::new(
+                AlarmCode::IdentityShared,
+                &object,
+                format!(
+                    "two machines have run as {object}: the one at {clone} came later, and is \
+                     refused also while the one at {original} is off"
+                ),
+                "run `outrider node uninstall` on the clone; if the refused machine is the one to \
+                 back up, stop the other one, and then restart the refused agent",
+            ));
+        }
+        alarms
     }
 
     /// The address of the attached process of an alarm object, and when it was last seen.

@@ -94,3 +94,23 @@ fn two_live_processes_with_one_identity_are_an_alarm_and_a_restart_is_not() {
     assert_eq!(leader.alarms(AlarmCode::IdentityShared), [], "it has stopped trying");
     assert_eq!(claim(&mut leader, 2), None, "the holder has timed out");
 }
+
+#[test]
+fn the_clone_of_a_guest_does_not_take_over_while_the_original_restarts() {
+    let mut leader = TestLeader::new();
+    let id = leader.attach_agent("guest:db");
+    let is_admitted = |leader: &mut TestLeader, boot_id| {
+        let claimant = Claimant::Agent { host: "guest:db", boot_id, address: "10.0.0.2:9" };
+        leader.decide(|controllers, cx| controllers.sessions.check_identity(claimant, cx)).is_none()
+    };
+    let (clone, restarted) = (2, 3);
+    assert!(!is_admitted(&mut leader, clone));
+    leader.pass(6 * SECOND);
+    heartbeat(&mut leader, &id, 1);
+    assert!(!is_admitted(&mut leader, clone));
+    assert!(!is_admitted(&mut leader, restarted), "its old connection is still open");
+    leader.pass(31 * SECOND);
+    assert!(!is_admitted(&mut leader, clone));
+    assert_eq!(leader.alarms(AlarmCode::IdentityShared).len(), 1);
+    assert!(is_admitted(&mut leader, restarted));
+}
