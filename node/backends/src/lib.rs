@@ -49,6 +49,16 @@ pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
 #[cfg(any(target_os = "linux", windows))]
 pub use outrider_machine::lock_for_writing;
 
+#[cfg(target_os = "linux")]
+pub use outrider_machine::describe_device;
+
+/// Only on Linux can a device with a file system be overwritten.
+#[cfg(not(target_os = "linux"))]
+#[must_use]
+pub fn describe_device(_path: &Path) -> Option<String> {
+    None
+}
+
 /// Devices are written only on Linux and Windows.
 ///
 /// # Errors

@@ -22,6 +22,8 @@ mod windows;
 
 #[cfg(target_os = "linux")]
 use self::linux as platform;
+#[cfg(target_os = "linux")]
+pub use self::linux::describe_device;
 pub use self::platform::{examine, lock_for_writing};
 pub use self::source::Machine;
 #[cfg(windows)]

@@ -43,6 +43,7 @@ use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::Consistency;
 
 pub use self::device::lock_for_writing;
+pub use self::disks::describe_device;
 pub use self::doctor::examine;
 use self::error::MachineError;
 use self::freeze::FreezeStack;

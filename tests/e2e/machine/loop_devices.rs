@@ -74,6 +74,7 @@ async fn an_imported_image_is_written_only_to_a_free_device_that_is_large_enough
     refused(fabric, &write(&device, "--overwrite"), "mounted or in use");
 
     server.sh("umount back");
+    refused(fabric, &write(&device, "")[..8], "(ext4) with disk");
     assert!(corruption::corrupt(&fabric.storage_dir(0), SegmentKind::Data, 0) > 0);
     refused(fabric, &write(&device, "--overwrite"), "of no use until");
     server.sh(&format!("cmp -n 1048576 /dev/zero {device}"));

@@ -32,6 +32,7 @@ pub(crate) struct Node {
     pub(crate) size: u64,
     pub(crate) fstype: Option<String>,
     pub(crate) uuid: Option<String>,
+    label: Option<String>,
     ptuuid: Option<String>,
     partuuid: Option<String>,
     parttype: Option<String>,
@@ -47,13 +48,34 @@ pub(crate) struct Node {
 
 /// The whole disks and loop devices, with what is built on them.
 pub(crate) fn tree() -> Result<Vec<Node>, MachineError> {
+    tree_of(None)
+}
+
+/// What a device holds, for an operator who is about to overwrite it.
+#[must_use]
+pub fn describe_device(path: &Path) -> Option<String> {
+    let device = tree_of(Some(path.canonicalize().ok()?.to_str()?)).ok()?.pop()?;
+    let describe = |node: &Node| {
+        let content = match (&node.fstype, &node.label) {
+            (Some(kind), Some(label)) => format!("{kind} {label:?}"),
+            (Some(kind), None) => kind.clone(),
+            _ if node.is_blank => "zeros in the first MiB".to_owned(),
+            _ => "unknown data".to_owned(),
+        };
+        if node.name == device.name { content } else { format!("{content} on {}", node.name) }
+    };
+    let leaves = device.descendants().into_iter().filter(|it| it.children.is_empty());
+    Some(Vec::from_iter(leaves.map(describe)).join(", "))
+}
+
+fn tree_of(device: Option<&str>) -> Result<Vec<Node>, MachineError> {
     #[derive(Deserialize)]
     struct Tree {
         blockdevices: Vec<Node>,
     }
-    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,PTUUID,UUID,PARTUUID,PARTTYPE,WWN";
-    let mut tree =
-        report::<Tree>("lsblk", &["--json", "--bytes", "--paths", columns])?.blockdevices;
+    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,LABEL,PTUUID,UUID,PARTUUID,PARTTYPE,WWN";
+    let arguments = [&["--json", "--bytes", "--paths", columns][..], device.as_slice()].concat();
+    let mut tree = report::<Tree>("lsblk", &arguments)?.blockdevices;
     tree.retain(|it| it.size > 0 && it.kind != "rom" && !it.name.starts_with("/dev/fd"));
     tree.iter_mut().for_each(Node::probe);
     Ok(tree)

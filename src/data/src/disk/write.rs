@@ -69,11 +69,14 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     let disk = manifest.disks.remove(0);
     let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
         .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
+    let content = outrider_backends::describe_device(&args.to);
     let plan = format!(
-        "the first {} of {} with disk {} as of {}",
+        "the first {} of {}{} with disk {} of {} as of {}",
         output::bytes(disk.size),
         args.to.display(),
+        content.map(|it| format!(" ({it})")).unwrap_or_default(),
         output::plain(&disk.slot),
+        output::plain(&manifest.vm_name),
         output::time(manifest.taken_unix_ms)
     );
     if !args.dry_run {
