@@ -151,11 +151,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         }
         Change::RevokeToken { .. } => ("revoke join token", String::new()),
         Change::Recovery(change) if matches!(**change, RecoveryChange::Confirm { .. }) => {
-            let recovered = state.recovery.as_ref().map(|it| {
-                let [from, at] = [it.state_ms, it.at_ms].map(outrider_state::retention::moment);
-                format!("the state of {from}, recovered at {at}; entries between may be lost")
-            });
-            ("confirm recovery", recovered.unwrap_or_default())
+            ("confirm recovery", String::new())
         }
         Change::Users(change) => return person(change),
         Change::Distrust(new) => ("distrust host", new.host.clone()),

@@ -106,9 +106,9 @@ pub async fn recover(args: Recover, json: bool) -> CommandResult {
         "key records only".to_owned()
     };
     println!("state      {state}, read from {}", nodes.join(", "));
-    println!("points     {points}, of which {} are newer than the copy", newer.len());
+    println!("points     {points}, of which {} are not listed in that state", newer.len());
     for (vm, taken) in &newer {
-        println!("newer      {vm}, taken {}", output::time(*taken));
+        println!("found      {vm}, taken {}", output::time(*taken));
     }
     println!("data       {}", config.data_dir.display());
     for (what, path) in [("identity", &made.identity), ("key", &made.kek)] {

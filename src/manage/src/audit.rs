@@ -57,11 +57,10 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let mut rows = Vec::new();
     for entry in log.entries {
         let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
-        let result = if refused.is_empty() { refused } else { format!("refused: {refused}") };
-        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from, result]);
+        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from, refused]);
         rows.extend(values.lines().map(|line| ["", "", "", "", line, "", ""].map(str::to_owned)));
     }
-    let headers = ["number", "time", "who", "did", "what", "from", "result"];
+    let headers = ["number", "time", "who", "did", "what", "from", "refused"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
     Ok(ExitCode::SUCCESS)
 }

@@ -4,12 +4,19 @@
 //! The entry is part of the same command as the change, so neither exists without the other.
 
 use imbl::OrdMap;
+use outrider_proto::ids::JobId;
 use serde::{Deserialize, Serialize};
 
-use crate::Change;
+use crate::jobs::JobEnd;
+use crate::{Change, State, levels};
 
 /// Number of entries that are kept. Older ones are in the coordinators' logs.
 const MAX_ENTRIES: usize = 10_000;
+/// More entries than are made between two state backups. A recovery skips so many numbers.
+const MAX_LOST_ENTRIES: u64 = 100_000;
+const MAX_REASON_CHARS: usize = 300;
+/// The author of the entries that no caller has asked for.
+pub const LEADER: &str = "the leader";
 
 /// The latest entries.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -92,6 +99,52 @@ impl AuditLog {
     }
 }
 
+impl State {
+    /// Records what has happened without a request to the coordinators.
+    pub(crate) fn audit_event(&mut self, by: &str, action: &str, object: String, at_ms: u64) {
+        let (by, action) = (by.to_owned(), action.to_owned());
+        let [from, values, refused, chain] = Default::default();
+        let entry = AuditEntry { at_ms, by, from, action, object, values, refused, chain };
+        self.audit.add(entry, self.members.level >= levels::LOGINS);
+    }
+
+    /// Records how an operation has ended. The entry of its request only says that it began.
+    pub(crate) fn audit_outcome(&mut self, action: &str, object: &str, why: &str, now: u64) {
+        if self.members.level >= levels::AUDIT_VALUES {
+            let colon = if why.is_empty() { "" } else { ": " };
+            self.audit_event(
+                LEADER,
+                action,
+                format!("{object}{colon}{why:.MAX_REASON_CHARS$}"),
+                now,
+            );
+        }
+    }
+
+    /// The numbers of lost entries may be in exports, so they are not used again.
+    pub(crate) fn audit_recovery(&mut self, state_ms: u64, now: u64) {
+        self.audit.next += MAX_LOST_ENTRIES;
+        let moment = crate::retention::moment(state_ms);
+        let object = format!("the state of {moment}; later changes and their entries are lost");
+        self.audit_event(LEADER, "recover coordinators", object, now);
+    }
+
+    /// Ends a job, and records the outcome of a restore.
+    pub(crate) fn end_job(&mut self, id: JobId, end: JobEnd, word: &str, now: u64) {
+        let job = self.jobs.get(id).filter(|it| it.work.kind().is_recovery() && !it.has_ended());
+        if let Some(job) = job {
+            let (action, why) = match end {
+                JobEnd::Completed if job.error_code.is_empty() => ("restore completed", ""),
+                JobEnd::Cancelled => ("restore cancelled", ""),
+                JobEnd::Completed | JobEnd::Failed => ("restore failed", job.message.as_str()),
+            };
+            let (object, why) = (format!("{} (job {id})", job.vm_name), why.to_owned());
+            self.audit_outcome(action, &object, &why, now);
+        }
+        self.jobs.end(id, end, word, now);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,6 +211,18 @@ mod tests {
         changed = all;
         changed.remove(2);
         assert!(!holds(&changed));
+    }
+
+    #[test]
+    fn a_recovery_is_recorded_under_a_number_that_no_lost_entry_had() {
+        let mut world = World::new();
+        world.apply(act("kept", None));
+        let mut backup = world.state.clone();
+        world.apply(act("lost", None));
+        backup.recover(2, 5, 9);
+        let [lost, next] =
+            [&world.state, &backup].map(|it| it.audit.before(u64::MAX).next().expect("an entry"));
+        assert!(next.0 > lost.0 && next.1.action == "recover coordinators", "{next:?}");
     }
 
     #[test]

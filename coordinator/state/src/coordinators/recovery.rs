@@ -65,6 +65,7 @@ impl State {
         let earlier = earlier.filter(|job| self.jobs.get(*job).is_some());
         let voided = earlier.chain(running.iter().copied()).collect();
         self.generation = generation;
+        self.audit_recovery(state_ms, now);
         self.imports.clear();
         self.doubt_copy_lists();
         self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
@@ -72,7 +73,7 @@ impl State {
             if let Some(job) = self.jobs.get_mut(id) {
                 job.message = "the coordinators were recovered while it was under way".to_owned();
             }
-            self.jobs.end(id, JobEnd::Failed, "the coordinators were recovered", now);
+            self.end_job(id, JobEnd::Failed, "the coordinators were recovered", now);
         }
         let open: Vec<_> = self.jobs.open().map(|(job, attempt)| (job.id, attempt.epoch)).collect();
         for (job, epoch) in open {

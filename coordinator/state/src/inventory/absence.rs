@@ -131,7 +131,7 @@ impl State {
         }
         // As for any job: what was committed is safe, and the host is not clean.
         let end = if safe { JobEnd::Completed } else { JobEnd::Failed };
-        self.jobs.end(id, end, "failed: the VM is not there any more", now);
+        self.end_job(id, end, "failed: the VM is not there any more", now);
     }
 
     /// Ends the suspended cleanup tasks of a VM on an operator's request. If the VM exists, its

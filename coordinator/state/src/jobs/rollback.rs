@@ -52,7 +52,7 @@ impl State {
                 restore.host
             )});
         }
-        self.jobs.end(id, ends, word, now);
+        self.end_job(id, ends, word, now);
         Some(Outcome::Done)
     }
 
@@ -108,7 +108,7 @@ impl State {
             }
         }
         if report.host_clean {
-            self.jobs.end(id, ends, "done", now);
+            self.end_job(id, ends, "done", now);
         } else {
             let again = now.saturating_add(removal_pause_ms(job.failures));
             job.failures = job.failures.saturating_add(1);

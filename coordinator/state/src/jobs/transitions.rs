@@ -58,7 +58,7 @@ impl State {
             }
             // Every lease carries the VM's open cleanup tasks, so the new job does the cleanup too.
             let id = other.id;
-            self.jobs.end(id, JobEnd::Cancelled, "another job does the work", now);
+            self.end_job(id, JobEnd::Cancelled, "another job does the work", now);
         }
         if new.vm.is_log() && self.keeps_logs() {
             self.jobs.drop_last_of(&new.vm);
@@ -205,7 +205,7 @@ impl State {
         if let Some(job) = self.jobs.get_mut(id) {
             job.host_clean = clean;
         }
-        self.jobs.end(id, JobEnd::Cancelled, "cancelled", now);
+        self.end_job(id, JobEnd::Cancelled, "cancelled", now);
         Outcome::Done
     }
 
@@ -281,7 +281,7 @@ impl State {
         let cleanup = matches!(job.work, Work::Cleanup { .. });
         let done = if cleanup { clean } else { job.data_safe };
         if done {
-            self.jobs.end(id, JobEnd::Completed, "done", now);
+            self.end_job(id, JobEnd::Completed, "done", now);
         } else {
             job.failures += 1;
             let word = format!("failed: {}", job.message);
@@ -290,7 +290,7 @@ impl State {
                 None if clean && self.must_undo(id) => {
                     self.undo_restore(id, JobEnd::Failed, &word, now);
                 }
-                None => self.jobs.end(id, JobEnd::Failed, &word, now),
+                None => self.end_job(id, JobEnd::Failed, &word, now),
             }
         }
         self.jobs.close(id, epoch);

@@ -9,7 +9,6 @@ use outrider_proto::source::derived_id;
 use serde::{Deserialize, Serialize};
 
 use super::{Standby, Step};
-use crate::access::audit::AuditEntry;
 use crate::groups::change::PauseRecord;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::CleanupTask;
@@ -62,14 +61,6 @@ impl State {
         ))
     }
 
-    /// Records a switch of sides that no operator has requested from the coordinators.
-    pub(super) fn audit_switch(&mut self, by: String, object: String, at_ms: u64) {
-        let (action, [from, values, refused, chain]) =
-            ("operate standby".into(), Default::default());
-        self.audit
-            .add(AuditEntry { at_ms, by, from, action, object, values, refused, chain }, true);
-    }
-
     /// A rebuilt VM takes the place of the lost original, whose later points stay a branch.
     pub(super) fn replace_original(&mut self, lost: &VmKey, rebuilt: &VmKey, now: u64) {
         self.end_operation(rebuilt, "its VM is the original of a failover", now);
@@ -111,7 +102,8 @@ impl State {
         let is_unannounced = self.has_switch_plans() && ordered.is_none();
         if is_unannounced {
             let object = format!("failover of {}, as reported by its host", standby.name);
-            self.audit_switch(format!("node/{}", standby.host), object, now);
+            let by = format!("node/{}", standby.host);
+            self.audit_event(&by, "operate standby", object, now);
         }
         // Neither side need match the group's patterns any longer.
         if let Some(group) =

@@ -7,6 +7,7 @@ use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
 use super::{Advance, OperationName, StandbyOptions, StandbyResult, Step};
+use crate::access::audit::LEADER;
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
 use crate::{Outcome, Refusal, State};
@@ -168,7 +169,10 @@ impl State {
                     self.replace_original(vm, &rebuilt, now);
                 }
             }
-            Ok(()) if operation.kind == Kind::Remove => drop(self.standbys.vms.remove(vm)),
+            Ok(()) if operation.kind == Kind::Remove => {
+                let name = self.standbys.vms.remove(vm).map(|it| it.name).unwrap_or_default();
+                self.audit_outcome("removal completed", &format!("standby of {name}"), "", now);
+            }
             Ok(()) => {
                 if let Some(last) = &mut self.standbys.vms[vm].operation {
                     last.log = operation.log;
@@ -210,7 +214,7 @@ impl State {
         operation.steps = steps.iter().copied().collect();
         (operation.order, operation.options.boot_check) = (0, None);
         let object = format!("restart of {} after its failed {}", standby.name, operation.kind);
-        self.audit_switch("the leader".into(), object, now);
+        self.audit_event(LEADER, "operate standby", object, now);
         if let Some(job) = operation.job.take() {
             self.cancel(job, "the failure of its step", now);
         }
@@ -315,6 +319,8 @@ impl State {
                 (format!("{first}; the restart of the {side} failed {then}"), None)
             }
         };
+        let end = if failure.is_empty() { "completed" } else { "failed" };
+        let (object, why) = (format!("standby of {}", standby.name), failure.clone());
         let result = Some(StandbyResult {
             id: operation.id.to_string(),
             operation: operation.kind.into(),
@@ -335,6 +341,9 @@ impl State {
             }
             kind if kind.is_routine() => (standby.last_update, standby.to_verify) = (result, None),
             _ => standby.last_operation = result,
+        }
+        if !operation.is_automatic {
+            self.audit_outcome(&format!("{} {end}", operation.kind), &object, &why, now);
         }
         if let Some(job) = operation.job {
             self.cancel(job, "the end of its operation", now);

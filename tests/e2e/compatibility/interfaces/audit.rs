@@ -41,7 +41,9 @@ impl AuditReader {
             self.0.call(audit_calls::list(), &query).await.map_err(|error| error.to_string())
         };
         let entries = eventually("the audit log", read).await.entries;
-        entries.into_iter().filter(|entry| Some(entry.number) > number).collect()
+        // The outcome of an earlier step may arrive at any time.
+        let requested = entries.into_iter().filter(|entry| entry.by != "the leader");
+        requested.filter(|entry| Some(entry.number) > number).collect()
     }
 }
 
