@@ -35,6 +35,12 @@ impl StandbyOperation {
         Self::from_str_name(&format!("STANDBY_OPERATION_{}", name.to_uppercase()))
     }
 
+    /// Whether it moves VMs that work, so that moving none is better than moving some.
+    #[must_use]
+    pub fn is_planned(self) -> bool {
+        matches!(self, Self::PlannedFailover | Self::Failback)
+    }
+
     /// Whether it only looks after a standby, and gives way to all other operations.
     #[must_use]
     pub fn is_routine(self) -> bool {

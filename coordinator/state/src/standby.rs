@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
 pub(crate) use self::failover::{ORIGINAL_SUFFIX, STANDBY_SUFFIX};
-pub use self::operation::{Operation, OperationLog};
+pub use self::operation::{Operation, OperationLog, WITHDRAWN};
 pub use self::steps::Step;
 pub use self::stored::*;
 use crate::jobs::NewJob;
@@ -98,6 +98,8 @@ pub enum Advance {
     /// Its job has ended, or it needs none.
     EndStep,
     Fail(String),
+    /// Ends it between two steps, because of another VM.
+    Withdraw(String),
 }
 
 impl StandbyChange {
@@ -107,8 +109,11 @@ impl StandbyChange {
                 !it.start_order.is_empty() || !it.test_network.is_empty()
             }
             Self::Begin(all) => all.iter().any(|(_, it)| {
-                it.kind == StandbyOperation::Fencing || !it.options.to_host.is_empty()
+                it.kind == StandbyOperation::Fencing
+                    || !it.options.to_host.is_empty()
+                    || it.needs_all
             }),
+            Self::Advance { by: Advance::Withdraw(_), .. } => true,
             _ => false,
         }
     }

@@ -58,12 +58,13 @@ function Invoke-OutriderStandby {
         [ValidateSet('Update', 'Verify', 'Resync', 'Test', 'PlannedFailover', 'UnplannedFailover', 'Failback', 'Undo', 'Commit', 'Remove')] [string] $Operation,
         [Parameter(Mandatory, Position = 1, ValueFromPipeline)] [object[]] $VM,
         [datetime] $Before,
+        [switch] $Partial,
         [switch] $TurnOff,
         [switch] $EvenIfChanged
     )
     begin {
         $id = "$([guid]::NewGuid())"
-        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = $true; turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
+        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = ($Partial -or $Operation -notin 'PlannedFailover', 'Failback'); turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
         if ($Before) { $request.before_unix_ms = ([DateTimeOffset] $Before).ToUnixTimeMilliseconds() }
     }
     process {

@@ -51,6 +51,8 @@ view! {
 pub struct StandbyPlans {
     /// In the order in which the VMs start.
     pub plans: Vec<StandbyPlan>,
+    /// No VM would switch, because one cannot and the request is not `partial`.
+    pub is_blocked: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

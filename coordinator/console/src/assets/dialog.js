@@ -7,29 +7,32 @@ import { t } from "./texts.js";
 /**
  * Opens a dialog. `yes` is the text of its button; without it the dialog only shows `text` and `content`.
  * `submit()` makes the call: if that fails, the dialog stays open and shows why. With `name`, a person must type that name first.
+ * `isBlocked()` disables the button; it is asked after each `input` event.
  * Resolves with the answer of `submit`, or true; with false if the dialog was closed.
- * @typedef {{ title: string, text?: unknown, content?: unknown, yes?: string, no?: string, name?: string, kind?: string, wide?: boolean, submit?: () => unknown }} DialogOptions
+ * @typedef {{ title: string, text?: unknown, content?: unknown, yes?: string, no?: string, name?: string, kind?: string, wide?: boolean, isBlocked?: () => boolean, submit?: () => unknown }} DialogOptions
  * @param {DialogOptions} options
  */
-export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "close"), name = null, kind = "primary", wide = false, submit = () => true }) {
+export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "close"), name = null, kind = "primary", wide = false, isBlocked = () => false, submit = () => true }) {
   return new Promise((resolve) => {
     const end = (answer) => {
       element.close();
       element.remove();
       resolve(answer);
     };
-    const confirmed = () => name === null || typed.value.trim() === name.trim();
-    const typed = h("input", { name: "confirm", autocomplete: "off", oninput: () => (go.disabled = !confirmed()) });
+    const confirmed = () => !isBlocked() && (name === null || typed.value.trim() === name.trim());
+    const typed = h("input", { name: "confirm", autocomplete: "off" });
     const go = h("button", { type: "submit", class: kind, disabled: name !== null }, yes);
     const refused = h("div", { class: "refused" });
+    let isSending = false;
     const send = async (event) => {
       event.preventDefault();
       if (!yes) return;
-      go.disabled = true;
+      go.disabled = isSending = true;
       try {
         end((await submit()) ?? true);
       } catch (error) {
         fill(refused, failure(error));
+        isSending = false;
         go.disabled = !confirmed();
       }
     };
@@ -39,7 +42,7 @@ export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "clo
       { class: wide && "wide", "aria-label": title, oncancel: () => end(false) },
       h("h2", null, title),
       text && h("p", null, text),
-      h("form", { onsubmit: send }, content, name !== null && field(t("typeName", { name }), typed), refused, h("p", { class: "buttons" }, yes && go, close)),
+      h("form", { onsubmit: send, oninput: () => (go.disabled = isSending || !confirmed()) }, content, name !== null && field(t("typeName", { name }), typed), refused, h("p", { class: "buttons" }, yes && go, close)),
     );
     document.body.append(element);
     element.showModal();

@@ -5,7 +5,7 @@ use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::points::Point;
-use outrider_state::standby::{Standby, StandbyResult, Step};
+use outrider_state::standby::{Standby, StandbyResult, Step, WITHDRAWN};
 
 use super::steps::present;
 use crate::alarm::{Alarm, AlarmCode};
@@ -218,6 +218,7 @@ fn problem(
         it.operation() != StandbyOperation::Remove
             && it.started_unix_ms == 0
             && !was_refused
+            && !it.failure.starts_with(WITHDRAWN)
             && !stopped_nothing
             && now_ms.abs_diff(it.ended_unix_ms) < INTERRUPTION_MS
     });

@@ -10,6 +10,7 @@ use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
 use outrider_state::points::Point;
 use outrider_state::standby::{
     Advance, Operation, Standby, StandbyChange, StandbyJob, StandbyPolicy, StandbyWork, Step,
+    WITHDRAWN,
 };
 
 use crate::context::Context;
@@ -34,8 +35,13 @@ pub(super) fn advance(
             }
             None => Advance::EndStep,
         },
-        None if current.waits() => return None,
-        None => current.begin().unwrap_or_else(Advance::Fail),
+        None => match current.failed_peer() {
+            Some(name) => Advance::Withdraw(format!(
+                "{name:?} cannot switch with it; remove that cause, or add --partial"
+            )),
+            None if current.waits() => return None,
+            None => current.begin().unwrap_or_else(Advance::Fail),
+        },
     };
     Some(StandbyChange::Advance {
         vm: vm.clone(),
@@ -120,6 +126,29 @@ impl CurrentStep<'_> {
         all.filter(|it| it.id == self.operation.id)
     }
 
+    /// The VM that keeps all from switching. Once another one has gone down, the rest follow it.
+    fn failed_peer(&self) -> Option<&str> {
+        if !self.operation.needs_all || self.operation.log.failure.is_some() {
+            return None;
+        }
+        let (id, mut failed) = (self.operation.id.to_string(), None);
+        for standby in self.cx.state.standbys.vms.values() {
+            let running = standby.operation.as_ref().filter(|it| it.id == self.operation.id);
+            let ended = standby.last_operation.as_ref().filter(|it| it.id == id);
+            match (running, ended) {
+                (Some(it), _) if it.log.failure.is_none() => {
+                    let mut ahead = it.steps.iter().skip(usize::from(it.job.is_some()));
+                    ahead.find(|step| **step == it.shutdown())?;
+                }
+                (None, Some(it)) if it.failure.is_empty() => return None,
+                (None, Some(it)) if it.failure.starts_with(WITHDRAWN) => {}
+                (None, None) => {}
+                _ => failed = Some(standby.name.as_str()),
+            }
+        }
+        failed
+    }
+
     fn waits(&self) -> bool {
         let state = self.cx.state;
         // The host of a cancelled job may still be starting a side.
@@ -133,7 +162,12 @@ impl CurrentStep<'_> {
             let is_its_turn = it.order > self.operation.order;
             it.steps.iter().skip(usize::from(!is_its_turn)).any(|step| *step == it.shutdown())
         };
+        // Nor is an original written to before all have passed their checks.
+        let is_unchecked = |it: &Operation| it.steps.contains(&Step::CheckOriginal);
         is_open
+            || self.operation.needs_all
+                && self.step == Step::StopOriginal
+                && self.peers().any(is_unchecked)
             || self.step == self.operation.shutdown() && self.peers().any(prepares)
             || match self.step {
                 Step::StopOriginal

@@ -11,7 +11,7 @@ use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
-use outrider_state::{Change, Refusal, State};
+use outrider_state::{Change, Refusal, State, levels};
 use tonic::Status;
 
 use super::OperatorService;
@@ -24,8 +24,15 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 const PLANS_AT_ONCE: usize = 4;
 
-/// The operations that a request begins, and the names of the other VMs with their refusals.
-type Selection = (Vec<(VmKey, Operation)>, Vec<(String, Status)>);
+const DORMANT: &str = "starts only when it is named, because its original is gone or was off";
+
+/// What a request comes to. VMs that are left out have their names and the reasons.
+struct Selection {
+    operations: Vec<(VmKey, Operation)>,
+    refusals: Vec<(String, Status)>,
+    /// These do not run, so no other VM needs them.
+    dormant: Vec<(String, Status)>,
+}
 
 type Answer = Result<rpc::StandbyList, Status>;
 
@@ -75,7 +82,15 @@ impl OperatorService {
 
     pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
         let live = self.leader.live();
-        let (operations, mut refusals) = self.read(|state| operations(state, &live, &request))?;
+        let Selection { operations, mut refusals, dormant } =
+            self.read(|state| operations(state, &live, &request))?;
+        if needs_all(&request) && !operations.is_empty() && !refusals.is_empty() {
+            let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message())).join("; ");
+            return Err(Status::failed_precondition(format!(
+                "no VM was switched: {reasons}; --partial switches the others"
+            )));
+        }
+        refusals.extend(dormant);
         if operations.is_empty() && refusals.len() == 1 {
             return Err(refusals.remove(0).1);
         }
@@ -95,9 +110,11 @@ impl OperatorService {
         &self,
         request: rpc::OperateStandbysRequest,
     ) -> Result<StandbyPlans, Status> {
+        let needs_all = needs_all(&request);
         let request = rpc::OperateStandbysRequest { partial: true, ..request };
         let (live, deadline) = (self.leader.live(), tokio::time::Instant::now() + PLAN_TIMEOUT);
-        let (mut operations, refusals) = self.read(|state| operations(state, &live, &request))?;
+        let Selection { mut operations, refusals, dormant } =
+            self.read(|state| operations(state, &live, &request))?;
         operations.sort_by_key(|(_, it)| it.order);
         let plans = futures::stream::iter(operations).map(|(vm, operation)| async move {
             let name = self.read(|state| Some(state.standbys.vms.get(&vm)?.name.clone()));
@@ -105,11 +122,18 @@ impl OperatorService {
             StandbyPlan::new(name.unwrap_or_default(), items)
         });
         let mut plans: Vec<_> = plans.buffered(PLANS_AT_ONCE).collect().await;
-        plans.extend(refusals.into_iter().map(|(name, it)| {
-            StandbyPlan::new(name, vec![PlanItem::new(PlanItem::OBSTACLE, it.message())])
-        }));
-        Ok(StandbyPlans { plans })
+        let left_out = |(name, why): (String, Status)| {
+            StandbyPlan::new(name, vec![PlanItem::new(PlanItem::OBSTACLE, why.message())])
+        };
+        plans.extend(refusals.into_iter().map(left_out));
+        let is_blocked = needs_all && plans.iter().any(|it| !it.is_possible);
+        plans.extend(dormant.into_iter().map(left_out));
+        Ok(StandbyPlans { plans, is_blocked })
     }
+}
+
+fn needs_all(request: &rpc::OperateStandbysRequest) -> bool {
+    request.operation().is_planned() && !request.partial
 }
 
 pub(super) fn checked(
@@ -173,7 +197,7 @@ fn operations(
         (host, Kind::Failback) => options.to_host = names::host(state, host).map_err(named)?,
         _ => return Err(Status::invalid_argument("only a failback takes a host")),
     }
-    let (mut wanted, mut refusals) = (Vec::new(), Vec::new());
+    let (mut wanted, mut refusals, mut dormant) = (Vec::new(), Vec::new(), Vec::new());
     for one in &request.vms {
         match original(state, &one.vm) {
             Ok(key) => wanted.push((key, one.clone())),
@@ -187,13 +211,13 @@ fn operations(
                 _ if wanted.iter().any(|(named, _)| *named == key) => {}
                 None => wanted.push((key, rpc::WantedStandby::default())),
                 Some(why) => {
-                    refusals
-                        .push((name.clone(), refused(&Refusal::Standby { name, why: why.into() })));
+                    let list = if why == DORMANT { &mut dormant } else { &mut refusals };
+                    list.push((name.clone(), refused(&Refusal::Standby { name, why: why.into() })));
                 }
             }
         }
     }
-    if wanted.is_empty() && refusals.is_empty() {
+    if wanted.is_empty() && refusals.is_empty() && dormant.is_empty() {
         return Err(Status::failed_precondition(format!(
             "the {kind} applies to no standby: `outrider standby list` shows them"
         )));
@@ -206,12 +230,13 @@ fn operations(
             options: options.clone().into(),
             order: wanted.order.unwrap_or(order),
             delay_ms: wanted.delay_ms,
+            needs_all: needs_all(request) && state.members.level >= levels::SWITCH_PLANS,
             ..Operation::new(id, kind, point)
         };
         let point = chosen_point(state, &key, &wanted.point_id, request);
         match point.and_then(|point| admitted(state, live, &key, new(point))) {
             Ok(operation) => operations.push((key, operation)),
-            Err(refusal) if !request.partial => return Err(refusal),
+            Err(refusal) if !request.partial && !kind.is_planned() => return Err(refusal),
             Err(refusal) => refusals.push((state.standbys.vms[&key].name.clone(), refusal)),
         }
     }
@@ -226,7 +251,7 @@ fn operations(
             format!("{:?} of its group can have no standby: restore it separately", it.name)
         }));
     }
-    Ok((operations, refusals))
+    Ok(Selection { operations, refusals, dormant })
 }
 
 /// A VM of a group with its name, and why it is left out.
@@ -260,8 +285,7 @@ fn members(
         if applies && is_member(standby.active().unwrap_or(key)) {
             let is_dormant = plan::is_dormant(state, live, key, standby)
                 || kind == Kind::PlannedFailover && is_off(key) && !has_failed;
-            let why = (is_failover && is_dormant && standby.failover.is_none())
-                .then_some("starts only when it is named, because its original is gone or was off");
+            let why = (is_failover && is_dormant && standby.failover.is_none()).then_some(DORMANT);
             members.push((key.clone(), standby.name.clone(), why));
         }
     }

@@ -12,6 +12,9 @@ use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
 use crate::{Outcome, Refusal, State};
 
+/// How the failure of a withdrawn operation begins.
+pub const WITHDRAWN: &str = "before any shutdown";
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
     /// Shared by those that began together.
@@ -35,6 +38,9 @@ pub struct Operation {
     /// Whether others have begun together with it.
     #[serde(default)]
     pub is_shared: bool,
+    /// It is withdrawn if one of these fails before any VM has been shut down.
+    #[serde(default)]
+    pub needs_all: bool,
     #[serde(default)]
     pub log: OperationLog,
 }
@@ -79,6 +85,7 @@ impl Operation {
             job: None,
             began_ms: 0,
             is_shared: false,
+            needs_all: false,
             log: OperationLog::default(),
         }
     }
@@ -136,6 +143,11 @@ impl State {
         let rebuilt = rebuilt.and_then(|id| self.jobs.get(id)?.restored_vm.clone());
         let advanced = match by {
             Advance::Fail(why) => Err(why),
+            Advance::Withdraw(why) => {
+                operation.steps.clear();
+                self.standbys.vms[vm].operation = Some(operation);
+                return self.end_operation(vm, &why, now);
+            }
             Advance::EndStep => self.end_step(vm, &mut operation, now),
             Advance::StartJob(_) if operation.job.is_some() => return,
             Advance::StartJob(job) => {
@@ -307,7 +319,10 @@ impl State {
         let Some(operation) = standby.operation.take() else { return };
         let job = operation.job.and_then(|id| self.jobs.get(id));
         let step = operation.steps.front().filter(|_| !failure.is_empty());
-        let failed = step.map(|step| format!("while {}: {failure}", step.describe()));
+        let failed = (!failure.is_empty()).then(|| match step {
+            Some(step) => format!("while {}: {failure}", step.describe()),
+            None => format!("{WITHDRAWN}: {failure}"),
+        });
         let mut log = operation.log;
         log.warn(job.map_or(&[], |it| &it.warnings));
         let side = if operation.kind == Kind::PlannedFailover { "original" } else { "standby" };

@@ -73,6 +73,9 @@ pub(crate) struct FailbackArgs {
     /// There, connect what was connected to the switch OLD to NEW
     #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch, requires = "to_host")]
     switches: Vec<rpc::SwitchChoice>,
+    /// Switch the VMs that can, even if others cannot
+    #[arg(long)]
+    partial: bool,
     #[command(flatten)]
     switch: SwitchArgs,
 }
@@ -86,6 +89,9 @@ pub(crate) struct FailoverArgs {
     /// The originals are lost or off: start the standbys as they are
     #[arg(long, group = "how")]
     unplanned: bool,
+    /// Switch the VMs that can, even if others cannot; --unplanned always does
+    #[arg(long)]
+    partial: bool,
     /// First bring the standby to this recovery point, or to the `latest`
     #[arg(long, conflicts_with_all = ["planned", "group", "map", "before"])]
     point: Option<String>,
@@ -149,7 +155,9 @@ impl SwitchArgs {
 
 impl FailbackArgs {
     pub(super) fn prepare(self) -> PendingOperation {
-        self.switch.prepare(StandbyOperation::Failback).with(|it| {
+        let mut pending = self.switch.prepare(StandbyOperation::Failback);
+        pending.request.partial = self.partial;
+        pending.with(|it| {
             (it.to_host, it.switches) = (self.to_host.unwrap_or_default(), self.switches);
         })
     }
@@ -163,6 +171,7 @@ impl FailoverArgs {
             StandbyOperation::UnplannedFailover
         };
         let mut pending = self.switch.prepare(operation).with(|it| it.force = self.force);
+        pending.request.partial = self.partial || self.unplanned;
         pending.request.before_unix_ms = self.before.unwrap_or(0);
         pending
             .request
@@ -258,6 +267,7 @@ async fn show_plans(
         before_unix_ms: wanted.before_unix_ms,
         turn_off: options.turn_off,
         force: options.force,
+        partial: wanted.partial,
         to_host: options.to_host,
         switches: options.switches.into_iter().map(|it| (it.from, it.to)).collect(),
         ..StandbyRequest::default()
@@ -273,6 +283,9 @@ async fn show_plans(
         for item in &plan.items {
             println!("  {:<9} {}", item.kind, output::plain(&item.text));
         }
+    }
+    if answer.is_blocked && !json && answer.plans.iter().any(|it| it.is_possible) {
+        println!("no VM would switch: remove the obstacles, or add --partial for the others");
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { check, choice, lines, number, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, failure, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
+import { action, badge, empty, failure, folded, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -15,14 +15,20 @@ import "../texts/standbys.js";
 const ROUTINE = ["test", "update", "verify"];
 const FAILOVERS = ["planned_failover", "unplanned_failover"];
 const ENDS = ["failback", "undo", "commit"];
+const PLANNED = ["planned_failover", "failback"];
 const SHUT_DOWN = ["planned_failover", "failback", "undo"];
 
 const change = (label, run, kind = "") => action(label, () => run().then(() => frame.reload()), { kind });
 
-function planOf(/** @type {Api.StandbyPlan} */ { name, items }) {
+/** Of several VMs, only obstacles, warnings and what becomes of the data are unfolded. */
+function planOf(/** @type {Api.StandbyPlan} */ { name, items }, isAlone) {
   const levels = { obstacle: "bad", warning: "warn", replace: "warn" };
   const label = (kind) => (levels[kind] ? badge(levels[kind], word("standbyPlan", kind)) : h("strong", null, word("standbyPlan", kind)));
-  return [h("h3", null, name), h("ul", { class: "rows effects", tabindex: 0 }, items.map((item) => h("li", null, h("span", null, label(item.kind), " ", prose(item.text)))))];
+  const list = (some) => h("ul", { class: "rows effects", tabindex: 0 }, some.map((item) => h("li", null, h("span", null, label(item.kind), " ", prose(item.text)))));
+  const first = ["obstacle", "warning", "data"].flatMap((kind) => items.filter((item) => item.kind === kind));
+  const rest = items.filter((item) => !first.includes(item));
+  if (isAlone) return [h("h3", null, name), list([...first, ...rest])];
+  return [rest.length > 0 ? folded(h("strong", null, name), list(rest)) : h("strong", null, name), list(first)];
 }
 
 /** Shows the plan of an operation, and begins it. Routine ones begin at once. */
@@ -30,21 +36,29 @@ async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
   const force = check("force", t("standby.force"));
+  const partial = check("partial", t("standby.partial"));
   const host = text("to_host", t("standby.toHost"), "");
-  const request = () => ({ ...selection, operation, partial: true, turn_off: turnOff.read(), force: force.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });
+  const request = () => ({ ...selection, operation, partial: partial.read() || !PLANNED.includes(operation), turn_off: turnOff.read(), force: force.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });
   const plan = h("div", { "aria-live": "polite" });
-  let asked = 0;
+  const verdict = h("div", { "aria-live": "polite" });
+  let [asked, isBlocked] = [0, false];
   const showPlan = async () => {
     const own = ++asked;
     fill(plan, t("standby.planning"));
-    const content = await ask("POST", "/standbys/plan", request()).then(({ plans }) => plans.map(planOf), failure);
-    if (own === asked) fill(plan, content);
+    const answer = await ask("POST", "/standbys/plan", request()).catch((error) => ({ error, plans: [], is_blocked: false }));
+    if (own !== asked) return;
+    const { plans } = answer;
+    const names = plans.filter((one) => !one.is_possible).map((one) => one.name).join(", ");
+    isBlocked = answer.is_blocked;
+    fill(plan, "error" in answer ? failure(answer.error) : plans.map((one) => planOf(one, plans.length === 1)));
+    fill(verdict, names && plans.length > 1 && badge("bad", isBlocked ? t("standby.blocked", { names }) : t("standby.leftOut", { names })));
+    plan.dispatchEvent(new Event("input", { bubbles: true }));
   };
   if ([...FAILOVERS, ...ENDS].includes(operation)) showPlan();
-  const choices = h("div", { onchange: showPlan }, operation === "unplanned_failover" && [before.element, force.element], operation === "failback" && host.element);
+  const choices = h("div", { onchange: showPlan }, operation === "unplanned_failover" && [before.element, force.element], operation === "failback" && host.element, selection.group && PLANNED.includes(operation) && partial.element);
   const [yes, submit] = [word("standbyAction", operation), () => ask("POST", "/standbys/operations", request())];
-  const content = [choices, plan, SHUT_DOWN.includes(operation) && turnOff.element];
-  const begun = await (ROUTINE.includes(operation) ? submit() : confirm({ title: `${yes}: ${name}`, text: word("standbyEffect", operation), content, yes, submit, name, wide: true }));
+  const content = [choices, plan, verdict, SHUT_DOWN.includes(operation) && turnOff.element];
+  const begun = await (ROUTINE.includes(operation) ? submit() : confirm({ title: `${yes}: ${name}`, text: word("standbyEffect", operation), content, yes, submit, name, isBlocked: () => isBlocked, wide: true }));
   if (begun?.skipped?.length) await dialog({ title: t("standby.skipped"), content: begun.skipped.map((one) => h("p", null, prose(one.reason))) });
   return begun;
 }
@@ -72,7 +86,7 @@ function operationsOf(/** @type {Api.Standby} */ { state, active_vm: active, hos
 
 function stateOf(/** @type {Api.Standby} */ { state, problem: what, progress, missing_disks: n, last_operation: last }) {
   const sound = state === "ready" && n === 0 ? "good" : "warn";
-  const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && `${word("standbyAction", last.operation)}: ${last.failure}`, ...(last?.warnings ?? [])];
+  const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && [`${word("standbyAction", last.operation)}, `, when(last.ended_unix_ms), `: ${t("state.failed")} ${last.failure}`], ...(last?.warnings ?? [])];
   return [badge(what ? "bad" : sound, word("standbyState", state)), notes.map((note) => note && h("small", { class: "quiet next" }, note))];
 }
 
