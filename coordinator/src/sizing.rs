@@ -77,6 +77,7 @@ impl MadeUp {
                 first_seen_ms: 1,
                 paused: None,
                 relocated_to: None,
+                restored_from: None,
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

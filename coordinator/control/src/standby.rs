@@ -13,6 +13,7 @@ use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase, StandbyReports
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::Work;
 use outrider_state::points::Point;
 use outrider_state::standby::{
     Operation, Standby, StandbyChange, StandbyPolicy, StandbyReport, Step,
@@ -164,7 +165,32 @@ pub fn without_standby(state: &State) -> Vec<(&VmKey, &Vm, &StandbyPolicy)> {
         let (current, listed) = state.vms.get_key_value(state.workload_of(key))?;
         Some((key, vm, state.standbys.policies.get(&roster.group_of(current, listed)?.0)?))
     });
-    covered.filter(|(key, ..)| state.standbys.of(key).is_none()).collect()
+    // A restore names its VM only at its end.
+    let is_being_restored = |vm: &Vm| {
+        state.jobs.restores().any(|job| match &job.work {
+            Work::Restore(it) => it.name == vm.name && Some(&it.host) == vm.host.as_ref(),
+            _ => false,
+        })
+    };
+    let lacking = covered.filter(|(key, ..)| state.standbys.of(key).is_none());
+    lacking.filter(|(key, vm, _)| !state.is_restored_copy(key) && !is_being_restored(vm)).collect()
+}
+
+/// The members of a group to which its policy gives no standby, by name, with the reasons.
+pub fn uncovered(state: &State, group: GroupId) -> Vec<(String, String)> {
+    let explain = |key: &VmKey| {
+        let vm = state.vms.get(key).filter(|vm| !key.is_log() && vm.gone_since_ms.is_none())?;
+        let kind = state.kind_of(key);
+        let why = if !kind.supports(WorkloadAction::Standby) {
+            format!("a {} can have no standby: restore it separately", kind.profile().noun)
+        } else if state.is_restored_copy(key) && state.standbys.of(key).is_none() {
+            "a restored copy gets a standby only if you add it to the group by name".to_owned()
+        } else {
+            return None;
+        };
+        Some((vm.name.clone(), why))
+    };
+    state.members(group).iter().filter_map(explain).collect()
 }
 
 /// A failback could not convert the VM back, so both sides need the same hypervisor.

@@ -37,6 +37,8 @@ view! {
         policies: Vec<GroupStandbyPolicy>,
         /// The VMs that a partial operation has left out.
         skipped: Vec<SkippedStandby>,
+        /// The workloads to which the policy of their group gives no standby.
+        uncovered: Vec<SkippedStandby>,
     }
 }
 

@@ -222,6 +222,9 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
             ))
         );
     }
+    for rpc::SkippedStandby { name, reason } in &all.uncovered {
+        println!("{}", output::plain(&format!("{name}: {reason}")));
+    }
     for standby in all.standbys.iter().filter(|it| !it.problem.is_empty()) {
         println!(
             "{}",

@@ -5,11 +5,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
-use outrider_control::standby::{plan, status, without_standby};
+use outrider_control::standby::{plan, status, uncovered, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
-use outrider_proto::workload::WorkloadAction;
 use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
 use outrider_state::{Change, Refusal, State, levels};
 use tonic::Status;
@@ -50,7 +49,16 @@ impl OperatorService {
                     policy: Some(policy.clone().into()),
                 })
             });
-            rpc::StandbyList { standbys, policies: policies.collect(), skipped: Vec::new() }
+            let groups = state.standbys.policies.keys().filter(|_| wanted.is_empty());
+            let others = groups.flat_map(|group| uncovered(state, *group));
+            rpc::StandbyList {
+                standbys,
+                policies: policies.collect(),
+                skipped: Vec::new(),
+                uncovered: others
+                    .map(|(name, reason)| rpc::SkippedStandby { name, reason })
+                    .collect(),
+            }
         })
     }
 
@@ -245,11 +253,11 @@ fn operations(
         && let Some((key, first)) = operations.first_mut()
         && state.plans_switches(key, &state.standbys.vms[&*key])
     {
-        let mut others = state.members(group);
-        others.retain(|it| !state.kind_of(it).supports(WorkloadAction::Standby));
-        first.log.warnings.extend(others.iter().filter_map(|it| state.vms.get(it)).map(|it| {
-            format!("{:?} of its group can have no standby: restore it separately", it.name)
-        }));
+        let others = uncovered(state, group).into_iter();
+        first
+            .log
+            .warnings
+            .extend(others.map(|(name, why)| format!("{name:?} stays behind; {why}")));
     }
     Ok(Selection { operations, refusals, dormant })
 }

@@ -55,6 +55,9 @@ pub struct Vm {
     /// until an operator has confirmed that both are the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relocated_to: Option<String>,
+    /// The other VM from whose recovery point a restore has created this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<VmKey>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -210,6 +213,7 @@ impl State {
             clones: BTreeSet::new(),
             paused: None,
             relocated_to: None,
+            restored_from: None,
         });
         vm.name = s.name;
         vm.state = s.state;

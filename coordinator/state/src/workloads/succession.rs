@@ -130,6 +130,9 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         let (key, options) = (job.vm.clone(), &restore.options);
+        if let Some(vm) = self.vms.get_mut(new).filter(|_| *new != key && !options.overwrite) {
+            vm.restored_from = Some(key.clone());
+        }
         let Some(point) =
             self.points.get(&restore.point).filter(|_| self.workload_of(&key) == &key)
         else {
@@ -165,6 +168,15 @@ impl State {
             self.succeed(&key, new, now);
             self.follow_restored_disks(new, &disks);
         }
+    }
+
+    /// Whether a restore has created this VM beside one that a host still has, and no group names it.
+    pub fn is_restored_copy(&self, key: &VmKey) -> bool {
+        let source = self.vms.get(key).and_then(|vm| vm.restored_from.as_ref());
+        let original =
+            source.map(|it| self.workload_of(it)).filter(|it| *it != self.workload_of(key));
+        original.and_then(|it| self.vms.get(it)).is_some_and(|vm| vm.gone_since_ms.is_none())
+            && !self.is_listed(key)
     }
 
     /// Lets the VM that was restored for an absent one take over. If the old one was still backed

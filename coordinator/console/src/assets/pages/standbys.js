@@ -131,7 +131,7 @@ function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies) {
 export const standbys = definePage({
   topics: ["standbys", "vms", "hosts", "alarms"],
   load: () => ask("GET", "/standbys"),
-  render({ standbys: all, policies }) {
+  render({ standbys: all, policies, uncovered = [] }) {
     /** @type {Column<Api.Standby>[]} */
     const columns = [
       { title: t("name"), main: true, cell: (one) => vmName(one.active_vm ?? one.vm, one.name) },
@@ -145,6 +145,7 @@ export const standbys = definePage({
       pageTitle(t("standbys"), may("admin") && change(t("standby.add"), () => editPolicy(null, policies.map((one) => one.group)), "primary")),
       all.map((one) => one.problem && problem({ level: "bad", what: `${one.name}: ${one.problem}`, next: one.remedy, actions: [] })),
       all.length > 0 ? table(columns, all, { label: t("standbys"), key: (one) => one.vm }) : empty(t("standby.none"), t("standby.noneText")),
+      uncovered.length > 0 && [h("h2", null, t("standby.uncovered")), h("ul", { class: "rows" }, uncovered.map((one) => h("li", null, h("span", null, h("strong", null, one.name), `: ${one.reason}`))))],
       policies.length > 0 && policyTable(policies),
     ];
   },

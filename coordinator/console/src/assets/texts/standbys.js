@@ -31,6 +31,7 @@ addTexts({
   "standby.partial": ["Switch the VMs that can, even if others cannot", "VMs auch dann umschalten, wenn andere es nicht können", "即使部分虚拟机无法切换，也切换其余虚拟机"],
   "standby.blocked": ["No VM is switched while these have obstacles: {names}", "Keine VM wird umgeschaltet, solange diese Hindernisse haben: {names}", "以下虚拟机存在障碍，因此不切换任何虚拟机：{names}"],
   "standby.leftOut": ["These stay as they are: {names}", "Diese bleiben, wie sie sind: {names}", "以下虚拟机保持不变：{names}"],
+  "standby.uncovered": ["Left behind in a failover", "Bleiben bei einem Failover zurück", "不参与故障转移"],
   "standby.skipped": ["These VMs were skipped", "Diese VMs wurden übersprungen", "已跳过以下虚拟机"],
   "standbyPlan.host": ["Runs on", "Läuft auf", "运行于"],
   "standbyPlan.point": ["Recovery point", "Wiederherstellungspunkt", "恢复点"],
