@@ -2,6 +2,7 @@
 
 pub(super) mod local;
 mod operation;
+mod policy;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,11 +10,11 @@ use std::time::Duration;
 use clap::Subcommand;
 use outrider_api::standbys::{Standby, StandbyList};
 use outrider_proto::rpc::{self, StandbyOperation};
-use outrider_terminal::{CommandResult, duration, output};
+use outrider_terminal::{CommandResult, output};
 
 use self::operation::{FailbackArgs, FailoverArgs, Selection, StartArgs, SwitchArgs};
+use self::policy::PolicyArgs;
 use super::connect::Connection;
-use super::restore::switch;
 use super::show;
 
 const HEADERS: [&str; 7] = ["VM", "host", "state", "data from", "lag", "last test", "doing"];
@@ -21,33 +22,10 @@ const HEADERS: [&str; 7] = ["VM", "host", "state", "data from", "lag", "last tes
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Keep a standby of each VM of a group; replaces the group's standby policy
-    Enable {
-        /// Its name or id
-        group: String,
-        /// The standbys are spread over these hosts
-        #[arg(long, required = true, value_name = "HOST")]
-        to_host: Vec<String>,
-        /// After a failover, connect what was connected to the switch OLD to NEW (* is any other)
-        #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
-        switches: Vec<rpc::SwitchChoice>,
-        /// Create the standbys of VMs on the volume OLD in the folder NEW (* is any other); by default the host chooses
-        #[arg(long = "volume", value_name = "OLD=NEW", value_parser = switch)]
-        volumes: Vec<rpc::SwitchChoice>,
-        /// Raise an alarm if a standby lacks a recovery point for so long
-        #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]
-        max_lag: Duration,
-        /// Test each standby at this interval
-        #[arg(long, value_parser = duration, value_name = "TIME")]
-        test_every: Option<Duration>,
-        /// Start these VMs first, one after the other
-        #[arg(long, value_delimiter = ',', value_name = "VM,VM")]
-        start_order: Vec<String>,
-        /// An isolated switch for tests. Without it, libvirt hosts make a network for each test
-        #[arg(long, value_name = "SWITCH")]
-        test_network: Option<String>,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    #[command(mut_arg("to_host", |arg| arg.required(true)))]
+    Enable(PolicyArgs),
+    /// Change the standby policy of a group; the options that you omit keep their values
+    Edit(PolicyArgs),
     /// Stop updating the standbys of a group; they stay until `remove`
     Disable {
         /// Its name or id
@@ -98,45 +76,8 @@ pub(super) enum Command {
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let pending = match command {
-        Command::Enable {
-            group,
-            to_host: hosts,
-            switches,
-            volumes,
-            max_lag,
-            test_every,
-            start_order,
-            test_network,
-            connection,
-        } => {
-            let policy = rpc::StandbyPolicy {
-                hosts,
-                switches,
-                volumes,
-                max_lag_ms: millis(max_lag),
-                test_every_ms: test_every.map_or(0, millis),
-                start_order,
-                test_network: test_network.unwrap_or_default(),
-            };
-            let operator = connection.open()?;
-            let before = operator.standbys("").await?.policies;
-            let request = rpc::GroupStandbyPolicy { group, policy: Some(policy) };
-            let after = operator.set_standby_policy(request).await?;
-            for old in before {
-                let kept =
-                    after.policies.iter().filter(|it| it.group == old.group).flat_map(options);
-                let (kept, mut dropped) = (Vec::from_iter(kept), options(&old));
-                dropped.retain(|it| !kept.contains(it));
-                if !dropped.is_empty() {
-                    eprintln!(
-                        "warning: the policy no longer has {}: `enable` replaces all of it, and \
-                         `outrider audit` shows the old values",
-                        dropped.join(", ")
-                    );
-                }
-            }
-            return Ok(list(&after, json));
-        }
+        Command::Enable(args) => return Ok(list(&args.enable().await?, json)),
+        Command::Edit(args) => return Ok(list(&args.edit().await?, json)),
         Command::Disable { group, connection } => {
             return Ok(list(
                 &connection
@@ -174,20 +115,6 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
     };
     pending.run(json).await
-}
-
-/// The optional flags that a policy was given.
-fn options(of: &rpc::GroupStandbyPolicy) -> Vec<&'static str> {
-    let Some(policy) = &of.policy else { return Vec::new() };
-    let all = [
-        ("--switch", policy.switches.is_empty()),
-        ("--volume", policy.volumes.is_empty()),
-        ("--start-order", policy.start_order.is_empty()),
-        ("--max-lag", matches!(policy.max_lag_ms, 0 | 3_600_000)),
-        ("--test-every", policy.test_every_ms == 0),
-        ("--test-network", policy.test_network.is_empty()),
-    ];
-    all.into_iter().filter(|(_, is_unset)| !is_unset).map(|(flag, _)| flag).collect()
 }
 
 fn millis(time: Duration) -> u64 {

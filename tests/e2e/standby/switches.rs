@@ -185,7 +185,8 @@ async fn a_group_is_tested_together_on_the_named_switch_but_never_on_its_own() {
         holds(fabric, vm, &fabric.operator.backed_up(vm, BackupKind::Full).await).await;
     }
     refuses(fabric, "standby test --group gold", "its production network");
-    run(fabric, &format!("{enable} Lab"));
+    let edited = run(fabric, "standby edit gold --test-network Lab");
+    assert_eq!(edited["policies"][0]["policy"]["start_order"][0], "db");
     run(fabric, "standby update --group gold");
     let said = run(fabric, "standby test --group gold").to_string();
     assert!(!said.contains("could not reach"), "{said}");

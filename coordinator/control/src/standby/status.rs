@@ -98,7 +98,7 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             "its policy names no other host with the VM's hypervisor"
                 .clone_into(&mut shown.problem);
             shown.remedy =
-                format!("run `outrider standby enable {} --to-host HOST`", quote(&shown.group));
+                format!("run `outrider standby edit {} --to-host HOST`", quote(&shown.group));
         }
         all.push(shown);
     }

@@ -33,9 +33,15 @@ pub(super) async fn new_record(
     work: &StandbyWork,
 ) -> Result<Record, JobError> {
     let root = match work.folder.as_str() {
-        "" => target::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
-            JobError::HostUnsuitable("this host has no shared volume for standbys: name a folder with `outrider standby enable --volume '*=FOLDER'`".into())
-        })?,
+        "" => {
+            target::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
+                JobError::HostUnsuitable(
+                    "this host has no shared volume for standbys: name a \
+             folder with `outrider standby edit GROUP --volume '*=FOLDER'`"
+                        .into(),
+                )
+            })?
+        }
         folder => folder.into(),
     };
     let (id, name) = (host.lease.job(), standby_name(&work.name, host.lease.job()));

@@ -1,0 +1,115 @@
+//! `outrider standby enable` and `edit`.
+
+use std::time::Duration;
+
+use clap::Args;
+use outrider_client::Operator;
+use outrider_proto::rpc::{GroupStandbyPolicy, StandbyList, StandbyPolicy, SwitchChoice};
+use outrider_terminal::{CommandError, duration};
+
+use super::millis;
+use crate::connect::Connection;
+use crate::restore::switch;
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyArgs {
+    /// Its name or id
+    group: String,
+    /// The standbys are spread over these hosts
+    #[arg(long, value_name = "HOST")]
+    to_host: Option<Vec<String>>,
+    /// After a failover, connect what was connected to the switch OLD to NEW (* is any other)
+    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
+    switches: Option<Vec<SwitchChoice>>,
+    /// Create the standbys of VMs on the volume OLD in the folder NEW (* is any other); by default
+    /// the host chooses
+    #[arg(long = "volume", value_name = "OLD=NEW", value_parser = switch)]
+    volumes: Option<Vec<SwitchChoice>>,
+    /// Raise an alarm if a standby lacks a recovery point for so long; at first an hour
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    max_lag: Option<Duration>,
+    /// Test each standby at this interval
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    test_every: Option<Duration>,
+    /// Start these VMs first, one after the other
+    #[arg(long, value_delimiter = ',', value_name = "VM,VM")]
+    start_order: Option<Vec<String>>,
+    /// An isolated switch for tests. Without it, libvirt hosts make a network for each test
+    #[arg(long, value_name = "SWITCH")]
+    test_network: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl PolicyArgs {
+    pub(super) async fn enable(self) -> Result<StandbyList, CommandError> {
+        let operator = self.connection.open()?;
+        let (group, old) = self.current(&operator).await?;
+        let policy = Some(self.applied_to(StandbyPolicy::default()));
+        let request = GroupStandbyPolicy { group: group.clone(), policy };
+        let after = operator.set_standby_policy(request).await?;
+        if let Some((old, new)) = old.zip(policy_of(&after, &group)) {
+            warn_of_resets(&self.applied_to(old), &new);
+        }
+        Ok(after)
+    }
+
+    pub(super) async fn edit(self) -> Result<StandbyList, CommandError> {
+        let operator = self.connection.open()?;
+        let (group, old) = self.current(&operator).await?;
+        let old = old.ok_or_else(|| {
+            CommandError::refused(format!("there is no standby policy for a group {group:?}"))
+                .hint("`outrider standby list` shows the policies, and `enable` creates one.")
+        })?;
+        let policy = Some(self.applied_to(old));
+        Ok(operator.set_standby_policy(GroupStandbyPolicy { group, policy }).await?)
+    }
+
+    /// The name of the group, and its policy.
+    async fn current(
+        &self,
+        operator: &Operator,
+    ) -> Result<(String, Option<StandbyPolicy>), CommandError> {
+        let by_id = operator.groups().await?.into_iter().find(|it| it.group_id == self.group);
+        let name = by_id.map_or_else(|| self.group.clone(), |it| it.name);
+        let policy = policy_of(&operator.standbys("").await?, &name);
+        Ok((name, policy))
+    }
+
+    fn applied_to(&self, old: StandbyPolicy) -> StandbyPolicy {
+        StandbyPolicy {
+            hosts: self.to_host.clone().unwrap_or(old.hosts),
+            switches: self.switches.clone().unwrap_or(old.switches),
+            volumes: self.volumes.clone().unwrap_or(old.volumes),
+            max_lag_ms: self.max_lag.map_or(old.max_lag_ms, millis),
+            test_every_ms: self.test_every.map_or(old.test_every_ms, millis),
+            start_order: self.start_order.clone().unwrap_or(old.start_order),
+            test_network: self.test_network.clone().unwrap_or(old.test_network),
+        }
+    }
+}
+
+fn policy_of(list: &StandbyList, group: &str) -> Option<StandbyPolicy> {
+    list.policies.iter().find(|it| it.group == group)?.policy.clone()
+}
+
+/// Names the options that `edit` would have kept.
+fn warn_of_resets(edited: &StandbyPolicy, new: &StandbyPolicy) {
+    let all = [
+        ("--switch", edited.switches != new.switches),
+        ("--volume", edited.volumes != new.volumes),
+        ("--start-order", edited.start_order != new.start_order),
+        ("--max-lag", edited.max_lag_ms != new.max_lag_ms),
+        ("--test-every", edited.test_every_ms != new.test_every_ms),
+        ("--test-network", edited.test_network != new.test_network),
+    ];
+    let flags =
+        Vec::from_iter(all.into_iter().filter_map(|(flag, is_reset)| is_reset.then_some(flag)));
+    if !flags.is_empty() {
+        eprintln!(
+            "warning: the policy no longer has {}: unlike `edit`, `enable` replaces all of it; \
+             `outrider audit` shows the old values",
+            flags.join(", ")
+        );
+    }
+}
