@@ -124,6 +124,11 @@ impl Standbys {
         self.policies.is_empty() && self.vms.is_empty()
     }
 
+    /// How many have taken over, but not for good.
+    pub fn count_active(&self) -> usize {
+        self.vms.values().filter_map(Standby::active).count()
+    }
+
     /// The standby of which this VM is either side.
     pub fn of(&self, vm: &VmKey) -> Option<(&VmKey, &Standby)> {
         self.vms

@@ -133,6 +133,8 @@ view! {
         instances: Vec<String>,
         /// Empty without a standby.
         standby_host: String,
+        /// Its standby has taken over, and that is not permanent yet.
+        is_failed_over: bool,
         /// The guests that are linked to it.
         guests: Vec<String>,
         /// Who paused the VM itself; empty otherwise, also in a paused group.

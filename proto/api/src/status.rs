@@ -40,6 +40,7 @@ view! {
         vms: u32,
         vms_protected: u32,
         vms_lacking_disks: u32,
+        vms_failed_over: u32,
         vms_by_condition: BTreeMap<String, u32> = status.conditions.iter().map(|c| (c.condition.clone(), c.vms)).collect(),
         /// The first ones, the worst first.
         vms_unprotected: Vec<Vm> = list(&status.unprotected),
@@ -141,6 +142,8 @@ pub struct Overview {
     pub protected: Vec<Vm>,
     pub severity: &'static str,
     pub without_point: usize,
+    /// VMs whose standbys have taken over.
+    pub failed_over: u32,
     pub recovery: Option<RecoverySummary>,
     pub newest_point_unix_ms: u64,
     pub points: u64,

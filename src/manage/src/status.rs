@@ -126,6 +126,9 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         also(s.damaged_points, "damaged"),
         s.open_duties
     );
+    if let count @ 1.. = s.vms_failed_over {
+        println!("failed over {count}, until `outrider standby failback`, `undo` or `commit`");
+    }
     s.recovery.iter().filter(|totals| totals.vms > 0).for_each(recovery);
     s.zones.iter().filter(|_| s.zones.len() > 1).for_each(zone_loss);
     if let Some(copy) = &s.state_copy {

@@ -338,7 +338,7 @@ fn note(v: &rpc::Vm) -> String {
         format!("unusual change after {}", output::time(change.held_unix_ms))
     } else if !v.unassessed_point_id.is_empty() {
         "checking for unusual change".to_owned()
-    } else if !v.duties.is_empty() {
+    } else if !v.duties.is_empty() && v.condition_why.is_empty() {
         format!("{} open cleanup tasks", v.duties.len())
     } else {
         output::or_dash(&v.condition_why)
@@ -374,7 +374,11 @@ fn row(v: &rpc::Vm, past: fn(u64) -> String) -> [String; 15] {
         v.name.clone(),
         profile.noun.to_owned(),
         output::or_dash(&v.host),
-        if profile.is_inventoried { v.state.clone() } else { "-".to_owned() },
+        match (profile.is_inventoried, v.is_failed_over) {
+            (true, true) => format!("{}, failed over", v.state),
+            (true, false) => v.state.clone(),
+            (false, _) => "-".to_owned(),
+        },
         text::condition(&v.condition).to_owned(),
         output::bytes(size),
         output::or_dash(&v.group_name),

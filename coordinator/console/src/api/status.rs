@@ -49,6 +49,7 @@ async fn overview(call: Call) -> ApiResult<Overview> {
             &visible.worst(|condition| condition == Condition::Protected, MAX_PROTECTED),
         ),
         severity: summary.severity.as_str(),
+        failed_over: status.vms_failed_over,
         without_point: summary.without_point,
         recovery: status.recovery.as_ref().map(Into::into),
         newest_point_unix_ms: protections()
@@ -103,6 +104,7 @@ fn scoped_status(mut whole: rpc::StatusReply, visible: &VisibleState) -> rpc::St
         alarms: whole.alarm_list.iter().map(|a| format!("{}; {}", a.what, a.next)).collect(),
         vms: count(state.listed().count()),
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
+        vms_failed_over: count(state.standbys.count_active()),
         vms_lacking_disks: count(counts.get(&Condition::Incomplete).copied().unwrap_or_default()),
         conditions: conditions.collect(),
         recovery: Some(recovery::summary(visible.vms().filter_map(|(.., protection)| protection))),

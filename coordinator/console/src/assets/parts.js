@@ -103,7 +103,8 @@ export function runsVms(/** @type {Api.Host} */ host) {
 }
 
 /** Marks what is not a VM. */
-export function kindTag({ kind = "" }) {
+export function kindTag({ kind = "", is_failed_over: isFailedOver = false }) {
+  if (isFailedOver) return [" ", h("span", { class: "tag" }, t("failedOver"))];
   return kind && kind !== "vm" && [" ", h("span", { class: "tag" }, word("workload", kind))];
 }
 

@@ -90,6 +90,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             hosts_down: count(state.hosts.len() - up),
             vms: count(state.listed().count()),
             vms_protected: count(protected),
+            vms_failed_over: count(state.standbys.count_active()),
             vms_lacking_disks: count(
                 counts.get(&Condition::Incomplete).copied().unwrap_or_default(),
             ),

@@ -83,9 +83,8 @@ pub fn host_features(host: &Host) -> Vec<String> {
 /// `overview` may be older than the state. VMs that are missing from it are shown without a
 /// condition.
 pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>) -> Vec<rpc::Vm> {
-    let standbys =
-        state.standbys.vms.iter().map(|(key, it)| (it.active().unwrap_or(key), &it.host));
-    let mut standbys = BTreeMap::from_iter(standbys);
+    let standbys = state.standbys.vms.iter().map(|(key, it)| (it.active().unwrap_or(key), it));
+    let standbys = BTreeMap::from_iter(standbys);
     let mut guests = BTreeMap::<_, Vec<_>>::new();
     for (name, guest) in &state.guests {
         guest.vm.iter().for_each(|vm| guests.entry(vm).or_default().push(name.clone()));
@@ -102,7 +101,8 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
             });
             Some(rpc::Vm {
                 key: Some((&key).into()),
-                standby_host: standbys.remove(&key).cloned().unwrap_or_default(),
+                standby_host: standbys.get(&key).map(|it| it.host.clone()).unwrap_or_default(),
+                is_failed_over: standbys.get(&key).is_some_and(|it| it.active().is_some()),
                 guests: guests.remove(&key).unwrap_or_default(),
                 instances: state
                     .workloads

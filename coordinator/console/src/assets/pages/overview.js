@@ -29,7 +29,7 @@ async function loadTrends(total) {
 }
 
 export const overview = definePage({
-  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets"],
+  topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets", "standbys"],
   async load() {
     const found = await ask("GET", "/overview");
     return { ...found, trends: found.total > 0 && (await loadTrends(found.total)) };
@@ -51,6 +51,7 @@ export const overview = definePage({
     );
     return [
       answer(data),
+      data.failed_over > 0 && h("p", null, badge("warn", t("overview.failedOver", { n: data.failed_over })), " ", h("a", { href: "#/standbys" }, t("standbys"))),
       fabricRecovery(data.recovery),
       isAlarming && alarmCard(data),
       shown.length > 0 && card(shown.some((vm) => severity(vm) !== "plain") ? t("worstFirst") : t("noSchedule"), riskTable(shown), more),

@@ -3,6 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "overview.failedOver": ["{n} {n|VM is|VMs are} failed over.", "{n} {n|VM ist|VMs sind} im Failover.", "{n} 台虚拟机已故障转移。"],
   "overview.protection": ["Protection over time", "Schutz im Zeitverlauf", "保护情况趋势"],
   "overview.rpo": ["RPO: age of the newest point", "RPO: Alter des neuesten Punkts", "RPO：最新恢复点的时长"],
   "overview.newest": ["Newest recovery point:", "Neuester Wiederherstellungspunkt:", "最新恢复点："],
