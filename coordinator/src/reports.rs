@@ -15,7 +15,7 @@ use outrider_api::reports::{
     Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy, ReportedRestore,
     VmProtection,
 };
-use outrider_proto::ids::{GroupId, JobId, VmKey};
+use outrider_proto::ids::{GroupId, JobId};
 use outrider_state::State;
 use outrider_state::access::audit;
 use outrider_state::groups::Group;
@@ -45,11 +45,10 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
     let mut policies: Vec<_> =
         state.groups.iter().map(|(id, group)| policy(state, *id, group)).collect();
     policies.sort_by(|a, b| a.group.cmp(&b.group));
-    let mut restores: Vec<_> = restores(state, &asked).map(|(_, restore)| restore).collect();
+    let mut restores: Vec<_> = restores(state, &asked).collect();
     restores.sort_by_key(|restore| std::cmp::Reverse(restore.ended_unix_ms));
     let log = || state.audit.before(u64::MAX);
-    let changes = log()
-        .filter(|(_, entry)| asked.contains(&entry.at_ms) && !entry.action.starts_with("log "));
+    let changes = log().filter(|(_, entry)| asked.contains(&entry.at_ms) && is_change(entry));
     let truncation =
         log().last().filter(|(number, oldest)| *number > 0 && oldest.at_ms > asked.start);
     ProtectionReport {
@@ -81,6 +80,13 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         changes_from_unix_ms: truncation.map(|(_, oldest)| oldest.at_ms),
         months: Vec::new(),
     }
+}
+
+/// Logins and reads are only in the audit log.
+fn is_change(entry: &audit::AuditEntry) -> bool {
+    !["log ", "open recovery point", "read recovery point"]
+        .iter()
+        .any(|it| entry.action.starts_with(it))
 }
 
 /// A numbered entry of the audit log, as the API shows it.
@@ -155,10 +161,7 @@ fn stop_times(state: &State) -> BTreeMap<JobId, u64> {
 }
 
 /// The restores of whole VMs and the starts of standbys that have passed or failed in a period.
-fn restores<'s>(
-    state: &'s State,
-    period: &Range<u64>,
-) -> impl Iterator<Item = (&'s VmKey, ReportedRestore)> {
+fn restores(state: &State, period: &Range<u64>) -> impl Iterator<Item = ReportedRestore> {
     let stops = stop_times(state);
     state.jobs.iter().filter_map(move |job| {
         let JobStage::Ended { at_ms, end } = job.stage else { return None };
@@ -183,19 +186,17 @@ fn restores<'s>(
             }
             _ => return None,
         };
-        let reported =
-            (period.contains(&at_ms) && end != JobEnd::Cancelled).then(|| ReportedRestore {
-                job_id: job.id.to_string(),
-                vm_name: job.vm_name.clone(),
-                is_test,
-                is_standby: matches!(job.work, Work::Standby(_)),
-                is_failback: matches!(&job.work, Work::Standby(it) if leads_back(it.step)),
-                boot_check,
-                ended_unix_ms: at_ms,
-                took_ms: began_ms.map_or(0, |began_ms| at_ms.saturating_sub(began_ms)),
-                failure: (end == JobEnd::Failed || !job.error_code.is_empty())
-                    .then(|| job.message.clone()),
-            });
-        Some((state.workload_of(&job.vm), reported?))
+        (period.contains(&at_ms) && end != JobEnd::Cancelled).then(|| ReportedRestore {
+            job_id: job.id.to_string(),
+            vm_name: job.vm_name.clone(),
+            is_test,
+            is_standby: matches!(job.work, Work::Standby(_)),
+            is_failback: matches!(&job.work, Work::Standby(it) if leads_back(it.step)),
+            boot_check,
+            ended_unix_ms: at_ms,
+            took_ms: began_ms.map_or(0, |began_ms| at_ms.saturating_sub(began_ms)),
+            failure: (end == JobEnd::Failed || !job.error_code.is_empty())
+                .then(|| job.message.clone()),
+        })
     })
 }

@@ -10,7 +10,6 @@ use outrider_api::reports::{
     VmProtection,
 };
 use outrider_api::text;
-use outrider_control::schedule::timing::span;
 use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
 
@@ -46,7 +45,7 @@ fn verdict(report: &ProtectionReport) -> String {
 /// All that an auditor has to look at, one line each.
 fn exceptions(report: &ProtectionReport) -> Vec<String> {
     let during = |gap: &ProtectionGap| {
-        let length = span(gap.to_unix_ms.saturating_sub(gap.from_unix_ms).max(1_000));
+        let length = duration(gap.to_unix_ms.saturating_sub(gap.from_unix_ms));
         format!("from {} to {} UTC ({length})", time(gap.from_unix_ms), time(gap.to_unix_ms))
     };
     let mut all = Vec::new();
@@ -85,7 +84,7 @@ fn cause(gap: &ProtectionGap) -> &str {
 
 fn totals(report: &ProtectionReport) -> String {
     let ProtectionReport { total, scheduled, proven, .. } = report;
-    format!("Workloads: {total}; on a schedule: {scheduled}; passed a test restore: {proven}.")
+    format!("Workloads: {total}; on a schedule: {scheduled}, with a proven restore: {proven}.")
 }
 
 /// The verdict and the first exceptions, for a mail or a terminal.
@@ -243,7 +242,7 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
     let result = match (&restore.failure, restore.boot_check) {
         (Some(failure), _) => format!("FAILED: {failure}"),
         (None, true) => "restored and booted".to_owned(),
-        (None, false) => "restored; no boot check".to_owned(),
+        (None, false) => "restored".to_owned(),
     };
     let kind = match (restore.is_standby, restore.is_test) {
         _ if restore.is_failback => "failback",
@@ -256,7 +255,7 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
         time(restore.ended_unix_ms),
         restore.vm_name.clone(),
         kind.to_owned(),
-        period(restore.took_ms.max(1).next_multiple_of(1000)),
+        duration(restore.took_ms),
         result,
     ]
 }
@@ -268,6 +267,19 @@ fn change(entry: &AuditEntry) -> [String; 7] {
 
 fn lines(texts: &[String], otherwise: &str) -> String {
     if texts.is_empty() { otherwise.to_owned() } else { texts.join("\n") }
+}
+
+/// A measured time, rounded as in the console.
+fn duration(ms: u64) -> String {
+    let seconds = (ms.saturating_add(500) / 1000).max(1);
+    let minutes = (seconds + 30) / 60;
+    match (minutes / 60, minutes % 60) {
+        _ if seconds < 60 => format!("{seconds} s"),
+        (0, minutes) => format!("{minutes} min"),
+        (hours @ 48.., _) => format!("{} days", (hours + 12) / 24),
+        (hours, 0) => format!("{hours} h"),
+        (hours, minutes) => format!("{hours} h {minutes} min"),
+    }
 }
 
 fn time(unix_ms: u64) -> String {

@@ -72,7 +72,11 @@ impl ProtectionHistory {
                 .get(key)
                 .filter(|found| is_reported(vm, found) && vm.first_seen_ms <= period.end);
             records.extend(protection.map(|found| {
-                let record = record(state, (key, vm, found), runs, &period);
+                let mut record = record(state, (key, vm, found), runs, &period);
+                // Damage voids a proof, but does not alter the past.
+                record
+                    .proven_unix_ms
+                    .take_if(|_| period.end >= now_ms && found.recovery.restored_ms.is_none());
                 with_verdict(record, &history, key, &period)
             }));
         }
@@ -107,7 +111,7 @@ pub fn is_reported(vm: &Vm, protection: &Protection) -> bool {
     protection.condition.needs_backups() && !is_test_vm(&vm.name)
 }
 
-/// Gaps come first, then VMs without a schedule, then those that passed no test restore.
+/// Gaps come first, then VMs without a schedule, then those without a proven restore.
 fn urgency(record: &VmProtection) -> u8 {
     match (record.throughout, record.proven_unix_ms) {
         (Some(false), _) if record.protected_since_unix_ms.is_none() => 0,
@@ -170,11 +174,16 @@ fn count_copies_and_tests<'s>(
             totals.copies_failed += u32::from(end == JobEnd::Failed);
         }
     }
-    for (vm, test) in super::restores(state, period)
-        .filter(|(_, it)| it.is_test && !it.is_standby && it.failure.is_none())
-    {
-        let proven = &mut runs.entry(vm).or_default().totals.proven_unix_ms;
-        *proven = Some(test.ended_unix_ms).max(*proven);
+    for job in state.jobs.iter().filter(|job| job.error_code.is_empty()) {
+        if let (Work::Restore(restore), JobStage::Ended { at_ms, end: JobEnd::Completed }) =
+            (&job.work, &job.stage)
+            && period.contains(at_ms)
+            && (job.test_restore().is_some() || restore.reads_all() && job.attempts.len() == 1)
+        {
+            let proven =
+                &mut runs.entry(state.workload_of(&job.vm)).or_default().totals.proven_unix_ms;
+            *proven = Some(*at_ms).max(*proven);
+        }
     }
 }
 
@@ -195,7 +204,7 @@ fn record(
             Some(TestRestoreResult::Failed(why)) => why.clone(),
             _ => String::new(),
         };
-    let passed_ms = proof.and_then(|proof| proof.passed_ms).filter(|at| period.contains(at));
+    let passed_ms = protection.recovery.restored_ms.filter(|at| period.contains(at));
     VmProtection {
         vm: key.to_string(),
         kind: state.kind_of(key).as_str().to_owned(),
@@ -432,6 +441,38 @@ mod tests {
                 site.observe();
                 site.0.now += absent_ms;
             }
+            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
+        }
+    }
+
+    #[test]
+    fn a_pause_is_a_gap_from_a_minute_on() {
+        for (paused_ms, is_gap) in [(59_000, false), (60_000, true)] {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            for by in [Some("ann".to_owned()), None] {
+                site.0.apply(Change::PauseVm { vm: site.1.clone(), by });
+                site.observe();
+                site.0.now += paused_ms;
+            }
+            let expected = Vec::from_iter(is_gap.then_some(("paused", 101..101)));
+            assert_eq!(days(&site.report(101..999).gaps), expected);
+        }
+    }
+
+    #[test]
+    fn a_deleted_vm_has_no_gap_if_it_is_forgotten_before_its_alarm() {
+        for (gone_days, is_gap) in [(2, false), (5, true)] {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            site.0.apply(Change::VmGone { vm: site.1.clone() });
+            site.observe();
+            site.0.now += gone_days * DAY_MS;
+            for update in replay(site.0.state.clone(), site.0.now) {
+                site.0.apply(Change::RecordConditions(update));
+            }
+            assert_eq!(site.report(101..999).had_gap, Some(true));
+            site.0.state.vms.remove(&site.1);
             assert_eq!(site.report(101..999).had_gap, Some(is_gap));
         }
     }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 /// Of one workload's changes, and of outages. Beyond this, the oldest good time is given up.
 const MAX_ENTRIES: usize = 256;
 const MAX_TRANSIENT_MS: u64 = 60_000;
+/// The condition of a VM that no host has.
+pub const GONE: &str = "gone";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -68,7 +70,17 @@ impl ConditionHistory {
     pub fn spans(&self, vm: &VmKey) -> Vec<(Range<u64>, &ProtectionVerdict)> {
         let all = self.vms.get(vm).map_or(&[][..], Vec::as_slice);
         let ends = all.iter().skip(1).map(|(at_ms, _)| *at_ms).chain([u64::MAX]);
-        all.iter().zip(ends).map(|((from, verdict), to)| (*from..to, verdict)).collect()
+        let mut spans =
+            Vec::from_iter(all.iter().zip(ends).map(|((from, it), to)| (*from..to, it)));
+        // An operator has forgotten it before its alarm, so it was deleted on purpose.
+        if let [.., (_, gone), (_, last)] = &mut spans[..]
+            && last.class == ProtectionClass::Unlisted
+            && gone.is_transient
+            && gone.condition == GONE
+        {
+            *gone = *last;
+        }
+        spans
     }
 
     /// What ended before `horizon_ms` is no longer needed.

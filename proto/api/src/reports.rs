@@ -52,7 +52,7 @@ pub enum ReportFormat {
     Html,
 }
 
-/// Which VMs were protected throughout a period, and which passed a test restore.
+/// Which VMs were protected throughout a period, and which have a proven restore.
 ///
 /// The reports on months are stored in this form, so a new field needs a default.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -88,7 +88,8 @@ pub struct ProtectionReport {
     /// The newest 1000 restores and test restores of VMs. HTML has all.
     #[serde(default)]
     pub restores: Vec<ReportedRestore>,
-    /// The newest 1000 entries of the audit log, without logins. Null for callers who may not read it.
+    /// The newest 1000 entries of the audit log, without logins and reads.
+    /// Null for callers who may not read it.
     pub changes: Option<Vec<AuditEntry>>,
     /// Set if the audit log no longer has the entries before this time.
     pub changes_from_unix_ms: Option<u64>,
@@ -203,7 +204,7 @@ pub struct VmProtection {
     pub throughout: Option<bool>,
     /// When its protection began, if that lies in the period and it has had no gap.
     pub protected_since_unix_ms: Option<u64>,
-    /// Its last successful test restore in the period.
+    /// Its last restore or test restore in the period that read all of a point.
     pub proven_unix_ms: Option<u64>,
     /// Why its last test restore failed.
     pub proof_failed: String,

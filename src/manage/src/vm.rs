@@ -319,7 +319,7 @@ fn proof(v: &rpc::Vm) -> String {
         }
         proof => {
             let restored = v.recovery.as_ref().map(|it| it.restored_unix_ms);
-            age(restored.max(proof.as_ref().map(|it| it.proven_unix_ms)).unwrap_or(0))
+            age(restored.or(proof.as_ref().map(|it| it.proven_unix_ms)).unwrap_or(0))
         }
     }
 }
@@ -357,7 +357,7 @@ const HEADERS: [&str; 15] = [
     "last point",
     "off-site",
     "immutable until",
-    "tested",
+    "restore proven",
     "compared",
     "note",
     "id",

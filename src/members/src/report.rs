@@ -72,7 +72,7 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
     let headers = [
         "workload",
         "protected",
-        "test restore passed",
+        "restore proven",
         "completed",
         "failed",
         "group",
@@ -84,7 +84,8 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
     );
     let (from, to) = (output::time(report.from_unix_ms), output::time(report.to_unix_ms));
-    eprintln!("from {from} to {to}; --html prints the whole report");
+    let created = output::time(report.created_unix_ms);
+    eprintln!("from {from} to {to}, copies as of {created}; --html prints the whole report");
     Ok(ExitCode::SUCCESS)
 }
 

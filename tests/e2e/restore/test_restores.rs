@@ -97,7 +97,7 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     assert!(red_at_the_top && picture.len() == 66 + 640 * 480 * 2);
     assert_nothing_stays(&fabric, &before, "booted").await;
     let list = fabric.operator.cli(&["vm", "list"]);
-    assert!(list.stdout.contains("TESTED") && list.stdout.contains(" s ago"), "{list:?}");
+    assert!(list.stdout.contains("RESTORE PROVEN") && list.stdout.contains(" s ago"), "{list:?}");
     let shown = fabric.operator.cli(&["point", "show", &point.point_id]);
     assert!(shown.stdout.contains("restored and booted in"), "{shown:?}");
 

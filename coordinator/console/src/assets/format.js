@@ -22,7 +22,7 @@ export function bytes(count) {
 
 /** "12 min", "3 h 20 min" */
 export function duration(milliseconds) {
-  const seconds = Math.max(0, Math.round(milliseconds / 1000));
+  const seconds = Math.max(milliseconds > 0 ? 1 : 0, Math.round(milliseconds / 1000));
   if (seconds < 60) return `${seconds} s`;
   const minutes = Math.round(seconds / 60);
   if (minutes < 60) return `${minutes} min`;

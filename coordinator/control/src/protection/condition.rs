@@ -114,7 +114,7 @@ impl Condition {
             Self::Late => "late",
             Self::DisksOnly => "disks-only",
             Self::Incomplete => "incomplete",
-            Self::Gone => "gone",
+            Self::Gone => outrider_state::conditions::GONE,
             Self::Off => "off",
             Self::Paused => "paused",
             Self::Ungrouped => "no-group",

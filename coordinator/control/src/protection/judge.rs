@@ -336,6 +336,13 @@ impl<'s> ProtectionEvaluator<'s> {
                 .alarm_if(is_missed, AlarmCode::BackupStopped);
         }
         let forget = format!("run `outrider vm forget {id}` to take it off the list");
+        if self.state.is_restored_copy(key) && self.state.points.of(key).next().is_none() {
+            return Finding::new(
+                Condition::Restored,
+                "was a restored copy, and is deleted",
+                forget,
+            );
+        }
         let next = match (moved, subject.newest) {
             (Some(moved), _) => moved,
             _ if self.state.standbys.vms.get(key).is_some_and(Standby::is_ready) => format!(

@@ -7,7 +7,7 @@ use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{AttemptReport, RestoreKind, Work};
+use crate::jobs::{AttemptReport, Restore, RestoreKind, Work};
 use crate::{Outcome, Refusal, State, levels};
 
 /// What a verification looks at.
@@ -109,14 +109,7 @@ impl State {
     pub(crate) fn note_restored(&mut self, id: JobId, report: &AttemptReport, now: u64) {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
-        // These read only a part of the point.
-        let partial = match restore.kind {
-            RestoreKind::Vm | RestoreKind::Test(_) => {
-                restore.options.overwrite || !restore.options.checkpoint.is_empty()
-            }
-            RestoreKind::Instant | RestoreKind::Files(_) | RestoreKind::Disk(_) => true,
-        };
-        if partial || restore.options.zero_lost || restore.only_discards() || !report.data_safe {
+        if !restore.reads_all() || restore.only_discards() || !report.data_safe {
             return;
         }
         let good = report.error_code.is_empty();
@@ -128,5 +121,16 @@ impl State {
             self.note_job_check(id, point, VerificationLevel::Boot, String::new(), now);
         }
         self.verifications.restores.extend(timed.zip(check));
+    }
+}
+
+impl Restore {
+    /// Whether it reads the whole recovery point, and so can prove it.
+    pub fn reads_all(&self) -> bool {
+        let options = &self.options;
+        matches!(self.kind, RestoreKind::Vm | RestoreKind::Test(_))
+            && !options.overwrite
+            && !options.zero_lost
+            && options.checkpoint.is_empty()
     }
 }

@@ -105,7 +105,7 @@ function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: 
     name,
     { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
     { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
-    { title: t("proof"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
+    { title: word("fact", "restore"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
     count(t("completed"), "succeeded"),
     count(t("failedOnly"), "failed"),
     count(t("report.copies"), "copies_succeeded"),
