@@ -168,6 +168,8 @@ pub struct GroupMember {
 pub struct ExpiryCount {
     pub points: usize,
     pub expire: usize,
+    /// Those of them that the present policy does not keep either.
+    pub already_due: usize,
 }
 
 view! {

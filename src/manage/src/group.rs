@@ -238,7 +238,19 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 }
                 return Ok(code);
             }
-            let mut reply = apply(&operator, request, json).await?;
+            let trial = rpc::ChangeGroupRequest { preview: true, ..request.clone() };
+            let mut reply = operator.change_group(trial).await?;
+            // A change of retention alone leaves one audit entry.
+            if rule.is_none() || !reply.unchanged {
+                losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
+                reply = operator.change_group(request).await?;
+            }
+            if !json && reply.group.as_ref().is_some_and(|it| it.policy != known.policy) {
+                let own = |vm: &&rpc::Vm| known.own_policies.iter().any(|it| it.vm == vm.key);
+                for rpc::Vm { name, .. } in operator.vms("").await?.iter().filter(own) {
+                    eprintln!("note: {name:?} keeps its own policy, which --like-group removes");
+                }
+            }
             if rule.is_some() {
                 let request = rpc::SetRetentionRequest { group: known.group_id, rule };
                 let set = operator.set_retention(request).await.map_err(|error| {

@@ -255,14 +255,20 @@ fn count_expiring(
 ) -> ExpiryCount {
     let points = vms.iter().map(|vm| state.points.of(vm).count()).sum();
     if rule.keeps_all() {
-        return ExpiryCount { points, expire: 0 };
+        return ExpiryCount { points, expire: 0, already_due: 0 };
     }
     let failed = state.last_run_failed();
     let policy =
         RetentionPolicy { group: group.group_id.parse().ok(), rule, zone: group.zone.clone() };
-    let verdicts = vms.iter().flat_map(|vm| state.verdicts(vm, &policy, failed.contains(vm), now));
-    ExpiryCount {
-        points,
-        expire: verdicts.filter(|(_, verdict)| *verdict == RetentionVerdict::Expire).count(),
+    let mut count = ExpiryCount { points, expire: 0, already_due: 0 };
+    for vm in vms {
+        let [due, gone] = [&state.retention_of(vm), &policy].map(|policy| {
+            let all = state.verdicts(vm, policy, failed.contains(vm), now).into_iter();
+            let expiring = all.filter(|(_, verdict)| *verdict == RetentionVerdict::Expire);
+            std::collections::BTreeSet::from_iter(expiring.map(|(id, _)| id))
+        });
+        count.expire += gone.len();
+        count.already_due += gone.intersection(&due).count();
     }
+    count
 }

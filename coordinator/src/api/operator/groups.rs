@@ -149,7 +149,8 @@ impl OperatorService {
         let change = Change::InheritVm { vm: vm.clone(), from: from.clone() };
         let (mut after, at_ms) = (self.read(State::clone), self.now());
         after.apply(Command { at_ms, change: change.clone() });
-        let retention = effects::of_vms(&after, std::slice::from_ref(heir), at_ms);
+        let retention =
+            effects::of_vms(&self.read(State::clone), &after, std::slice::from_ref(heir), at_ms);
         let copy_loss = self.copy_loss(change.clone()).ok();
         if self.read(|state| names::successor(state, &r.from) == Some(&vm)) {
             self.note("confirm continued history", &r.vm).await?;
@@ -175,7 +176,7 @@ fn moves(before: &State, after: &State) -> Vec<rpc::GroupMove> {
     let moved = after.vms.iter().filter_map(|(key, vm)| {
         let (from, to) = (old.group_of(key, vm), new.group_of(key, vm));
         let same = from.map(|(id, _)| id) == to.map(|(id, _)| id);
-        (!same).then(|| rpc::GroupMove {
+        (!same && !key.is_log()).then(|| rpc::GroupMove {
             vm: Some(key.into()),
             name: vm.name.clone(),
             from: name(from),

@@ -78,7 +78,8 @@ impl OperatorService {
         change: RetentionChange,
         (what, weakens): (&str, bool),
     ) -> Result<rpc::GroupRetention, Status> {
-        let effect = effects::of_vms(&self.check(&change)?, vms, self.now());
+        let effect =
+            effects::of_vms(&self.read(State::clone), &self.check(&change)?, vms, self.now());
         if weakens {
             self.approved(what).await?;
         }

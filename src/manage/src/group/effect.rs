@@ -7,9 +7,10 @@ pub fn print(effect: Option<&RetentionEffect>) {
     let Some(effect) = effect else { return };
     let counts = [
         (
-            effect.expiring,
+            effect.expiring.saturating_sub(effect.already_due),
             "expire now; `outrider point list --deleted` shows how long they can be undeleted",
         ),
+        (effect.already_due, "were due to expire anyway, with or without this change"),
         (effect.expiring_later, "expire as soon as a backup of their VM succeeds again"),
         (
             effect.former_policy,

@@ -192,10 +192,18 @@ pub(super) async fn count_expiring(
     group: String,
     rule: Option<rpc::RetentionRule>,
 ) -> Result<(), CommandError> {
-    let request = rpc::ExplainRetentionRequest { group, rule, ..Default::default() };
-    let points = operator.explain_retention(request).await?.points;
-    let gone = points.iter().filter(|point| point.state == "expires").count();
-    eprintln!("{gone} of {} recovery points would expire", points.len());
+    let request = rpc::ExplainRetentionRequest { group, ..Default::default() };
+    let before = operator.explain_retention(request.clone()).await?.points;
+    let after =
+        operator.explain_retention(rpc::ExplainRetentionRequest { rule, ..request }).await?.points;
+    let [due, gone] = [&before, &after].map(|points| {
+        let expiring = points.iter().filter(|it| it.state == "expires");
+        BTreeSet::from_iter(expiring.filter_map(|it| Some(&it.point.as_ref()?.point_id)))
+    });
+    let caused = gone.difference(&due).count();
+    eprintln!("{caused} of {} recovery points would expire because of this change", after.len());
+    let already_due = (gone.len() - caused) as u64;
+    effect::print(Some(&rpc::RetentionEffect { already_due, ..Default::default() }));
     Ok(())
 }
 

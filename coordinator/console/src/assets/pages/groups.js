@@ -189,6 +189,6 @@ export function effect(/** @type {Api.GroupPreview} */ { members, total, moved, 
     h("h3", null, t("nextRuns")),
     runList(runs, zone),
     h("h3", null, t("points")),
-    retention.points === 0 ? h("p", { class: "quiet" }, t("noPoints")) : h("p", null, retention.expire > 0 ? badge("warn", t("wouldExpire", { n: retention.expire, of: retention.points })) : t("wouldKeep", { n: retention.points })),
+    retention.points === 0 ? h("p", { class: "quiet" }, t("noPoints")) : h("p", null, retention.expire > (retention.already_due ?? 0) ? badge("warn", t("wouldExpire", { n: retention.expire, of: retention.points })) : retention.expire > 0 ? t("dueAnyway", { n: retention.expire }) : t("wouldKeep", { n: retention.points })),
   ];
 }

@@ -3,6 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  dueAnyway: ["This change expires no recovery point. Due to expire anyway: {n}.", "Durch diese Änderung läuft kein Wiederherstellungspunkt ab. Ohnehin fällig: {n}.", "此更改不会使恢复点过期。本已到期：{n} 个。"],
   "groups.retryFailed": ["Repeat the failed backups", "Fehlgeschlagene Sicherungen wiederholen", "重试失败的备份"],
   "groups.skipped": ["Not started:", "Nicht begonnen:", "未开始："],
   "groups.all": ["all VMs", "alle VMs", "所有虚拟机"],

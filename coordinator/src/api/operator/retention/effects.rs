@@ -30,9 +30,16 @@ impl OperatorService {
     }
 }
 
-/// What becomes of the points of these VMs in this state.
-pub(crate) fn of_vms(state: &State, vms: &[VmKey], now: u64) -> RetentionEffect {
-    count(state, vms.iter(), |_| true, now)
+/// What becomes of the points of these VMs after a change.
+pub(crate) fn of_vms(before: &State, after: &State, vms: &[VmKey], now: u64) -> RetentionEffect {
+    let failed = before.last_run_failed();
+    let verdicts = vms
+        .iter()
+        .flat_map(|vm| before.verdicts(vm, &before.retention_of(vm), failed.contains(vm), now));
+    let due: BTreeSet<PointId> =
+        verdicts.filter(|(_, it)| *it == RetentionVerdict::Expire).map(|(id, _)| id).collect();
+    let already_due = count(after, vms.iter(), |id| due.contains(id), now).expiring;
+    RetentionEffect { already_due, ..count(after, vms.iter(), |_| true, now) }
 }
 
 /// What becomes of these points in this state.
@@ -60,7 +67,7 @@ pub(crate) fn of_group_change(
             .map(|group| group.map(|(id, group)| (id, group.zone_name())));
         from != to
     });
-    count(after, changed.map(|(key, _)| key), |_| true, now)
+    of_vms(before, after, &Vec::from_iter(changed.map(|(key, _)| key.clone())), now)
 }
 
 /// Whether a change of the group `id` can influence how points are retained or locked.

@@ -37,6 +37,12 @@ impl Application<'_> {
         old.iter_mut().for_each(|old| old.settings.add_vms.clear());
         let action = self.begin("group", &new.name, old.as_ref(), &new)?;
         left_out.into_iter().for_each(|warning| self.warn(warning));
+        let own = old.iter().flat_map(|old| old.vm_policies.keys());
+        for vm in own.filter(|vm| !new.vm_policies.contains_key(*vm)) {
+            self.warn(format!(
+                "VM {vm:?} keeps its own policy, which `outrider group edit --like-group` removes"
+            ));
+        }
         if action == SettingsAction::Keep {
             return Ok(());
         }
@@ -60,9 +66,8 @@ impl Application<'_> {
             }
         }
         let (members, now) = (self.planned.members(group), self.service.now());
-        let due_anyway = effects::of_vms(&before, &members, now).expiring;
-        let expiring = effects::of_vms(&self.planned, &members, now).expiring;
-        let expiring = if expiring == due_anyway { 0 } else { expiring };
+        let effect = effects::of_vms(&before, &self.planned, &members, now);
+        let expiring = effect.expiring - effect.already_due;
         self.warn_of_losses((expiring, "recovery points"), losses::between(&before, &self.planned));
         for (only_for, policy) in vm_policies {
             let current = names::vm(&self.planned, &only_for)
