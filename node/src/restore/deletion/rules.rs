@@ -53,6 +53,11 @@ pub(super) enum KeepReason {
     )]
     NotInPoint,
     #[error(
+        "the recovery point has the disk at this place from another file, as after a failover \
+         or an exchange of disks; delete this one if you no longer need its data"
+    )]
+    OtherFile,
+    #[error(
         "its content is unreadable or mostly differs from the recovery point, so it may be another disk now; delete it if you no longer need its data"
     )]
     OtherContent,
@@ -97,6 +102,8 @@ pub(super) fn source_of<'s, 'm>(
             KeepReason::Overlay
         } else if sources.iter().any(|s| s.files.is_empty() && Some(s.disk.disk_id) == disk.id) {
             KeepReason::Unrecorded
+        } else if sources.iter().any(|s| s.disk.slot == disk.slot) {
+            KeepReason::OtherFile
         } else {
             KeepReason::NotInPoint
         }
@@ -135,10 +142,12 @@ mod tests {
             ("its inode on another file system", file("/b", 1, 0), false),
         ] {
             let found = verdict(DiskEvidence { image: Some(&now), ..plain }, &original, &work);
-            assert_eq!(found, (!may_go).then_some(KeepReason::NotInPoint), "{what}");
+            assert_eq!(found, (!may_go).then_some(KeepReason::OtherFile), "{what}");
         }
         let (overlay, shared) = (file("/c", 3, 9), DiskFiles { shared: true, ..disk.clone() });
+        let added = DiskFiles { slot: "1".into(), ..DiskFiles::default() };
         for (evidence, expected) in [
+            (DiskEvidence { disk: &added, image: Some(&overlay), ..plain }, KeepReason::NotInPoint),
             (DiskEvidence { image: None, ..plain }, KeepReason::NotAFile),
             (DiskEvidence { disk: &shared, ..plain }, KeepReason::Shared),
             (DiskEvidence { in_use: Ok(true), ..plain }, KeepReason::InUse),
