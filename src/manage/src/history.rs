@@ -36,7 +36,7 @@ pub(super) struct JobsArgs {
     #[arg(long)]
     state: Option<String>,
     /// Only jobs of this kind; restore stands for all kinds of restore
-    #[arg(long, value_parser = outrider_api::text::JOB_TYPES)]
+    #[arg(long, value_parser = crate::job::kind_parser())]
     kind: Option<String>,
     /// Only jobs that this host worked on
     #[arg(long)]

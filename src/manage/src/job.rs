@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
 use outrider_api::text;
 use outrider_client::has_ended;
@@ -31,7 +32,7 @@ pub(super) enum Command {
         #[arg(long)]
         state: Option<String>,
         /// Only jobs of this kind; restore stands for all kinds of restore
-        #[arg(long, value_parser = text::JOB_TYPES)]
+        #[arg(long, value_parser = kind_parser())]
         kind: Option<String>,
         /// Maximum number of jobs to list
         #[arg(long, default_value_t = 50)]
@@ -79,6 +80,13 @@ struct JobListOutput {
 
 fn is_state(text: &str) -> bool {
     STATES.contains(&text) || matches!(text, "completed, not booted" | "completed, data lost")
+}
+
+/// Takes the kinds of jobs with hyphens, too, like all other words of the command line.
+pub(crate) fn kind_parser() -> impl TypedValueParser<Value = String> {
+    let kinds =
+        text::JOB_TYPES.map(|it| PossibleValue::new(&*it.replace('_', "-").leak()).alias(it));
+    PossibleValuesParser::new(kinds).map(|kind| kind.replace('-', "_"))
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {

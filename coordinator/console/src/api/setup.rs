@@ -44,7 +44,7 @@ async fn status(call: Call) -> ApiResult<SetupStatus> {
         },
         qemu_sockets: call.console.site.qemu_sockets.as_ref().map(text),
         hosts: state.hosts.len(),
-        vms: state.vms.len(),
+        vms: state.listed().count(),
         groups: state.groups.len(),
         points: state.points.len(),
         receivers: call.operator().alert_receivers(&call.console.alerts).receivers.len(),

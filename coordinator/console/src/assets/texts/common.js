@@ -72,7 +72,6 @@ addTexts({
   points: ["Points", "Punkte", "恢复点"],
   newest: ["Newest point", "Neuester Punkt", "最新恢复点"],
   failedOver: ["Failed over", "Im Failover", "已故障转移"],
-  proof: ["Test restore passed", "Test bestanden", "通过测试恢复"],
   size: ["Size", "Größe", "大小"],
   state: ["State", "Status", "状态"],
   restore: ["Restore", "Wiederherstellen", "恢复"],

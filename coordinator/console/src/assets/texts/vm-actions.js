@@ -5,7 +5,7 @@ import { addTexts } from "../texts.js";
 addTexts({
   "action.paused": ["Scheduled backups of {n} {n|VM|VMs} are paused.", "Geplante Sicherungen von {n} {n|VM|VMs} sind angehalten.", "已暂停 {n} 台虚拟机的计划备份。"],
   "action.resumed": ["Scheduled backups of {n} {n|VM|VMs} continue.", "Geplante Sicherungen von {n} {n|VM|VMs} laufen weiter.", "已恢复 {n} 台虚拟机的计划备份。"],
-  "action.protect": ["Add {n} {n|VM|VMs} to a group", "{n} {n|VM|VMs} zu einer Gruppe hinzufügen", "将 {n} 台虚拟机加入保护组"],
+  "action.protect": ["Add {n} {n|workload|workloads} to a group", "{n} {n|Workload|Workloads} zu einer Gruppe hinzufügen", "将 {n} 个工作负载加入保护组"],
   "action.add": ["Add", "Hinzufügen", "加入"],
   "action.added": ["Added to {group}.", "Zu {group} hinzugefügt.", "已加入 {group}。"],
   "action.forgetVm": ["Forget {vm}?", "{vm} vergessen?", "从列表移除 {vm}？"],
