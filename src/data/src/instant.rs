@@ -13,6 +13,8 @@ use outrider_terminal::{CommandError, CommandResult};
 use super::connect::Connection;
 use super::{job, restore};
 
+const MAX_ENDED_JOBS: u32 = 1_000;
+
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Start a VM from a recovery point within seconds. Takes the options of `outrider restore`
@@ -81,7 +83,25 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let jobs = running(&operator).await?;
             let ids = match vms.is_empty() {
                 true => jobs.into_iter().map(|job| job.job_id).collect(),
-                false => vms.iter().map(|vm| chosen(&jobs, vm)).collect::<Result<Vec<_>, _>>()?,
+                false => {
+                    // The shutdown that it asks for may have ended the job already.
+                    let request = rpc::ListJobsRequest {
+                        job_type: "instant_recovery".into(),
+                        limit: MAX_ENDED_JOBS,
+                        ..Default::default()
+                    };
+                    let newest_first = operator.jobs(request).await?;
+                    let find = |vm: &String| {
+                        chosen(&jobs, vm).or_else(|error| {
+                            let mut own = newest_first.iter().filter(|job| job.instant);
+                            let last = own.find(|job| job.target_name == *vm || job.job_id == *vm);
+                            last.filter(|job| has_ended(job))
+                                .map(|job| job.job_id.clone())
+                                .ok_or(error)
+                        })
+                    };
+                    vms.iter().map(find).collect::<Result<Vec<_>, _>>()?
+                }
             };
             if ids.is_empty() {
                 if json {

@@ -8,6 +8,8 @@ use outrider_tests::restores::{copy_to, files_of_restores, in_place};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
+use crate::docs::reader::Reader;
+
 const VM: &str = "ledger";
 
 async fn protected(plan: Plan) -> (Fabric, rpc::Point) {
@@ -153,6 +155,26 @@ async fn the_disks_of_an_instantly_recovered_vm_that_an_administrator_removes_ar
     kept.sort();
     let kept: Vec<_> = kept.iter().map(|file| content(file)).collect();
     assert_eq!(kept, contents(&fabric.seen(VM).await));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_guide_start_a_vm_and_discard_or_keep_it() {
+    let (fabric, point) = protected(Plan::default()).await;
+    let reader = Reader(vec![("web", VM.to_owned())]);
+    let follow = |heading| reader.follow(&fabric, "guides/instant-recovery.md", heading);
+    follow("Instant recovery");
+    follow("Discard the VM");
+    assert!(fabric.lab.vm("web-now").await.is_err());
+    follow("Instant recovery");
+    let listed = fabric.operator.cli(&["--json", "instant", "list"]).json();
+    let job = listed["jobs"][0]["job_id"].as_str().expect("a job");
+    asks_for_a_shutdown(&fabric, job).await;
+    fabric.lab.stop_vm("web-now").await.expect("shut down");
+    follow("Keep the VM");
+    assert_nothing_is_lent(&fabric).await;
+    fabric.assert_disks_are(&fabric.seen("web-now").await, &point).await;
+    // It also succeeds for a reader who comes after the end.
+    follow("Keep the VM");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -121,6 +121,42 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
+    let sites = Sites::with_standby("").await;
+    let (fabric, first, second) = (&sites.fabric, &sites.fabric.lab, &sites.second.lab);
+    let failed_over = || run(fabric, "status")["status"]["vms_failed_over"].take();
+    fabric.vm("db", "alpha", 4 * MIB).await;
+    holds(fabric, "db", &fabric.operator.backed_up("db", BackupKind::Full).await).await;
+    run(fabric, "restore --vm db --name copy --wait");
+    assert_eq!(run(fabric, "standby list")["uncovered"][0]["name"], "copy");
+    let reported = run(fabric, "report")["report"]["vms"][0].take();
+    assert!(reported["name"] == "db" && reported["proven_unix_ms"].is_u64(), "{reported}");
+
+    let failover = "standby failover --group gold --planned";
+    first.set_up_vm("db", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
+    refuses(fabric, failover, "cannot switch with it");
+    assert_eq!(sites.running().await, [true, false]);
+    run(fabric, "group edit gold --keep-guardians");
+    run(fabric, failover);
+    assert_eq!(failed_over(), 2);
+    assert_eq!(run(fabric, "vm show web")["vm"]["is_failed_over"], true);
+
+    let own = content(&fabric.seen("web").await);
+    second.guest_write(GuestWrite::scattered("web", MIB, 2)).await.expect("written");
+    second.add_disk("db", empty(2)).await.expect("added");
+    refuses(fabric, "standby failback --group gold", "cannot switch with it");
+    refuses(fabric, "standby failback --group gold --dry-run", "no VM would switch");
+    assert!(failed_over() == 2 && content(&fabric.seen("web").await) == own);
+    refuses(fabric, "standby failback --group gold --partial", "web: the failback took");
+    assert_eq!(failed_over(), 1);
+
+    let audit = run(fabric, "audit").to_string();
+    let outcomes =
+        ["restore completed", "failover failed", "failover completed", "failback failed"];
+    assert_eq!(outcomes.map(|it| audit.matches(it).count()), [1, 2, 2, 3], "{audit}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host() {
     let mut sites = Sites::with_hosts(vec!["alpha".into(), "beta".into()]).await;
     let fabric = &sites.fabric;
