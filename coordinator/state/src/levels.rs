@@ -293,6 +293,7 @@ pub fn level_of(change: &Change) -> u32 {
                 update: CopyUpdate::Intact(_) | CopyUpdate::Findings(_),
                 ..
             } => TARGET_FINDINGS,
+            TargetChange::Update { update: CopyUpdate::Superseded(_), .. } => DATABASES,
             TargetChange::Served { .. }
             | TargetChange::Update {
                 update: CopyUpdate::Noted(_) | CopyUpdate::Enrolled { .. } | CopyUpdate::Failing(_),

@@ -19,7 +19,7 @@ mod verdicts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use outrider_postgres::LogEntry;
 use outrider_proto::ids::{ChunkId, GroupId, PointId, TargetId, VmGuid, VmKey, VmRole};
 use outrider_proto::target::Usage;
@@ -106,6 +106,9 @@ pub struct TargetSettings {
 #[serde(default)]
 pub struct Repository {
     pub copies: OrdMap<PointId, OffsiteCopy>,
+    /// Expired runs of WAL files that only their locks keep on the target.
+    #[serde(skip_serializing_if = "OrdSet::is_empty")]
+    pub superseded: OrdSet<PointId>,
     /// Copies that are incomplete or missing on the target.
     pub damaged: BTreeSet<PointId>,
     #[serde(skip_serializing_if = "Option::is_none")]

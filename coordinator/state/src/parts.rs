@@ -153,6 +153,7 @@ parts! {
         readers:               same      kept      own       none      no;
         deleted:               jointly   kept      jointly   none      no;
         removing:              same      kept      jointly   none      no;
+        superseded:            same      kept      jointly   none      no;
         approvals:             same      kept      own       none      no;
         dates:                 same      kept      misdated  none      no;
     }

@@ -53,6 +53,10 @@ pub struct RetentionState {
     pub deleted: OrdMap<PointId, DeletedPoint>,
     /// Points whose root records the storage nodes are removing.
     pub removing: OrdMap<PointId, PendingRemoval>,
+    /// Runs of WAL files that a longer one has replaced, each with the end of its lock. The storage
+    /// nodes keep their root records until then.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub superseded: OrdMap<PointId, u64>,
     #[serde(skip_serializing_if = "Approvals::is_empty")]
     pub approvals: Approvals,
     #[serde(skip_serializing_if = "DateEvidence::is_empty")]
@@ -259,7 +263,9 @@ impl RetentionChange {
 impl RetentionState {
     /// Whether the point was deleted and must not return from a root record.
     pub fn has_ended(&self, point: &PointId) -> bool {
-        self.deleted.contains_key(point) || self.removing.contains_key(point)
+        self.deleted.contains_key(point)
+            || self.removing.contains_key(point)
+            || self.superseded.contains_key(point)
     }
 }
 
@@ -577,9 +583,12 @@ impl State {
 
     /// Whether a deleted point is neither locked nor read any more.
     pub fn may_remove(&self, id: &PointId, now: u64) -> bool {
-        self.restored_by(id).is_none()
-            && self.lock_of(id, now).is_none()
-            && self.retention.readers.get(id).is_none_or(|until| *until <= now)
+        self.lock_of(id, now).is_none() && !self.is_being_read(id, now)
+    }
+
+    pub(crate) fn is_being_read(&self, id: &PointId, now: u64) -> bool {
+        self.restored_by(id).is_some()
+            || self.retention.readers.get(id).is_some_and(|until| *until > now)
     }
 }
 

@@ -299,8 +299,7 @@ impl Facts {
     /// product may keep what could lie below its lost page.
     fn garbage(&self, members: &[String], listed: &[[u8; 16]], now_ms: u64) -> Option<String> {
         let is_deleted = |id: &[u8; 16]| {
-            let is_back = |point: &CompletePoint| point.was_removed && listed.contains(id);
-            self.points.get(id).is_some_and(|point| point.is_deleted && !is_back(point))
+            self.points.get(id).is_some_and(|point| point.is_deleted && !listed.contains(id))
                 && !self.is_locked(*id, now_ms)
         };
         let mut referenced = BTreeSet::<[u8; 32]>::new();

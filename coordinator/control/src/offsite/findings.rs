@@ -124,5 +124,7 @@ fn unlocked_copies(target: &Target, job: &RunningJob, outcome: &rpc::TargetJobOu
         .iter()
         .filter(lacks_lock)
         .filter_map(|it| it.point.as_ref()?.point_id.parse::<PointId>().ok());
+    let known = target.repositories.get(&job.repository);
+    let unlocked = unlocked.filter(|id| known.is_none_or(|it| !it.superseded.contains(id)));
     unlocked.filter(|id| !damaged.contains(id) && !job.expired.contains(id)).count() as u64
 }

@@ -32,7 +32,7 @@ impl OffsiteController {
 }
 
 impl RunningJob {
-    /// `None` for polls that find nothing to do.
+    /// `None` for polls that find nothing to do, and for WAL files, which would displace the rest.
     fn entry(
         &self,
         id: JobId,
@@ -41,7 +41,9 @@ impl RunningJob {
         cx: &Context<'_>,
     ) -> Option<StorageJob> {
         let has_failed = self.outcome.as_ref().is_some_and(|outcome| !outcome.failure.is_empty());
+        let is_log = self.copy.as_ref().is_some_and(|copy| copy.vm.is_log());
         let kind = match self.kind {
+            JobKind::Copy(_) if is_log && !has_failed => return None,
             JobKind::Copy(_) => StorageJobKind::Copy,
             JobKind::Pull if has_failed || self.done_bytes > 0 || !self.reported.is_empty() => {
                 StorageJobKind::Copy
@@ -86,6 +88,7 @@ impl RunningJob {
             let explained: BTreeSet<PointId> = listed.chain(self.expired.iter().copied()).collect();
             let older = known.copies.iter().filter(|(_, copy)| copy.sequence <= self.sequence);
             damaged.extend(older.map(|(id, _)| *id).filter(|id| !explained.contains(id)));
+            damaged.retain(|id| !known.superseded.contains(id));
         }
         let (points, damaged) = (self.reported.len(), damaged.len());
         let list = format!("`outrider target points {}`", quote(&target.settings.name));

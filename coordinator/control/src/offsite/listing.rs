@@ -73,7 +73,9 @@ pub(super) fn reconcile(
     let mut verdicts = BTreeMap::new();
     // The copy of a point that is due is under way, or will be repeated, and then has its policies.
     let is_new = |id: &PointId| {
-        !known.copies.contains_key(id) && (known.is_outdated || target.policies_due(id).is_empty())
+        !known.copies.contains_key(id)
+            && !known.superseded.contains(id)
+            && (known.is_outdated || target.policies_due(id).is_empty())
     };
     for (id, stored) in &listed {
         let copy = known.copies.get(id);
@@ -103,6 +105,10 @@ pub(super) fn reconcile(
             locks.extend((copy.immutable_until_ms > 0).then_some((*id, 0)));
         }
     }
+    // A root that cannot be read stays expired, and is no damage.
+    let is_gone = |id: &PointId| !damaged.remove(id) && !listed.contains_key(id);
+    removed.extend(known.superseded.iter().copied().filter(is_gone));
+    let superseded = superseded(known, job, &damaged, cx);
     let mut newly_damaged: Vec<_> = damaged.difference(&known.damaged).copied().collect();
     // To store a copy clears its damage.
     let stored_again = found.iter().map(|(id, _)| id).filter(|id| known.damaged.contains(id));
@@ -123,6 +129,7 @@ pub(super) fn reconcile(
         findings::record(target, job, outcome, &damaged, cx),
         updates(&job.repository, &found, CopyUpdate::Stored),
         updates(&job.repository, &locks, CopyUpdate::Locked),
+        updates(&job.repository, &superseded, CopyUpdate::Superseded),
         updates(&job.repository, &removed, CopyUpdate::Removed),
         updates(&job.repository, &newly_damaged, CopyUpdate::Damaged),
         updates(&job.repository, &noted, CopyUpdate::Noted),
@@ -137,6 +144,21 @@ pub(super) fn reconcile(
         })),
     ];
     (changes.concat(), damaged)
+}
+
+/// The expired runs of WAL files that need no entry, even if their locks keep them on the target.
+fn superseded(
+    known: &Repository,
+    job: &RunningJob,
+    damaged: &BTreeSet<PointId>,
+    cx: &Context<'_>,
+) -> Vec<PointId> {
+    let expired = job.expired.iter().filter_map(|id| known.copies.get(id));
+    let logs = expired.filter(|it| it.vm.is_log() && it.log.is_some()).map(|it| &it.vm);
+    let now = Repository { damaged: damaged | &known.damaged, ..known.clone() };
+    let all = BTreeSet::from_iter(logs).into_iter();
+    let all = all.flat_map(|log| cx.state.superseded_copies(&now, log));
+    all.filter(|id| job.expired.contains(id)).collect()
 }
 
 /// A point that the keys do not open, or that has no readable root. It is verified like any other,

@@ -308,6 +308,8 @@ impl Planner<'_> {
         let mut expired = BTreeSet::new();
         if expiry == Expiry::Allowed {
             expired = cx.state.expired_copies(target, repository, applies);
+            let runs = repository.superseded.iter().copied();
+            expired.extend(runs.filter(|id| !cx.state.points.contains_key(id)));
             expired.retain(|id| {
                 self.count(|kind| kind == JobKind::Copy(*id) || kind == JobKind::Repair(*id)) == 0
             });

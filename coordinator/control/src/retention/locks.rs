@@ -267,5 +267,9 @@ impl LockController {
 /// The locks whose expiry time has passed by the wall clock.
 pub(crate) fn expired(state: &State, now_ms: u64) -> Vec<(PointId, PointLock)> {
     let expired = state.retention.locks.iter().filter(|(_, lock)| lock.until_ms <= now_ms);
-    expired.map(|(point, lock)| (*point, lock.clone())).collect()
+    let runs = state.retention.superseded.iter().filter(|(_, until_ms)| **until_ms <= now_ms);
+    let runs = runs.map(|(&point, &until_ms)| {
+        (point, PointLock { by: String::new(), at_ms: 0, until_ms, revision: 0 })
+    });
+    expired.map(|(point, lock)| (*point, lock.clone())).chain(runs).collect()
 }

@@ -157,6 +157,7 @@ impl State {
             if hold.is_some() || other.retention.locks.contains_key(&id) {
                 self.retention.deleted.remove(&id);
                 self.retention.removing.remove(&id);
+                self.retention.superseded.remove(&id);
             }
             if self.retention.has_ended(&id) {
                 continue;

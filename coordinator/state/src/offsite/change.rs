@@ -122,6 +122,8 @@ pub enum CopyUpdate {
         is_local: bool,
     },
     Failing(Option<TargetFailure>),
+    /// These copies become [`super::Repository::superseded`].
+    Superseded(Vec<PointId>),
 }
 
 /// Do not reword these texts: see [`Refusal`].

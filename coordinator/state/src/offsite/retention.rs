@@ -36,12 +36,8 @@ impl State {
         let mut kept = BTreeSet::new();
         for ((name, vm), mut history) in histories {
             if let Some(stream) = vm.base_backups() {
-                // A run leaves the fabric when the leader has seen its files in the longer one.
-                let database =
-                    self.database_in(repository, vm, |id| !self.verdict(id).is_suspect());
-                history.retain(|(id, _)| {
-                    !database.superseded().contains_key(id) || self.points.contains_key(id)
-                });
+                let superseded = self.superseded_copies(repository, vm);
+                history.retain(|(id, _)| !superseded.contains(id));
                 let bases = repository.copies.values().filter(|copy| copy.vm == stream);
                 let since_ms = bases
                     .map(|copy| copy.taken_ms.saturating_sub(WAL_MARGIN_MS))

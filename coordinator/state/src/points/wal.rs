@@ -97,6 +97,15 @@ impl State {
         }))
     }
 
+    /// The copies of a log whose files a longer one in their repository has. A run leaves the
+    /// fabric only when the leader has seen that.
+    pub fn superseded_copies(&self, repository: &Repository, log: &VmKey) -> BTreeSet<PointId> {
+        let database = self.database_in(repository, log, |id| !self.verdict(id).is_suspect());
+        // Of a damaged run, the other one may have only a part.
+        let all = database.superseded().keys().filter(|id| !repository.damaged.contains(*id));
+        all.copied().filter(|id| !self.points.contains_key(id)).collect()
+    }
+
     /// The recovery windows of a database on all targets.
     pub fn offsite_windows(&self, vm: &VmKey) -> Vec<RecoveryWindow> {
         let mut windows = Vec::new();
@@ -134,24 +143,30 @@ impl State {
             let is_due = |id: &PointId| policy.queue.get(id).is_some_and(Option::is_some);
             is_due(id) && (!is_due(by) || first.is_some_and(|first| first.id == *id))
         };
+        let locked_until = |id: &PointId| self.lock_of(id, now).map(|lock| lock.until_ms);
         old.vm == new.vm
             && !self.is_unconfirmed()
             && self.missing(by) == 0
-            && self.may_remove(id, now)
-            && self.hold_of(id).is_none()
+            && !self.is_being_read(id, now)
+            && locked_until(id) <= locked_until(by)
+            && self.copy_hold(id).is_none()
             && self.jobs.restores().all(|job| job.vm.wal_archive() != old.vm)
             && !self.offsite.targets.values().flat_map(|it| it.policies.values()).any(is_next_copy)
     }
 
-    /// No data goes with these points, so their removal begins at once.
+    /// No data goes with these points, so their removal waits only for their locks.
     pub(crate) fn supersede(&mut self, runs: &[(PointId, PointId)], now: u64) -> Outcome {
         for (id, by) in runs {
             if self.may_supersede(id, by, now)
                 && let Some(Point { vm, vm_name, .. }) = self.points.remove(id)
             {
                 self.unqueue_copies(id, false);
-                let removal = PendingRemoval { vm, vm_name, at_ms: now, expired: true };
-                self.retention.removing.insert(*id, removal);
+                if let Some(lock) = self.retention.locks.remove(id) {
+                    self.retention.superseded.insert(*id, lock.until_ms);
+                } else {
+                    let removal = PendingRemoval { vm, vm_name, at_ms: now, expired: true };
+                    self.retention.removing.insert(*id, removal);
+                }
             }
         }
         Outcome::Done

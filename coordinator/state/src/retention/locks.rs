@@ -3,9 +3,10 @@
 //! The storage nodes enforce locks, and decide when they end. No clock ends a lock here: it stays until
 //! the leader has the confirmation of all nodes. A lock that the state lacks is read back from them.
 
-use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::ids::{PointId, VmGuid, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
+use super::PendingRemoval;
 use crate::{Outcome, Refusal, State, levels};
 
 /// Prevents the removal of a point before a given time.
@@ -41,6 +42,9 @@ impl State {
 
     /// Whether adopting the lock would change the state.
     pub fn lacks_lock(&self, found: &ReportedLock) -> bool {
+        if let Some(until_ms) = self.retention.superseded.get(&found.point) {
+            return *until_ms < found.until_ms;
+        }
         self.retention.has_ended(&found.point)
             || self.retention.locks.get(&found.point).is_none_or(|l| l.until_ms < found.until_ms)
     }
@@ -98,6 +102,7 @@ impl State {
                 self.retention.locks.insert(point, PointLock { by, at_ms, until_ms, revision });
             }
             self.retention.removing.remove(&point);
+            self.retention.superseded.remove(&point);
             if let Some(deleted) = self.retention.deleted.remove(&point) {
                 self.points.insert(point, deleted.point);
             }
@@ -109,6 +114,12 @@ impl State {
         for (point, until_ms) in locks {
             if self.retention.locks.get(point).is_some_and(|lock| lock.until_ms <= *until_ms) {
                 self.retention.locks.remove(point);
+            }
+            if let Some(at_ms) = self.retention.superseded.remove(point) {
+                let (guid, vm_name) = (VmGuid::from_bytes([0; 16]), "WAL".to_owned());
+                let vm = VmKey { realm: String::new(), guid, role: VmRole::Primary };
+                let removal = PendingRemoval { vm, vm_name, at_ms, expired: true };
+                self.retention.removing.insert(*point, removal);
             }
         }
         Outcome::Done

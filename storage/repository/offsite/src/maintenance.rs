@@ -96,8 +96,8 @@ impl Repository {
         let remaining =
             remaining.filter(|it| !it.roots.iter().all(|root| gone.contains(&root.name.digest)));
         report.still_locked = remaining.map(|point| point.id).collect();
-        report.removed =
-            expired.into_iter().filter(|id| !report.still_locked.contains(id)).collect();
+        let still_locked = BTreeSet::from_iter(report.still_locked.iter().copied());
+        report.removed = expired.difference(&still_locked).copied().collect();
         self.sweep(&plan.live_packs, &packs, &mut report).await?;
         self.remove_orphans().await?;
         self.prune_lookups(&report).await?;

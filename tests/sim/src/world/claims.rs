@@ -374,9 +374,14 @@ impl Claims {
     fn note_superseded(&self, ledger: &mut Ledger, change: Option<&Change>, after: &State) {
         let Some(Change::Retention(change)) = change else { return };
         let RetentionChange::Supersede { runs } = &**change else { return };
-        for (old, new) in runs.iter().filter(|it| after.retention.removing.contains_key(&it.0)) {
+        let is_replaced = |it: &&(PointId, PointId)| {
+            after.retention.has_ended(&it.0) && !after.retention.deleted.contains_key(&it.0)
+        };
+        for (old, new) in runs.iter().filter(is_replaced) {
             self.recorder.reach("a run of WAL files gave way to a longer one");
             let point = ledger.history(*old);
+            // The lock of the longer run takes over the group's promise.
+            point.lock.take_if(|it| !it.0.is_durable && after.retention.locks.contains_key(new));
             (point.superseded_by, point.is_deleted, point.deleted_ms) = (Some(*new), true, None);
             self.oracle.deleted(old.to_bytes());
         }

@@ -297,7 +297,9 @@ impl World {
             let text = format!("{} is due or listed as copied", self.claims.label(id));
             return Some(("off-site copies are made", text));
         }
-        let listed = Vec::from_iter(state.points.values().map(|point| point.id.to_bytes()));
+        let listed = state.points.values().map(|point| point.id.to_bytes());
+        let listed =
+            Vec::from_iter(listed.chain(retention.superseded.keys().map(|id| id.to_bytes())));
         let unsettled = self.oracle.unsettled(&layout.nodes, layout.replicas.into(), &listed);
         unsettled.map(|why| ("copies return to their number, and space comes back", why))
     }

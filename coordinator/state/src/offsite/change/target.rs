@@ -177,18 +177,25 @@ impl Target {
             }
             CopyUpdate::Failing(failure) => repository.failure = failure,
             CopyUpdate::Listed => repository.is_outdated = false,
-            CopyUpdate::Removed(points) => {
-                for id in points {
-                    repository.copies.remove(&id);
-                    repository.notes.remove(&id);
-                    repository.damaged.remove(&id);
-                }
+            CopyUpdate::Removed(points) => repository.forget(&points),
+            CopyUpdate::Superseded(points) => {
+                repository.forget(&points);
+                repository.superseded.extend(points);
             }
         }
     }
 }
 
 impl Repository {
+    fn forget(&mut self, points: &[PointId]) {
+        for id in points {
+            self.copies.remove(id);
+            self.notes.remove(id);
+            self.damaged.remove(id);
+            self.superseded.remove(id);
+        }
+    }
+
     fn store(&mut self, id: PointId, mut copy: OffsiteCopy) {
         if let Some(known) = self.copies.get(&id) {
             copy.sequence = known.sequence;
@@ -198,6 +205,7 @@ impl Repository {
         let locks = [self.immutable_until_ms, copy.immutable_until_ms];
         self.immutable_until_ms = locks.into_iter().filter(|ms| *ms > 0).min().unwrap_or(0);
         self.damaged.remove(&id);
+        self.superseded.remove(&id);
         let has_no_root = !copy.is_identified() && copy.manifest == ChunkId::HOLE;
         self.damaged.extend(has_no_root.then_some(id));
         self.copies.insert(id, copy);

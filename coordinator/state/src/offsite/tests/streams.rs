@@ -1,11 +1,12 @@
 //! Retention of streams and WAL files, in the fabric and on a target.
 
-use outrider_postgres::{LogEntry, SegmentRun, WalPosition};
+use outrider_postgres::{Admission, BaseBackup, LogEntry, SegmentRun, WalPosition};
 use outrider_proto::ids::{FabricId, VmGuid};
 
 use super::*;
 use crate::facts::DiskInfo;
 use crate::inventory::vms::VmReport;
+use crate::retention::locks::ReportedLock;
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -146,4 +147,85 @@ fn a_deleted_base_backup_takes_along_the_wal_that_no_other_needs() {
         assert_eq!(s.w.apply(Change::Retention(delete.into())), Outcome::Done);
         assert_eq!(s.w.state.points.of(&log).count(), files_left);
     }
+}
+
+/// Archives a segment as agent and leader do, and copies it. It ends at its number in milliseconds.
+fn archive(s: &mut Scene, segment: u64) -> PointId {
+    let log = s.vm.wal_archive();
+    let new = SegmentRun {
+        system: 1,
+        start: WalPosition { timeline: 1, lsn: segment << 24 },
+        segment_bytes: 1 << 24,
+        segments: vec![(segment, (0, 0))],
+        first_ms: segment,
+        until_ms: segment,
+        ..SegmentRun::default()
+    };
+    let Admission::Extends(open) = s.w.state.database(&log).admit(&new) else { panic!("new") };
+    let run = open
+        .iter()
+        .try_rfold(new, |run, id| s.w.state.points.get(id)?.log.as_ref()?.run()?.extended(&run));
+    let point = commit_with(s, &log, segment, run.map(LogEntry::Run));
+    store_copy(&mut s.w, s.target, point);
+    let runs = s.w.state.superseded_runs(s.w.now);
+    retain(s, RetentionChange::Supersede { runs });
+    point
+}
+
+fn base_backup(s: &mut Scene, segment: u64) -> PointId {
+    let (stream, start) = (s.vm.clone(), WalPosition { timeline: 1, lsn: segment << 24 });
+    let base = BaseBackup { system: 1, start, consistent_ms: segment, ..BaseBackup::default() };
+    let point = commit_with(s, &stream, segment, Some(LogEntry::Base(base)));
+    store_copy(&mut s.w, s.target, point);
+    point
+}
+
+fn retain(s: &mut Scene, change: RetentionChange) {
+    assert_eq!(s.w.apply(Change::Retention(change.into())), Outcome::Done);
+}
+
+/// In the fabric, then on the target.
+fn windows(s: &Scene) -> Vec<(u64, u64)> {
+    let all = [s.w.state.database(&s.vm).windows(""), s.w.state.offsite_windows(&s.vm)].concat();
+    all.iter().map(|it| (it.from_unix_ms, it.until_unix_ms)).collect()
+}
+
+/// Nothing expires, so each period of 1,400 minutes adds as much as the first.
+#[test]
+fn a_year_of_locked_held_and_copied_wal_takes_fewer_than_10_000_entries_in_each_place() {
+    let (mut s, minutes) = (scene(), 1400);
+    s.edit_group(GroupEdit { lock_for_ms: Some(366 * DAY_MS), ..GroupEdit::default() });
+    archive(&mut s, 1);
+    let (points, by) = (vec![base_backup(&mut s, 1)], String::new);
+    s.w.now += 1;
+    let until_ms = s.w.now + 400 * DAY_MS;
+    retain(&mut s, RetentionChange::Lock { points: points.clone(), by: by(), until_ms });
+    retain(&mut s, RetentionChange::Hold { points, by: by(), why: String::new() });
+    for segment in 2..=minutes {
+        s.w.now += 60_000;
+        archive(&mut s, segment);
+    }
+    let before_maintenance = s.target().repositories[""].copies.len();
+    s.update(CopyUpdate::Superseded(Vec::from_iter(s.expired())));
+    let (state, copies) = (&s.w.state, s.target().repositories[""].copies.len());
+    for entries in [state.points.len(), state.retention.locks.len(), copies] {
+        assert!(entries * 376 + before_maintenance < 10_000, "{entries}");
+    }
+    assert!(state.retention.removing.is_empty(), "no locked root record is removed");
+    assert_eq!(windows(&s), [(1, minutes); 2]);
+}
+
+#[test]
+fn a_superseded_run_keeps_its_root_record_until_its_lock_ends() {
+    let mut s = scene();
+    let [point, locked_longer, _] = [(1, 2), (2, 2), (3, 1)].map(|(segment, days)| {
+        s.edit_group(GroupEdit { lock_for_ms: Some(days * DAY_MS), ..GroupEdit::default() });
+        archive(&mut s, segment)
+    });
+    assert_eq!([point, locked_longer].map(|id| s.w.state.points.contains_key(&id)), [false, true]);
+    let until_ms = s.w.state.retention.superseded[&point];
+    let found = |until_ms| ReportedLock { point, node: "s1".into(), until_ms, left_ms: 1 };
+    assert_eq!([0, 1].map(|more| s.w.state.lacks_lock(&found(until_ms + more))), [false, true]);
+    retain(&mut s, RetentionChange::EndLocks { locks: vec![(point, until_ms)] });
+    assert_eq!(Vec::from_iter(s.w.state.retention.removing.keys()), [&point]);
 }
