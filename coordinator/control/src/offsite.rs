@@ -349,6 +349,7 @@ fn access(
         proxy: settings.proxy.clone(),
         immutable_for_ms: settings.immutable_for_ms,
         min_billed_age_ms: settings.min_billed_age_ms,
+        damaged_runs: findings::damaged_runs(cx.state.offsite.targets.get(&id), &repositories),
         suspect_objects: findings::suspect_objects(
             cx.state.offsite.targets.get(&id),
             &repositories,

@@ -219,12 +219,21 @@ impl ExternalCopy {
         self.with_conditions(self.index.list(vm)).await
     }
 
-    /// Marks the points of a database that lack packs as suspect, so that no window has them.
+    /// Finds the base backups and WAL files that lack packs, so that no window has them.
     pub async fn check_database(&mut self, vm: &str) -> Result<(), ExternalCopyError> {
-        let mut damaged = self.with_conditions(self.index.with_logs(&self.index.list(vm))).await?;
-        damaged.retain(|point| point.copies.iter().any(|copy| copy.state == "damaged"));
-        let marked = damaged.into_iter().map(|it| rpc::Point { suspicion: "damaged".into(), ..it });
-        self.index = PointIndex::new(marked.chain(self.index.list("")));
+        let CopyStorage::Target { repository, points, .. } = &self.storage else { return Ok(()) };
+        let (mut damaged, mut runs) = (Vec::new(), Vec::new());
+        for point in self.with_conditions(self.index.of_database(vm)).await? {
+            if point.copies.iter().any(|copy| copy.state == "damaged") {
+                let id: PointId = point.point_id.parse()?;
+                damaged.push(id);
+                runs.extend(point.vm_name.ends_with(WAL_SUFFIX).then(|| &points[&id].source));
+            }
+        }
+        let mut intact = Box::pin(repository.intact_files(&runs)).await?;
+        for id in damaged {
+            self.index.mark_damaged(id, intact.remove(&id).unwrap_or_default());
+        }
         Ok(())
     }
 

@@ -66,7 +66,7 @@ impl TargetWorker {
             Work::Verify(work) => {
                 let (repository, percent) = (self.open(access).await?, work.percent.min(100) as u8);
                 let report = repository.verify(percent, Backoff::any_seed()).await?;
-                report_survey(&repository, report.survey, done, reporter).await
+                report_survey(&repository, access, report.survey, done, reporter).await
             }
             Work::Retrieve(work) => Ok(TargetJobOutcome {
                 retrieved_as: self.retrieve(access, work, reporter).await?,
@@ -161,7 +161,7 @@ impl TargetWorker {
             };
         // Also after a failure: a target that refuses locks may have lost the earlier ones.
         match repository.survey().await {
-            Ok(survey) => report_survey(&repository, survey, outcome, reporter).await,
+            Ok(survey) => report_survey(&repository, access, survey, outcome, reporter).await,
             Err(error) if outcome.failure.is_empty() => Err(error.into()),
             Err(_) => Ok(outcome),
         }
@@ -209,14 +209,23 @@ fn outcome_of_copies(
 /// Reports all points and notes, and adds the findings to an outcome.
 async fn report_survey(
     repository: &Repository,
+    access: &rpc::TargetAccess,
     mut survey: Survey,
     outcome: TargetJobOutcome,
     reporter: &JobReporter,
 ) -> Result<TargetJobOutcome, TargetJobError> {
+    let mut runs = Vec::from_iter(survey.points.iter().map(|point| &point.source));
+    runs.retain(|it| access.damaged_runs.contains(&it.id.to_string()));
+    let intact = Box::pin(repository.intact_files(&runs)).await?;
     reporter.notes(&repository.notes(None).await?).await;
     reporter.copies(&survey.points.into_iter().map(stored_copy).collect::<Vec<_>>()).await;
     survey.damaged_objects.truncate(MAX_REPORTED_OBJECTS);
     let findings = rpc::TargetFindings {
+        intact_files: Vec::from_iter(
+            intact
+                .into_iter()
+                .map(|(id, indexes)| rpc::IntactFiles { point_id: id.to_string(), indexes }),
+        ),
         damaged_objects: survey.damaged_objects,
         archived_objects: survey.archived_objects,
         unreadable_objects: survey.unreadable_objects.len() as u64,

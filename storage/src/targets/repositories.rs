@@ -55,7 +55,11 @@ impl TargetWorker {
         access: &rpc::TargetAccess,
     ) -> Result<Arc<Repository>, TargetJobError> {
         let target = self.target(&access.target_id);
-        let settings = rpc::TargetAccess { suspect_objects: Vec::new(), ..access.clone() };
+        let settings = rpc::TargetAccess {
+            suspect_objects: Vec::new(),
+            damaged_runs: Vec::new(),
+            ..access.clone()
+        };
         target
             .opened
             .lock()

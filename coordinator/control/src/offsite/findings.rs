@@ -68,6 +68,16 @@ pub(super) fn suspect_objects(target: Option<&Target>, repositories: &[String]) 
     findings.flat_map(|findings| findings.damaged_objects.iter().cloned()).collect()
 }
 
+/// The damaged copies in these repositories that may still have some of their WAL files.
+pub(super) fn damaged_runs(target: Option<&Target>, repositories: &[String]) -> Vec<String> {
+    let mut runs = Vec::new();
+    for known in repositories.iter().filter_map(|id| target?.repositories.get(id)) {
+        let files = |id: &PointId| Some(known.copies.get(id)?.log.as_ref()?.run()?.segments.len());
+        runs.extend(wanted_damaged(known).filter(|id| files(id) > Some(1)));
+    }
+    runs.iter().map(ToString::to_string).collect()
+}
+
 /// Records the findings of a maintenance or a verification, by which exactly `damaged` are damaged.
 pub(super) fn record(
     target: &Target,
@@ -80,8 +90,9 @@ pub(super) fn record(
     let Some(known) = known.filter(|_| cx.state.members.level >= levels::TARGET_FINDINGS) else {
         return Vec::new();
     };
-    let (earlier, tampered_objects) =
+    let (mut earlier, tampered_objects) =
         (known.findings.clone().unwrap_or_default(), outcome.tampered_objects);
+    earlier.intact_files.clear();
     let intact: Vec<_> = known.damaged.difference(damaged).copied().collect();
     let findings = match &outcome.findings {
         Some(found) => TargetFindings {
@@ -92,6 +103,12 @@ pub(super) fn record(
             first_unreadable: found.first_unreadable.clone(),
             tampered_objects,
             unlocked_copies: unlocked_copies(target, job, outcome),
+            intact_files: found
+                .intact_files
+                .iter()
+                .filter_map(|it| Some((it.point_id.parse().ok()?, it.indexes.clone())))
+                .filter(|(id, _)| damaged.contains(id))
+                .collect(),
         },
         // The storage node runs an older release.
         None if job.kind == JobKind::Maintenance => {

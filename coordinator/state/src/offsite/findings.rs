@@ -1,7 +1,8 @@
 //! The condition of a repository's objects, as its last maintenance or verification has found it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
 use super::Repository;
@@ -21,6 +22,9 @@ pub struct TargetFindings {
     pub tampered_objects: u64,
     /// Intact copies that should be locked, and of which a pack or the root is not.
     pub unlocked_copies: u64,
+    /// For damaged runs of WAL files, the indexes of those that can be read.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub intact_files: BTreeMap<PointId, Vec<u8>>,
 }
 
 impl Repository {

@@ -44,12 +44,7 @@ impl State {
         Outcome::Done
     }
 
-    pub(crate) fn note_intact_files(
-        &mut self,
-        id: PointId,
-        missing: u64,
-        files: Vec<u8>,
-    ) -> Outcome {
+    pub fn note_intact_files(&mut self, id: PointId, missing: u64, files: Vec<u8>) -> Outcome {
         self.damage.runs.insert(id, (missing, files));
         Outcome::Done
     }

@@ -63,7 +63,11 @@ impl State {
 
     /// What the fabric has of a database, given by either of its keys, intact and trusted.
     pub fn database(&self, vm: &VmKey) -> WalArchive {
-        self.database_of(vm, |it| self.missing(&it.id) == 0 && self.suspicion(it).is_none())
+        self.database_of(vm, |it| {
+            self.missing(&it.id) == 0
+                && self.intact_files(&it.id).is_none()
+                && self.suspicion(it).is_none()
+        })
     }
 
     pub fn database_of(&self, vm: &VmKey, is_usable: impl Fn(&Point) -> bool) -> WalArchive {
@@ -74,9 +78,7 @@ impl State {
             let is_usable = is_usable(point);
             let intact = self.intact_files(&point.id);
             let intact = intact.filter(|_| !is_usable && self.suspicion(point).is_none());
-            let parts =
-                intact.into_iter().flatten().filter_map(|at| entry.run()?.part((*at).into()));
-            entries.extend(parts.map(|run| (point.id, Arc::new(LogEntry::Run(run)), true)));
+            entries.extend(parts(point.id, &entry, intact.unwrap_or_default()));
             entries.push((point.id, entry, is_usable));
         }
         WalArchive::new(entries)
@@ -91,10 +93,18 @@ impl State {
     ) -> WalArchive {
         let keys = [vm.base_backups().unwrap_or_else(|| vm.clone()), vm.wal_archive()];
         let own = repository.copies.iter().filter(|(_, it)| !it.deleted && keys.contains(&it.vm));
-        WalArchive::new(own.filter_map(|(id, copy)| {
-            let entry = copy.log.clone().or_else(|| self.points.get(id)?.log_entry())?;
-            Some((*id, entry, !repository.damaged.contains(id) && is_usable(id)))
-        }))
+        let mut entries = Vec::new();
+        for (id, copy) in own {
+            let entry = copy.log.clone().or_else(|| self.points.get(id)?.log_entry());
+            let Some(entry) = entry else { continue };
+            let is_damaged = repository.damaged.contains(id);
+            let findings = repository.findings.as_ref().filter(|_| is_damaged && is_usable(id));
+            if let Some(intact) = findings.and_then(|it| it.intact_files.get(id)) {
+                entries.extend(parts(*id, &entry, intact));
+            }
+            entries.push((*id, entry, !is_damaged && is_usable(id)));
+        }
+        WalArchive::new(entries)
     }
 
     /// The copies of a log whose files a longer one in their repository has. A run leaves the
@@ -197,4 +207,10 @@ impl State {
         };
         self.points.of(&stream).next().is_none() || self.points.of(&stream).any(needs)
     }
+}
+
+/// The intact files of a damaged run, as [`WalArchive::new`] takes them.
+fn parts(id: PointId, run: &LogEntry, intact: &[u8]) -> Vec<(PointId, Arc<LogEntry>, bool)> {
+    let parts = intact.iter().filter_map(|at| run.run()?.part((*at).into()));
+    parts.map(|part| (id, Arc::new(LogEntry::Run(part)), true)).collect()
 }

@@ -145,13 +145,14 @@ async fn prepare(
     warnings: &mut Vec<String>,
 ) -> Result<(DataFolder, RecoveryPlan), CommandError> {
     let (Moment(time), mut base) = (args.to.clone(), args.point);
+    let mut is_checked = false;
     let to_ms = time.map(|time| time.as_millisecond().cast_unsigned());
     let target = RecoveryTarget { time, keeps_archiving: args.keep_archiving };
     loop {
         let mut folder = DataFolder::check(&args.folder)
             .map_err(|it| CommandError::refused(with_causes(&it)))?;
         let query = LogQuery::Plan { to_ms, timeline: args.timeline.clone(), base };
-        let plan = match source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query).await? {
+        let plan = match source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query.clone()).await? {
             Ok(plan) => plan,
             Err(branches) if !branches.is_empty() => return Err(undecided(&branches)),
             Err(_) => return Err(outside(args, to_ms, &source.ask(LogQuery::Status).await?)),
@@ -174,6 +175,14 @@ async fn prepare(
                 continue;
             }
             Some(UnreadPart::Wal(file, at_ms)) => {
+                // The moment may need none of the damaged files, or a shorter run may have them.
+                if to_ms.is_some() && !std::mem::replace(&mut is_checked, true) {
+                    let _ = source.find_damage().await;
+                    let next = source.ask::<Result<RecoveryPlan, Vec<BranchSpan>>>(query).await;
+                    if matches!(next, Ok(Ok(next)) if next != plan) {
+                        continue;
+                    }
+                }
                 let before = match at_ms {
                     0 => "there is no commit between the base backup and it".to_owned(),
                     _ => format!("--to {} does not need it", exact_time(at_ms - 1)),

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{ChunkId, PointId};
+use outrider_proto::tree::{TreeWalk, children};
+use outrider_repository::{ReadBackend, get_one};
 
 use crate::format::Digest;
 use crate::objects::StoredObject;
 use crate::packs::PackListing;
 use crate::repository::in_parallel;
 use crate::store::PARALLEL_REQUESTS;
-use crate::{OffsiteError, PointSource, Repository};
+use crate::{OffsiteError, PackReader, PointSource, Repository};
 
 /// Each lock date costs a request, so only this many packs are asked for while none is weaker than its root.
 const LOCK_SAMPLE: usize = 1024;
@@ -60,6 +62,55 @@ impl Repository {
             *known = condition.max(*known);
         }
         Ok(best)
+    }
+
+    /// For damaged runs of WAL files, the indexes of those that can still be read.
+    ///
+    /// # Errors
+    /// [`OffsiteError`], if the target does not answer.
+    pub async fn intact_files(
+        &self,
+        runs: &[&PointSource],
+    ) -> Result<BTreeMap<PointId, Vec<u8>>, OffsiteError> {
+        let mut intact = BTreeMap::<_, Vec<u8>>::new();
+        if runs.is_empty() {
+            return Ok(intact);
+        }
+        let (packs, reader) = (self.list_packs().await?, PackReader::for_rewrite(self.clone()));
+        for run in runs {
+            let roots = self.roots_of(&[run.id]).await?;
+            let has_root = roots.values().flatten().any(|root| self.is_sound(root));
+            if !has_root || reader.load(&[run.id]).await.is_err() {
+                continue;
+            }
+            let Ok(manifest) = get_one(&reader, run.manifest).await else { continue };
+            for (index, file) in (0..=u8::MAX).zip(children(&manifest).unwrap_or_default()) {
+                if self.check_tree(&reader, &packs, file.id).await.is_some() {
+                    intact.entry(run.id).or_default().push(index);
+                }
+            }
+        }
+        Ok(intact)
+    }
+
+    /// Reads the pages of a tree, and those of its chunks that are in no sound pack.
+    async fn check_tree(
+        &self,
+        reader: &PackReader,
+        packs: &PackListing,
+        root: ChunkId,
+    ) -> Option<()> {
+        let mut walk = TreeWalk::new([root]);
+        while let Some(page) = walk.next_pages(1) {
+            let chunks = walk.visit(&reader.get(&page).await.ok()?.pop()?).ok()?;
+            let located = self.locate(&chunks).await.ok()?;
+            for (id, places) in chunks.into_iter().zip(located) {
+                if !places.iter().any(|place| self.has_sound(packs, &place.digest())) {
+                    get_one(reader, id).await.ok()?;
+                }
+            }
+        }
+        Some(())
     }
 
     async fn judge_root(

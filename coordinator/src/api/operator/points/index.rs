@@ -68,6 +68,19 @@ impl PointIndex {
         super::read_access::find(&self.state, request, doubt)
     }
 
+    /// The base backups of a database, and all runs of its log.
+    #[must_use]
+    pub fn of_database(&self, name: &str) -> Vec<rpc::Point> {
+        let keys = self.state.with_logs(Vec::from_iter(names::vms_of_points(&self.state, name)));
+        let points = keys.iter().flat_map(|key| self.state.points.of(key));
+        points.map(|point| self.points[&point.id].clone()).collect()
+    }
+
+    /// Takes a point out of the recovery windows, except for these of its WAL files.
+    pub fn mark_damaged(&mut self, id: PointId, intact_files: Vec<u8>) {
+        let _ = self.state.note_intact_files(id, 0, intact_files);
+    }
+
     /// These points with the log of their base backups, and without superseded runs of WAL files.
     #[must_use]
     pub fn with_logs(&self, points: &[rpc::Point]) -> Vec<rpc::Point> {

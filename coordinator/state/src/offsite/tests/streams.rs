@@ -229,3 +229,19 @@ fn a_superseded_run_keeps_its_root_record_until_its_lock_ends() {
     retain(&mut s, RetentionChange::EndLocks { locks: vec![(point, until_ms)] });
     assert_eq!(Vec::from_iter(s.w.state.retention.removing.keys()), [&point]);
 }
+
+#[test]
+fn a_target_shows_and_keeps_the_intact_files_of_a_damaged_run() {
+    let mut s = scene();
+    base_backup(&mut s, 1);
+    let runs = Vec::from_iter((1..=100).map(|segment| archive(&mut s, segment)));
+    // A short run is left that has the first files, too.
+    s.update(CopyUpdate::Removed(runs[4..99].to_vec()));
+    s.update(CopyUpdate::Damaged(vec![runs[99]]));
+    assert_eq!(windows(&s), [(1, 100), (1, 4)]);
+    let intact_files = [(runs[99], (0..100).filter(|index| *index != 60).collect())].into();
+    s.update(CopyUpdate::Findings(TargetFindings { intact_files, ..TargetFindings::default() }));
+    retain(&mut s, RetentionChange::Removed { points: vec![runs[99]] });
+    assert_eq!(windows(&s), [(1, 60)]);
+    assert!(!s.expired().contains(&runs[99]));
+}
