@@ -158,10 +158,13 @@ fn an_operator_chooses_for_the_time_in_which_two_servers_ran() {
     assert_eq!(s.archive().fetch(WalFile::History(2), 10), Ok(FetchAnswer::End));
     assert_eq!(s.archive().plan_from(None, None, Some("2")).map(|plan| plan.to_ms), Ok(80));
     let production = s.write(&production, 1);
-    assert_eq!((s.windows(), s.replayed(None)), (vec![(10, 37), (81, 90)], vec![20, 30, 50, 90]));
+    assert_eq!(s.windows(), [(10, 37), (81, 90)]);
+    assert_eq!(s.replayed(Some(90)), [20, 30, 50, 90]);
+    assert_eq!(s.choices(None, None), ["1", "2"], "the copy may still run");
     assert!(matches!(s.fault(), Some(ArchiveFault::Fork { followed: 1, .. })));
-    s.base(&production);
-    assert_eq!(s.fault(), None);
+    let production = s.base(&production);
+    s.write(&production, 1);
+    assert_eq!((s.fault(), s.replayed(None)), (None, vec![110]));
 }
 
 #[test]

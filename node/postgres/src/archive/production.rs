@@ -148,7 +148,7 @@ impl WalArchive {
     }
 
     /// Whether a branch may be production instead of `first`: it was in use since the last base
-    /// backup of that one, which has not worked all through and beyond its time.
+    /// backup of that one, and has committed beside it, or outlasted it, or run while it was down.
     fn contests(&self, at: usize, first: usize, lives: &[RangeInclusive<u64>]) -> bool {
         let (other, own, life) = (&self.branches[at], &self.branches[first], &lives[at]);
         let base_ms = |at| self.base_for(at, u64::MAX).map_or(0, |it| it.backup.consistent_ms);
@@ -157,6 +157,7 @@ impl WalArchive {
             && !life.is_empty()
             && used_ms > base_ms(first)
             && (other.active_until_ms() > own.last_commit_ms().max(own.began_ms)
+                || other.last_commit_ms() > own.began_ms
                 || own.pauses.iter().any(|pause| interrupts(life, *pause)))
     }
 

@@ -33,6 +33,8 @@ async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
     assert_eq!(database.count_at(&format!("'{moment}' --timeline 2")), "300|t");
     database.sh("prepare copy --to latest --keep-archiving; export PGPORT=5433; open copy; work");
     database.site.fails(&format!("{RECOVER} --to latest none"), "timeline 3 has");
+    database.sh("work");
+    database.site.fails(&format!("{RECOVER} --to latest none"), "timeline 3 has");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -233,6 +233,17 @@ async fn each_moment_in_a_window_recovers_the_rows_that_were_committed_by_then()
             story.play(event).await;
             story.settle().await;
         }
+        // While a copy has committed since the last base backup, an operator has to choose.
+        let is_base = |it: &Event| matches!(it, BaseBackup | Expiry | ReplacementCalledOff);
+        if events
+            .into_iter()
+            .rev()
+            .take_while(|it| !is_base(it))
+            .any(|it| matches!(it, PromotedCopy))
+        {
+            story.play(BaseBackup).await;
+            story.settle().await;
+        }
         story.check();
     }
 }
