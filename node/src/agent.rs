@@ -232,6 +232,7 @@ pub async fn run(
     let (sources, leader_timeout) = (agent.streams.clone(), agent.config.jobs.coordinator_wait);
     let watch = ArchiveWatch::load(&agent.config.state_dir());
     StreamServer {
+        stalls: parking_lot::Mutex::default(),
         open_run: parking_lot::Mutex::default(),
         sources,
         leader,

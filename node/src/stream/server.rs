@@ -43,6 +43,8 @@ pub(crate) struct StreamServer {
     pub(crate) leader_timeout: Duration,
     pub(crate) agent: Arc<Agent>,
     pub(crate) watch: ArchiveWatch,
+    /// What was last reported for each stream.
+    pub(crate) stalls: Mutex<HashMap<String, String>>,
     /// The run that was read last, for a few seconds: the next file needs no new connection.
     pub(crate) open_run: Mutex<Option<(OpenPoint, Option<StreamManifest>)>>,
 }
@@ -77,19 +79,22 @@ impl StreamServer {
     }
 
     async fn report_stalls(&self) {
-        let mut reported = HashMap::new();
         loop {
             sleep(watch::POLL_INTERVAL).await;
             *self.open_run.lock() = None;
             for (name, why) in self.watch.poll().await {
-                let request =
-                    rpc::OpenStreamRequest { stalled: Some(why.clone()), ..Default::default() };
-                // Coordinators that were recovered may have forgotten a stall.
-                let is_news = !why.is_empty() || reported.get(&name) != Some(&why);
-                if is_news && self.open(&name, request).await.is_ok() {
-                    reported.insert(name, why);
-                }
+                self.report_stall(name, why).await;
             }
+        }
+    }
+
+    /// An empty `why` ends a stall.
+    async fn report_stall(&self, name: String, why: String) {
+        let request = rpc::OpenStreamRequest { stalled: Some(why.clone()), ..Default::default() };
+        // Coordinators that were recovered may have forgotten a stall.
+        let is_news = !why.is_empty() || self.stalls.lock().get(&name) != Some(&why);
+        if is_news && self.open(&name, request).await.is_ok() {
+            self.stalls.lock().insert(name, why);
         }
     }
 
@@ -129,8 +134,9 @@ impl StreamServer {
                     }
                 };
                 let stored = Box::pin(self.back_up(&name, &wal_file, &source, input)).await;
-                if stored.is_ok() {
+                if stored.is_ok() && source.server.is_some() {
                     self.watch.archived(&name, source).await;
+                    Box::pin(self.report_stall(name, String::new())).await;
                 }
                 write_message(&mut to, stored).await
             }
