@@ -52,9 +52,13 @@ export function recoverDatabase(/** @type {Api.Vm} */ { name, host, recovery, co
   const time = h("input", { type: "datetime-local", name: "moment", step: 1 });
   const replaces = h("input", { type: "checkbox", name: "replaces" });
   const commands = () => {
-    const at = time.value ? new Date(time.value) : null;
-    if (at && !windows.some((one) => one.from_unix_ms <= at.getTime() && at.getTime() <= one.until_unix_ms))
-      return badge("bad", t("database.outside"));
+    const second = new Date(time.value).getTime();
+    const isInside = windows.some((one) => one.from_unix_ms <= second && second <= one.until_unix_ms);
+    // The field has whole seconds, and a window may lie between two of them.
+    const short = windows.find((one) => second < one.from_unix_ms && one.until_unix_ms < second + 1000);
+    const moment = isInside ? second : short?.until_unix_ms;
+    if (time.value && !moment) return badge("bad", t("database.outside"));
+    const at = moment ? new Date(moment) : null;
     const recover = `outrider postgres recover --name ${name.replace(/\.wal$/, "")} --to ${at?.toISOString() ?? "latest"}${replaces.checked ? " --keep-archiving" : ""} ~/recovered`;
     return [
       host.startsWith("guest:") ? t("database.run") : t("database.runAsOperator"),
