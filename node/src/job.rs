@@ -114,11 +114,21 @@ pub(crate) struct JobOutcome {
 
 /// Sent when it is dropped: a commit holds even if the lease ends while the job is being finished.
 #[derive(Debug, Default)]
-pub(crate) struct DeferredAnswer(pub(crate) Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>);
+pub(crate) struct DeferredAnswer {
+    pub(crate) answer: Option<(oneshot::Sender<StreamAnswer>, StreamAnswer)>,
+    /// Holds the next stream back if the answer was sent early.
+    pub(crate) finishing: Option<tokio::sync::OwnedRwLockReadGuard<()>>,
+}
 
 impl Drop for DeferredAnswer {
     fn drop(&mut self) {
-        if let Some((sender, answer)) = self.0.take() {
+        self.send();
+    }
+}
+
+impl DeferredAnswer {
+    pub(crate) fn send(&mut self) {
+        if let Some((sender, answer)) = self.answer.take() {
             // The program may be gone.
             let _ = sender.send(answer);
         }

@@ -19,6 +19,7 @@ mod socket;
 pub(crate) mod upload;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::OpenStreamReply;
 use outrider_proto::source::check_stream_name;
 use serde::Deserialize;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, RwLock, oneshot};
 
 pub use self::protocol::{Failure, StoredStream};
 pub use self::socket::DEFAULT_SOCKET;
@@ -106,6 +107,8 @@ pub struct StreamSources {
     pub(crate) configured: BTreeMap<String, StreamConfig>,
     /// By the id of their job. Locked while a job is created, because its lease may arrive before its id.
     pub(crate) pushed: Mutex<HashMap<String, PushedStream>>,
+    /// Shared by the jobs that have answered their senders, and still occupy their streams.
+    pub(crate) finishing: Arc<RwLock<()>>,
 }
 
 impl StreamSources {
@@ -119,6 +122,7 @@ impl StreamSources {
         (wal_file, entry, id): (&str, Option<LogEntry>, Option<DiskId>),
         input: StreamInput,
     ) -> Result<(String, oneshot::Receiver<StreamAnswer>), (E, StreamInput)> {
+        drop(self.finishing.write().await);
         let mut pushed = self.pushed.lock().await;
         let reply = match open.await {
             Ok(reply) => reply,

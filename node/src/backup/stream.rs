@@ -1,5 +1,6 @@
 //! The backup of a stream. It has no checkpoint and no base, and an interrupted attempt starts over.
 
+use futures::FutureExt;
 use outrider_postgres::{BaseScanner, LogEntry, WalPosition};
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
@@ -28,6 +29,7 @@ pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
         hooks::after(context, message, vm, work, &mut outcome).await;
         return outcome;
     };
+    let is_wal = wal_file.is_some();
     let result = Box::pin(store(attempt, input, wal_file)).await;
     let (job_id, point_id, stats) =
         (message.job_id.clone(), work.point_id.clone(), stats.snapshot());
@@ -45,7 +47,16 @@ pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
     };
     // Only the sender can try again.
     let result = result.map_err(|error| error.restated(false));
-    JobOutcome { sender: DeferredAnswer(Some((answer, reply))), ..outcome(result) }
+    let mut sender = DeferredAnswer { answer: Some((answer, reply)), finishing: None };
+    // A committed file is durable, so its server need not wait for the end of the job.
+    if is_wal
+        && result.is_ok()
+        && let Ok(guard) = context.streams.finishing.clone().try_read_owned()
+    {
+        sender.send();
+        sender.finishing = Some(guard);
+    }
+    JobOutcome { sender, ..outcome(result) }
 }
 
 fn outcome(result: Result<(), JobError>) -> JobOutcome {
@@ -81,8 +92,7 @@ async fn store(
     let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
     context.phase("running");
     let taken_unix_ms = context.clock.unix_millis();
-    let mut upload = StreamUpload::new(&*context.store, &context.sealer, &context.pool, stats);
-    upload.has_fixed_chunks = wal_file.is_some();
+    let upload = StreamUpload::new(&*context.store, &context.sealer, &context.pool, stats);
     let (mut head, mut size, mut hash) = (None, 0, blake3::Hasher::new());
     let mut base = Box::<BaseScanner>::default();
     let mut inspect = |chunk: &[u8]| {
@@ -94,8 +104,11 @@ async fn store(
             None => base.feed(chunk),
         }
     };
-    let (tree, longer) =
-        tokio::join!(upload.run(input, &mut inspect), longer_run(context, wal_file.as_ref()));
+    let sending = match wal_file {
+        Some(_) => upload.run_fixed(input, &mut inspect).boxed(),
+        None => upload.run(input, &mut inspect).boxed(),
+    };
+    let (tree, longer) = tokio::join!(sending, longer_run(context, wal_file.as_ref()));
     let tree = tree?;
     JobCounters::set(&stats.disk_bytes, size);
     JobCounters::set(&stats.changed_bytes, size);

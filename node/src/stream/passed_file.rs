@@ -2,12 +2,11 @@
 //! into the socket and out of it, and gives the agent no access that the program lacks.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use outrider_process::runtime::blocking;
-use outrider_proto::seal::is_zero;
 
 use super::upload::MAX_CHUNK_BYTES;
 use super::{StreamError, StreamInput};
@@ -37,21 +36,15 @@ pub(super) fn input(file: File, name: String, scanned: ScannedFile) -> StreamInp
     futures::stream::try_unfold((file, 0, None), next).map(move |it| it.map_err(&failed)).boxed()
 }
 
-/// Continues a new file of `size` bytes. Zeros take no space.
-pub(super) async fn write(file: &File, size: u64, chunks: Vec<Bytes>) -> io::Result<()> {
-    let mut file = file.try_clone()?;
-    let written = blocking::spawn(move || {
+/// Gives an empty file its length.
+pub(super) async fn extend(file: File, size: u64) -> io::Result<File> {
+    let extended = blocking::spawn(move || {
         file.set_len(size)?;
         // The kernel's own files ignore that, and may heed who writes to them.
-        if file.metadata()?.len() != size {
-            return Err(io::Error::from(io::ErrorKind::InvalidInput));
-        }
-        chunks.iter().try_for_each(|chunk| match is_zero(chunk) {
-            true => file.seek_relative(chunk.len() as i64),
-            false => file.write_all(chunk),
-        })
+        let is_regular = file.metadata()?.len() == size;
+        is_regular.then_some(file).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))
     });
-    written.await.map_err(io::Error::other)?
+    extended.await.map_err(io::Error::other)?
 }
 
 #[cfg(target_os = "linux")]

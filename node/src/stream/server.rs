@@ -16,7 +16,7 @@ use outrider_proto::ids::{PointId, WriterId};
 use outrider_proto::manifest::StreamManifest;
 use outrider_proto::rpc::streams_client::StreamsClient;
 use outrider_proto::{error_code, rpc};
-use outrider_repository::{OpenPoint, stream_chunks};
+use outrider_repository::{OpenPoint, read_stream_into, stream_chunks};
 use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
@@ -312,23 +312,24 @@ impl StreamServer {
                 Failure::new(format!("recovery point {} holds no such stream", point.id))
             })?;
         let backend = point.backend();
-        let mut batches = stream_chunks(&*backend, &point.sealer, &stream);
-        let mut ready = Some(Vec::<Bytes>::new());
-        while let Some(chunks) = ready {
-            let writing = async {
-                if let Some(file) = &file {
-                    return passed_file::write(file, stream.size, chunks).await;
-                }
-                for chunk in chunks {
-                    write_frames(to, &chunk).await?;
-                }
-                io::Result::Ok(())
-            };
-            // An error must not interrupt a frame.
-            let (next, written) = tokio::join!(batches.try_next(), writing);
-            ready = written.map_err(Failure::of).and(next.map_err(Failure::of))?;
+        if let Some(file) = file {
+            let file = passed_file::extend(file, stream.size).await.map_err(Failure::of)?;
+            read_stream_into(&*backend, &point.sealer, &stream, file).await.map_err(Failure::of)?;
+        } else {
+            let mut batches = stream_chunks(&*backend, &point.sealer, &stream);
+            let mut ready = Some(Vec::<Bytes>::new());
+            while let Some(chunks) = ready {
+                let writing = async {
+                    for chunk in chunks {
+                        write_frames(to, &chunk).await?;
+                    }
+                    io::Result::Ok(())
+                };
+                // An error must not interrupt a frame.
+                let (next, written) = tokio::join!(batches.try_next(), writing);
+                ready = written.map_err(Failure::of).and(next.map_err(Failure::of))?;
+            }
         }
-        drop(batches);
         let id = point.id.to_string();
         *self.open_run.lock() = (!request.wal_file.is_empty()).then_some((point, files));
         Ok(Some(id))

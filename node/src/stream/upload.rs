@@ -35,6 +35,9 @@ const BLOCK_BYTES: usize = 4 << 20;
 const BLOCKS_PER_BARRIER: usize = 8;
 const MAX_BLOCKS: usize = 2 * BLOCKS_PER_BARRIER;
 const BLOCKS_IN_PROGRESS: usize = 6;
+/// Few enough that their memory is used again while it is in the processor's cache.
+const PIECES_IN_PROGRESS: usize = 4;
+const PIECES_PER_BARRIER: usize = 64;
 const MAX_RESEND_ROUNDS: u32 = 20;
 const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -47,8 +50,8 @@ pub(crate) struct StreamUpload<'a> {
     unconfirmed: Mutex<HashMap<ChunkId, Bytes>>,
     /// The last pages of the tree. They share the barrier of the manifest.
     last_pages: Mutex<Vec<Record>>,
-    /// For data that never comes again at another offset: each piece of the input is a chunk.
-    pub(crate) has_fixed_chunks: bool,
+    /// What [`Self::run_fixed`] has sent since the last barrier.
+    sealed: Mutex<Vec<Record>>,
 }
 
 struct SentBlock {
@@ -72,7 +75,7 @@ impl<'a> StreamUpload<'a> {
             stats,
             unconfirmed: Mutex::default(),
             last_pages: Mutex::default(),
-            has_fixed_chunks: false,
+            sealed: Mutex::default(),
         }
     }
 
@@ -100,6 +103,54 @@ impl<'a> StreamUpload<'a> {
         Ok(tokio::try_join!(self.cut(input, inspect, cut), sending, self.build_tree(to_confirm))?.2)
     }
 
+    /// Like [`Self::run`], for data that never comes again: each piece of the input is a chunk, and
+    /// storage is not asked for it.
+    pub(crate) async fn run_fixed(
+        &self,
+        mut input: StreamInput,
+        inspect: &mut (dyn FnMut(&[u8]) + Send),
+    ) -> Result<Layer, JobError> {
+        let mut tree = StreamTreeBuilder::new(self.sealer.clone());
+        let (mut last, mut last_id) = (None, ChunkId::HOLE);
+        loop {
+            let send = |piece: Bytes| {
+                JobCounters::add(&self.stats.read_bytes, piece.len() as u64);
+                inspect(&piece);
+                let is_repeated = last.replace(piece.clone()).as_ref() == Some(&piece);
+                self.send_piece(piece, is_repeated).boxed()
+            };
+            let pieces = input.by_ref().take(PIECES_PER_BARRIER).err_into::<JobError>();
+            let sending = pieces.map_ok(send).try_buffered(PIECES_IN_PROGRESS);
+            let sent = sending.try_collect::<Vec<_>>().boxed().await?;
+            for id in &sent {
+                last_id = id.unwrap_or(last_id);
+                tree.push(last_id)?;
+            }
+            if sent.len() < PIECES_PER_BARRIER {
+                return self.finish(tree);
+            }
+            self.confirm(tree.take_pages()).await?;
+        }
+    }
+
+    async fn send_piece(
+        &self,
+        piece: Bytes,
+        is_repeated: bool,
+    ) -> Result<Option<ChunkId>, JobError> {
+        if is_repeated {
+            JobCounters::add(&self.stats.known_bytes, piece.len() as u64);
+            return Ok(None);
+        }
+        let sealer = self.sealer.clone();
+        let seal = move || sealer.seal(Kind::Data, sealer.chunk_id(&piece), &[], &piece);
+        let record = self.pool.run(seal).await??;
+        JobCounters::add(&self.stats.chunks_new, 1);
+        self.sealed.lock().push(record.clone());
+        let id = record.id();
+        self.put(vec![record]).await.map(|()| Some(id))
+    }
+
     async fn cut(
         &self,
         mut input: StreamInput,
@@ -113,17 +164,6 @@ impl<'a> StreamUpload<'a> {
             (Arc::new(Semaphore::new(MAX_BLOCKS)), Bytes::new(), false);
         while !has_ended {
             let memory = memory.clone().acquire_owned().await.expect("it is never closed");
-            if self.has_fixed_chunks {
-                let pieces = input.by_ref().take(BLOCK_BYTES / MAX_CHUNK_BYTES);
-                let chunks: Vec<Bytes> = pieces.try_collect().await?;
-                has_ended = chunks.len() < BLOCK_BYTES / MAX_CHUNK_BYTES;
-                for chunk in &chunks {
-                    JobCounters::add(&self.stats.read_bytes, chunk.len() as u64);
-                    inspect(chunk);
-                }
-                let _ = blocks.send((chunks, memory)).await;
-                continue;
-            }
             let mut block = BytesMut::with_capacity(BLOCK_BYTES + MAX_CHUNK_BYTES);
             block.extend_from_slice(&rest);
             while block.len() < BLOCK_BYTES && !has_ended {
@@ -193,6 +233,10 @@ impl<'a> StreamUpload<'a> {
                     .for_each(|id| _ = unconfirmed.remove(&id));
             }
         }
+        self.finish(tree)
+    }
+
+    fn finish(&self, mut tree: StreamTreeBuilder) -> Result<Layer, JobError> {
         let root = tree.finish()?.ok_or(StreamError::Empty)?;
         *self.last_pages.lock() = tree.take_pages();
         Ok(root)
@@ -201,9 +245,14 @@ impl<'a> StreamUpload<'a> {
     /// Stores pages, and makes them durable with all chunks that were sent before.
     pub(crate) async fn confirm(&self, pages: Vec<Record>) -> Result<(), JobError> {
         let pages = [std::mem::take(&mut *self.last_pages.lock()), pages].concat();
-        let ids: Vec<ChunkId> = pages.iter().map(Record::id).collect();
-        let (lacking, mut new) = (self.store.lacking(&ids, &[]).await?, pages.clone());
-        new.retain(|page| lacking.contains(&page.id()));
+        let (mut sent, mut new) = (std::mem::take(&mut *self.sealed.lock()), pages.clone());
+        // The pages above chunks that were sent unasked are as new as those.
+        if sent.is_empty() {
+            let ids: Vec<ChunkId> = pages.iter().map(Record::id).collect();
+            let lacking = self.store.lacking(&ids, &[]).await?;
+            new.retain(|page| lacking.contains(&page.id()));
+        }
+        sent.extend(pages);
         self.put(new).await?;
         for round in 0..MAX_RESEND_ROUNDS {
             let lost = match self.store.barrier().await {
@@ -214,9 +263,9 @@ impl<'a> StreamUpload<'a> {
             tokio::time::sleep(ROUND_BACKOFF * round).await;
             for id in lost {
                 let chunk = self.unconfirmed.lock().get(&id).cloned();
-                let records = match (chunk, pages.iter().find(|page| page.id() == id)) {
+                let records = match (chunk, sent.iter().find(|record| record.id() == id)) {
                     (Some(chunk), _) => self.seal(vec![(id, chunk)]).await?,
-                    (_, Some(page)) => vec![page.clone()],
+                    (_, Some(record)) => vec![record.clone()],
                     _ => return Err(PipelineError::KeepsLosing { rounds: round + 1 }.into()),
                 };
                 self.put(records).await?;

@@ -27,4 +27,4 @@ pub use copy::{CopyError, CopyStats, copy_point};
 pub use lost::{FallbackBackend, get_chunks};
 pub use point::{OpenPoint, PointError, missing_records};
 pub use salvage::{LostRange, Salvage};
-pub use stream::{StreamReadError, read_stream, stream_chunks};
+pub use stream::{StreamReadError, read_stream, read_stream_into, stream_chunks};

@@ -1,17 +1,20 @@
 //! Reads the stream of a recovery point from its beginning to its end.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom, Write};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use futures::stream::BoxStream;
+use futures::stream::{BoxStream, FuturesOrdered};
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::StreamManifest;
 use outrider_proto::record::Record;
-use outrider_proto::seal::{SealError, Sealer};
+use outrider_proto::seal::{SealError, Sealer, is_zero};
 use outrider_proto::tree::{PageError, open_page};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::{BackendError, ReadBackend, get_one};
@@ -57,6 +60,68 @@ pub async fn read_stream(
         ready = tokio::try_join!(batches.try_next(), writing)?.0;
     }
     Ok(output.flush().await?)
+}
+
+/// Like [`read_stream`], into a file of zeros that has the stream's length. Each chunk is written
+/// while it is in the processor's cache, and zeros take no space.
+///
+/// # Errors
+/// [`StreamReadError`]; the file then lacks any part of the stream.
+pub async fn read_stream_into(
+    backend: &dyn ReadBackend,
+    sealer: &Sealer,
+    stream: &StreamManifest,
+    file: File,
+) -> Result<(), StreamReadError> {
+    let (file, expected) = (Arc::new(Mutex::new(file)), stream.size);
+    let (mut pending, mut found) = (vec![(stream.tree.root_level, stream.tree.root)], 0);
+    while !pending.is_empty() {
+        let ids = next_chunks(backend, sealer, &mut pending).await?;
+        let runs = ids.chunk_by(ChunkId::eq).map(|run| (run[0], run.len() as u64));
+        let (distinct, counts): (Vec<_>, Vec<_>) = runs.unzip();
+        let mut requests: FuturesOrdered<_> =
+            distinct.chunks(CHUNKS_PER_REQUEST).map(|ids| backend.get(ids)).collect();
+        let (mut runs, mut writers) = (distinct.clone().into_iter().zip(counts), Vec::new());
+        while let Some(records) = requests.try_next().await? {
+            let mut placed = Vec::new();
+            for (record, (id, count)) in records.into_iter().zip(&mut runs) {
+                if record.id() != id {
+                    return Err(SealError::WrongContent { id }.into());
+                }
+                let offset = found;
+                found += count * u64::from(record.header().plain_len);
+                placed.push((record, offset, count));
+            }
+            let (sealer, file) = (sealer.clone(), Arc::clone(&file));
+            writers.push(blocking::spawn(move || write_chunks(&sealer, &placed, &file)));
+        }
+        for writer in writers {
+            writer.await.map_err(io::Error::other)??;
+        }
+    }
+    (found == expected).then_some(()).ok_or(StreamReadError::Length { found, expected })
+}
+
+/// Each record comes with its offset, and how often it is there in a row.
+fn write_chunks(
+    sealer: &Sealer,
+    placed: &[(Record, u64, u64)],
+    file: &Mutex<File>,
+) -> Result<(), StreamReadError> {
+    let mut chunk = Vec::new();
+    for (record, offset, count) in placed {
+        if chunk.len() == record.header().plain_len as usize {
+            sealer.open_into(record, &mut chunk)?;
+        } else {
+            chunk = sealer.open(record)?;
+        }
+        if !is_zero(&chunk) {
+            let mut file = file.lock();
+            file.seek(SeekFrom::Start(*offset))?;
+            (0..*count).try_for_each(|_| file.write_all(&chunk))?;
+        }
+    }
+    Ok(())
 }
 
 /// The checked chunks of a stream, in batches that are fetched together.

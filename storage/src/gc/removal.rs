@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use outrider_format::entry::{Name, Provenance};
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
@@ -64,14 +65,17 @@ impl RootRemover {
     /// Removes the points of these removal records. Returns which points were removed, and why
     /// others were not.
     pub async fn remove(&self, records: Vec<Bytes>) -> rpc::RemovedRoots {
-        let mut answer = rpc::RemovedRoots::default();
-        for bytes in records {
+        let remove = |bytes: Bytes| async move {
             let read = Record::decode(bytes)
                 .and_then(|record| Removal::decode(record.clear()).map(|r| (r.point, record)));
-            let (point, removed) = match read {
+            match read {
                 Ok((point, record)) => (Some(point), self.replace(point, record).await),
                 Err(error) => (None, Err(error.into())),
-            };
+            }
+        };
+        let mut answer = rpc::RemovedRoots::default();
+        // Together, so that they share their flushes.
+        for (point, removed) in join_all(records.into_iter().map(remove)).await {
             let point_id = point.map(|point| point.to_string()).unwrap_or_default();
             match removed {
                 Ok(()) => answer.point_ids.push(point_id),
