@@ -12,6 +12,7 @@
 //! | [`ntfs`], [`fat`], [`exfat`], [`ext`], [`xfs`], [`btrfs`] | the supported file systems |
 //! | [`lvm`] | logical volumes, which may span several disks |
 //! | [`resolve`] | a path with its symbolic links |
+//! | [`xattr`] | extended attributes and POSIX ACLs |
 //! | [`swap`] | the header of a Linux swap area |
 //! | [`page_files`] | finds the bytes of page and swap files, or reports why they are uncertain |
 //!
@@ -42,6 +43,7 @@ pub mod resolve;
 mod security;
 pub mod swap;
 mod window;
+pub mod xattr;
 pub mod xfs;
 
 pub use disk::{GuestDisk, Volume};

@@ -4,13 +4,16 @@
 //! resolved below an open directory handle (`cap-std`). A file is written under a temporary name
 //! and renamed when it is complete. An interrupted restore can therefore simply be run again.
 
-use std::fs::FileTimes;
+use std::borrow::Borrow;
+use std::collections::HashSet;
+use std::fs::{File, FileTimes};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
 use cap_std::fs::{Dir, Metadata, OpenOptions};
+use outrider_disk::guest::xattr::ExtendedAttributes;
 use outrider_disk::guest::{GuestTime, Name, SecurityDescriptor, Stat};
 
 use crate::content::{Content, Part};
@@ -18,7 +21,7 @@ use crate::error::ContentError;
 use crate::names::{NameRules, TEMPORARY_PREFIX};
 use crate::system;
 use crate::times::{is_same, system_time};
-use crate::transfer::{FileOutcome, Target, TargetError};
+use crate::transfer::{Acl, FileOutcome, Target, TargetError};
 
 /// Options for restored files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +29,8 @@ pub struct Options {
     /// Replace existing files. Without this option, an existing file of the same size and time
     /// counts as restored, and any other existing file is reported as a problem.
     pub overwrite: bool,
-    /// Apply the guest's user and group ids, and with them the setuid and setgid bits. Needs root.
+    /// Apply the guest's user and group ids, and with them the setuid and setgid bits, POSIX ACLs
+    /// and extended attributes. Needs root.
     pub owners: bool,
     /// Let files inherit the permissions of the folder, although it could hold their NTFS ACLs.
     pub no_acls: bool,
@@ -37,6 +41,10 @@ pub struct Folder {
     dir: Dir,
     options: Options,
     keeps_acls: bool,
+    /// Whether the first name of each path stands for this folder.
+    is_restored: bool,
+    /// Folders with something else in their place. A link there leads to unrelated files.
+    displaced: HashSet<PathBuf>,
     /// Files that were restored without their ACL, with the reason.
     problems: Vec<(Vec<u8>, String)>,
     /// Prefix of the temporary names of incomplete files.
@@ -52,7 +60,7 @@ struct Directory {
     mode: Option<u16>,
     owner: Option<(u32, u32)>,
     modified: Option<GuestTime>,
-    acl: Option<SecurityDescriptor>,
+    acl: Option<Acl>,
 }
 
 impl Folder {
@@ -74,6 +82,23 @@ impl Folder {
         Ok(Self::of(root.open_dir(Path::new(".").join(below))?, options))
     }
 
+    /// Makes it the one folder that is restored, instead of the parent of that.
+    #[must_use]
+    pub fn into_restored_folder(self) -> Self {
+        Self { is_restored: true, ..self }
+    }
+
+    fn path(&self, path: &[u8]) -> Result<PathBuf, TargetError> {
+        let path = system::path(match self.is_restored {
+            true => path.splitn(2, |it| *it == b'/').nth(1).unwrap_or(b"."),
+            false => path,
+        });
+        if path.ancestors().skip(1).any(|folder| self.displaced.contains(folder)) {
+            return Err(TargetError::This("something else is in the place of its folder".into()));
+        }
+        Ok(path)
+    }
+
     fn of(dir: Dir, options: Options) -> Self {
         let run = RandomState::new().build_hasher().finish();
         let unfinished = format!("{TEMPORARY_PREFIX}{run:016x}-");
@@ -82,6 +107,8 @@ impl Folder {
             dir,
             options,
             keeps_acls,
+            is_restored: false,
+            displaced: HashSet::new(),
             problems: Vec::new(),
             unfinished,
             count: 0,
@@ -136,7 +163,7 @@ impl Folder {
         part: &Path,
         path: &Path,
         stat: &Stat,
-        acl: Option<SecurityDescriptor>,
+        acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<(), TargetError> {
         let mut options = OpenOptions::new();
@@ -162,9 +189,12 @@ impl Folder {
             let times = FileTimes::new().set_modified(modified);
             file.set_times(times).map_err(refused("set its time"))?;
         }
+        if let Some(Acl::Posix(all)) = &acl {
+            self.set_attributes(Ok(&file), path, all);
+        }
         system::settle_file(&file).map_err(refused("write it"))?;
         drop(file);
-        if let Some(acl) = acl {
+        if let Some(Acl::Ntfs(acl)) = acl {
             self.set_acl(part, path, &acl);
         }
         self.dir.rename(part, &self.dir, path).map_err(refused("give it its name"))
@@ -176,6 +206,18 @@ impl Folder {
             let why = format!(
                 "it has the permissions of its folder, because its own were refused: {error}"
             );
+            self.problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
+        }
+    }
+
+    fn set_attributes(
+        &mut self,
+        file: io::Result<impl Borrow<File>>,
+        path: &Path,
+        all: &ExtendedAttributes,
+    ) {
+        if let Err(error) = file.and_then(|file| system::set_attributes(file.borrow(), all)) {
+            let why = format!("it lacks a POSIX ACL or an extended attribute: {error}");
             self.problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
         }
     }
@@ -210,20 +252,22 @@ impl Target for Folder {
         self.keeps_acls
     }
 
-    fn directory(
-        &mut self,
-        path: &[u8],
-        stat: &Stat,
-        acl: Option<SecurityDescriptor>,
-    ) -> Result<(), TargetError> {
-        let path = system::path(path);
+    fn keeps_attributes(&self) -> bool {
+        cfg!(unix) && self.options.owners
+    }
+
+    fn directory(&mut self, path: &[u8], stat: &Stat, acl: Option<Acl>) -> Result<(), TargetError> {
+        let path = self.path(path)?;
         let there = self.there(&path)?;
         // Who may enter an existing folder changes only on request.
-        let acl = acl.filter(|_| there.is_none() || self.options.overwrite);
+        // A POSIX ACL belongs to the mode, which is always set.
+        let acl = acl
+            .filter(|it| matches!(it, Acl::Posix(_)) || there.is_none() || self.options.overwrite);
         match there {
             None => self.dir.create_dir(&path).map_err(refused("create it"))?,
             Some(there) if there.is_dir() => self.clean(&path),
             Some(_) => {
+                self.displaced.insert(path);
                 return Err(TargetError::This(
                     "something else of this name is in its place".into(),
                 ));
@@ -238,10 +282,10 @@ impl Target for Folder {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        acl: Option<SecurityDescriptor>,
+        acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
-        let path = system::path(path);
+        let path = self.path(path)?;
         if self.is_there(&path, stat)? {
             return Ok(FileOutcome::Same);
         }
@@ -257,7 +301,7 @@ impl Target for Folder {
     }
 
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError> {
-        let (path, first) = (system::path(path), system::path(first));
+        let (path, first) = (self.path(path)?, self.path(first)?);
         if let Some(there) = self.there(&path)? {
             // Fall back to [`Target::file`], which compares an existing copy and refuses to replace
             // a folder.
@@ -277,7 +321,7 @@ impl Target for Folder {
         to: &Name,
         directory: bool,
     ) -> Result<FileOutcome, TargetError> {
-        let path = system::path(path);
+        let path = self.path(path)?;
         if let Some(there) = self.there(&path)? {
             let target = self.dir.read_link_contents(&path).ok();
             if target.is_some_and(|t| t == system::path(to.as_bytes())) {
@@ -307,8 +351,13 @@ impl Target for Folder {
                 let why = format!("the folder was restored without its rights or time: {error}");
                 self.problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
             }
-            if let Some(acl) = acl {
-                self.set_acl(&path, &path, &acl);
+            match acl {
+                Some(Acl::Ntfs(acl)) => self.set_acl(&path, &path, &acl),
+                Some(Acl::Posix(all)) => {
+                    let folder = self.dir.open(&path).map(cap_std::fs::File::into_std);
+                    self.set_attributes(folder, &path, &all);
+                }
+                None => {}
             }
         }
         system::settle(&self.dir).map_err(|error| {

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use outrider_disk::guest::xattr::ExtendedAttributes;
 use outrider_disk::guest::{FileId, FileKind, FileSystem, Name, SecurityDescriptor, Stat};
 
 use crate::content::Content;
@@ -27,16 +28,16 @@ pub trait Target {
         false
     }
 
+    /// Likewise for POSIX ACLs and extended attributes.
+    fn keeps_attributes(&self) -> bool {
+        false
+    }
+
     /// Creates a directory, or uses an existing one.
     ///
     /// # Errors
     /// [`TargetError`].
-    fn directory(
-        &mut self,
-        path: &[u8],
-        stat: &Stat,
-        acl: Option<SecurityDescriptor>,
-    ) -> Result<(), TargetError>;
+    fn directory(&mut self, path: &[u8], stat: &Stat, acl: Option<Acl>) -> Result<(), TargetError>;
 
     /// Creates a complete file, or none at all.
     ///
@@ -46,7 +47,7 @@ pub trait Target {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        acl: Option<SecurityDescriptor>,
+        acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError>;
 
@@ -85,6 +86,14 @@ pub trait Target {
     /// # Errors
     /// [`TargetError`].
     fn finish(&mut self) -> Result<Vec<(Vec<u8>, String)>, TargetError>;
+}
+
+/// Who may use a file, beyond its mode.
+pub enum Acl {
+    /// Of NTFS.
+    Ntfs(SecurityDescriptor),
+    /// POSIX ACLs, with the other extended attributes.
+    Posix(ExtendedAttributes),
 }
 
 /// The outcome for a file.
@@ -153,6 +162,8 @@ pub struct TransferReport {
     pub special: u64,
     /// Alternate data streams, which are not created.
     pub streams: u64,
+    /// Files and directories whose POSIX ACLs or extended attributes the target does not keep.
+    pub without_attributes: u64,
     /// The first changed names: the guest's path and the new name.
     pub renamed: Vec<(String, String)>,
     /// The first remarks on mount points, as sentences.
@@ -173,6 +184,7 @@ impl TransferReport {
             (self.renamed.len().saturating_sub(named) as u64, "more names were changed"),
             (self.links_out, "symbolic links lead out of what was restored"),
             (self.special, "devices, pipes and sockets were left out"),
+            (self.without_attributes, "files lack their POSIX ACLs or extended attributes"),
             (
                 self.streams,
                 "alternate streams were left out; `outrider files get FILE:STREAM` reads one",
@@ -297,7 +309,7 @@ impl Transfer<'_> {
     }
 
     fn item(&mut self, item: Item<'_>) -> Result<(), TransferError> {
-        let stat = match item.fs.stat(item.id) {
+        let mut stat = match item.fs.stat(item.id) {
             Ok(stat) => stat,
             Err(error) => {
                 self.report.problem(item.names, error.to_string());
@@ -305,9 +317,9 @@ impl Transfer<'_> {
             }
         };
         self.report.streams += stat.streams.len() as u64;
+        let acl = self.acl(&item, &mut stat);
         match stat.kind {
             FileKind::Directory => {
-                let acl = self.acl(&item);
                 let made = self.target.directory(&item.path, &stat, acl);
                 if self.took(item.names, made)?.is_some() {
                     self.report.directories += 1;
@@ -319,7 +331,7 @@ impl Transfer<'_> {
                     );
                 }
             }
-            FileKind::File => self.file(&item, &stat)?,
+            FileKind::File => self.file(&item, &stat, acl)?,
             FileKind::Symlink => match stat.target.clone() {
                 Some(to) if is_volume(to.as_bytes()) => {
                     let why = format!(
@@ -345,7 +357,28 @@ impl Transfer<'_> {
     }
 
     /// A file whose access control list cannot be read is restored without it, and reported.
-    fn acl(&mut self, item: &Item<'_>) -> Option<SecurityDescriptor> {
+    fn acl(&mut self, item: &Item<'_>, stat: &mut Stat) -> Option<Acl> {
+        match (stat.kind, &mut stat.mode) {
+            (FileKind::Symlink | FileKind::Other, _) => None,
+            (_, Some(mode)) => self.attributes(item, mode).map(Acl::Posix),
+            (_, None) => self.descriptor(item).map(Acl::Ntfs),
+        }
+    }
+
+    /// Narrows `mode`, so that no group gains access where the ACL is not set.
+    fn attributes(&mut self, item: &Item<'_>, mode: &mut u16) -> Option<ExtendedAttributes> {
+        let all = item.fs.extended_attributes(item.id).unwrap_or_else(|error| {
+            self.report.problem(item.names, format!("only its owner has access: {error}"));
+            *mode &= 0o700;
+            ExtendedAttributes::default()
+        });
+        *mode = all.mode_without_acl(*mode);
+        let is_kept = self.target.keeps_attributes();
+        self.report.without_attributes += u64::from(!is_kept && !all.entries.is_empty());
+        is_kept.then_some(all)
+    }
+
+    fn descriptor(&mut self, item: &Item<'_>) -> Option<SecurityDescriptor> {
         if !self.target.keeps_acls() {
             return None;
         }
@@ -360,7 +393,12 @@ impl Transfer<'_> {
         })
     }
 
-    fn file(&mut self, item: &Item<'_>, stat: &Stat) -> Result<(), TransferError> {
+    fn file(
+        &mut self,
+        item: &Item<'_>,
+        stat: &Stat,
+        acl: Option<Acl>,
+    ) -> Result<(), TransferError> {
         let key = (item.volume.disk, item.volume.name.clone(), item.id);
         if stat.links > 1
             && let Some(first) = self.firsts.get(&key)
@@ -386,7 +424,6 @@ impl Transfer<'_> {
                 return Ok(());
             }
         };
-        let acl = self.acl(item);
         let made = self.target.file(&item.path, stat, acl, &content);
         match self.took(item.names, made)? {
             Some(FileOutcome::New) => {

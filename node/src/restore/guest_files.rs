@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use into_vm::GuestTarget;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
-use outrider_files::{TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_files::{GuestFile, TransferReport, VolumeSelector, Volumes, transfer};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::model::parse;
@@ -177,7 +177,7 @@ impl FileRestore {
         doubts.dedup();
         let progress =
             &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
-        let report = transfer(&places, &mut *self.target()?, progress)
+        let report = transfer(&places, &mut *self.target(&places)?, progress)
             .map_err(|error| JobError::Files(error.to_string()))?;
         Ok((report, doubts))
     }
@@ -186,7 +186,19 @@ impl FileRestore {
         self.work.into_vm && self.context.source.hypervisor().is_some()
     }
 
-    fn in_place(&self, folder: &Path, options: Options) -> Result<Folder, JobError> {
+    fn in_place(
+        &self,
+        parent: &Path,
+        places: &[GuestFile<'_>],
+        options: Options,
+    ) -> Result<Folder, JobError> {
+        let itself = match places {
+            [only] => only.names().last().map(|name| parent.join(name.to_string())),
+            _ => None,
+        };
+        // An allowed folder is restored without access to its parent.
+        let itself = itself.filter(|it| self.context.source.in_place_folders().contains(it));
+        let folder = itself.as_deref().unwrap_or(parent);
         let mut allowed = self.context.source.in_place_folders().iter();
         let (host, name) = (&self.context.host, folder.display());
         let found = allowed.find_map(|root| Some((root, folder.strip_prefix(root).ok()?)));
@@ -196,15 +208,16 @@ impl FileRestore {
                  `[machine] restore_in_place` there, or leave out --in-place"
             ))
         })?;
-        Folder::open_below(root, below, options).map_err(|error| {
+        let opened = Folder::open_below(root, below, options).map_err(|error| {
             JobError::Files(format!(
                 "cannot open {name} on {host}: {error}; name a folder that exists within {}",
                 root.display()
             ))
-        })
+        })?;
+        Ok(if itself.is_some() { opened.into_restored_folder() } else { opened })
     }
 
-    fn target(&self) -> Result<Box<dyn Target + '_>, JobError> {
+    fn target(&self, places: &[GuestFile<'_>]) -> Result<Box<dyn Target + '_>, JobError> {
         if self.is_through_hypervisor() {
             return Ok(Box::new(GuestTarget::new(self)?));
         }
@@ -212,7 +225,11 @@ impl FileRestore {
         // User ids have a meaning only on the machine that the files are from.
         let options = Options { owners: self.work.into_vm, ..Options::default() };
         if self.work.in_place {
-            return Ok(Box::new(self.in_place(folder, Options { overwrite: true, ..options })?));
+            return Ok(Box::new(self.in_place(
+                folder,
+                places,
+                Options { overwrite: true, ..options },
+            )?));
         }
         let opened =
             make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));

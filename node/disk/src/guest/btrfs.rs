@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::bytes::{array, slice, u8_at, u16_at, u32_at, u64_at};
 use super::file_cache::FileCache;
 use super::window::Window;
+use super::xattr::{ExtendedAttributes, field};
 use super::{
     Entry, Extent, FileId, FileKind, FileSystem, FileSystemFacts, FileSystemKind, GuestError,
     GuestTime, Name, Stat,
@@ -22,6 +23,7 @@ use crate::RangeSet;
 
 const INODE_ITEM: u8 = 1;
 const INODE_REF: u8 = 12;
+const XATTR_ITEM: u8 = 24;
 const DIR_ITEM: u8 = 84;
 const DIR_INDEX: u8 = 96;
 const EXTENT_DATA: u8 = 108;
@@ -203,6 +205,23 @@ impl FileSystem for Btrfs {
             };
             each(Entry { name: Name::from_bytes(name), id, kind })
         })
+    }
+
+    fn extended_attributes(&self, file: FileId) -> Result<ExtendedAttributes, GuestError> {
+        let ((subvolume, inode), mut all) = (split(file), ExtendedAttributes::default());
+        self.trees.items(self.tree_of(subvolume)?, (inode, XATTR_ITEM), &mut |_, mut item| {
+            while !item.is_empty() {
+                let name = field(item, 30, u16_at(item, 27).into())?;
+                let value = field(item, 30 + name.len(), u16_at(item, 25).into())?;
+                // These say how the file is stored.
+                if !name.starts_with(b"btrfs.") {
+                    all.add([name, &[]], value)?;
+                }
+                item = &item[30 + name.len() + value.len()..];
+            }
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {

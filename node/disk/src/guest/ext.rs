@@ -6,6 +6,7 @@
 //! | `inode` | the properties of a file, verified by the inode's checksum |
 //! | `blocks` | the blocks of a file, from extents or the older block lists |
 //! | `inline` | small content stored in the inode |
+//! | `attributes` | extended attributes and POSIX ACLs |
 //! | `free_space` | the blocks that nothing uses |
 //! | `directory` | names |
 //! | `journal` | blocks that have a newer version in the journal |
@@ -13,6 +14,7 @@
 //! Source: "ext4 Data Structures and Algorithms" of the Linux kernel's documentation. The journal
 //! is replayed only on request, and in memory.
 
+mod attributes;
 mod blocks;
 mod directory;
 mod free_space;
@@ -31,6 +33,7 @@ use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::patched::PatchedDisk;
 use super::window::Window;
+use super::xattr::ExtendedAttributes;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, GuestError, Name, Stat};
 use crate::{ByteRange, RangeSet};
 
@@ -187,6 +190,10 @@ impl FileSystem for Ext {
     ) -> Result<(), GuestError> {
         let inode = self.inode(directory.0)?;
         self.entries(&inode, each)
+    }
+
+    fn extended_attributes(&self, file: FileId) -> Result<ExtendedAttributes, GuestError> {
+        self.attributes(&self.inode(file.0)?)
     }
 
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {

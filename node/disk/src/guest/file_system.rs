@@ -1,5 +1,6 @@
 //! The interface of all supported file systems.
 
+use super::xattr::ExtendedAttributes;
 use super::{FileSystemKind, GuestError, Name, SecurityDescriptor};
 use crate::{ByteRange, RangeSet};
 
@@ -190,6 +191,14 @@ pub trait FileSystem: Send + Sync {
     /// [`GuestError`].
     fn security_descriptor(&self, _file: FileId) -> Result<Option<SecurityDescriptor>, GuestError> {
         Ok(None)
+    }
+
+    /// The file's extended attributes and POSIX ACLs.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn extended_attributes(&self, _file: FileId) -> Result<ExtendedAttributes, GuestError> {
+        Ok(ExtendedAttributes::default())
     }
 
     /// Reads content from `offset`. Returns the number of bytes read, which is less than the length

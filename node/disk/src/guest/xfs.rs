@@ -5,6 +5,7 @@
 //! | `superblock` | sizes and features; locates inodes and blocks |
 //! | `inode` | the properties of a file |
 //! | `extents` | the blocks of a file, from a list in the inode or a tree |
+//! | `attributes` | extended attributes and POSIX ACLs |
 //! | `free_space` | the blocks that nothing uses |
 //! | `directory` | names: in the inode, or in blocks of data entries |
 //! | `log` | the records of the log, and whether it is empty |
@@ -15,6 +16,7 @@
 //! CRC-32C and are verified where version 5 has them. The log is replayed only on request, and in
 //! memory. What it changes has no checksum but that of the log.
 
+mod attributes;
 mod directory;
 mod extents;
 mod free_space;
@@ -36,6 +38,7 @@ use super::bytes::{array, slice};
 use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::window::Window;
+use super::xattr::ExtendedAttributes;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
 use crate::{ByteRange, RangeSet};
 
@@ -219,6 +222,10 @@ impl FileSystem for Xfs {
     ) -> Result<(), GuestError> {
         let inode = self.inode(directory.0)?;
         self.entries(&inode, each)
+    }
+
+    fn extended_attributes(&self, file: FileId) -> Result<ExtendedAttributes, GuestError> {
+        self.attributes(&self.inode(file.0)?)
     }
 
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
+use outrider_disk::guest::{Name, Stat};
 use tar::{Builder, EntryType, Header};
 
 use super::{Gate, Guard, ended, write};
@@ -10,7 +10,7 @@ use crate::content::{Content, write_part};
 use crate::names::NameRules;
 use crate::system;
 use crate::times::moment;
-use crate::transfer::{FileOutcome, Target, TargetError};
+use crate::transfer::{Acl, FileOutcome, Target, TargetError};
 
 /// File content is padded to a multiple of this, in bytes.
 const BLOCK: u64 = 512;
@@ -52,12 +52,7 @@ impl<W: Write> Target for Tar<W> {
         NameRules::here()
     }
 
-    fn directory(
-        &mut self,
-        path: &[u8],
-        stat: &Stat,
-        _: Option<SecurityDescriptor>,
-    ) -> Result<(), TargetError> {
+    fn directory(&mut self, path: &[u8], stat: &Stat, _: Option<Acl>) -> Result<(), TargetError> {
         let path = [path, b"/"].concat();
         self.entry(&path, &mut header(EntryType::Directory, stat, 0o755))
     }
@@ -66,7 +61,7 @@ impl<W: Write> Target for Tar<W> {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        _: Option<SecurityDescriptor>,
+        _: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let mut header = header(EntryType::Regular, stat, 0o644);

@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 
 use jiff::tz::TimeZone;
-use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
+use outrider_disk::guest::{Name, Stat};
 use zip::write::{FullFileOptions, SimpleFileOptions, StreamWriter};
 use zip::{DateTime, ZipWriter};
 
@@ -12,7 +12,7 @@ use super::{Gate, Guard, ended, write};
 use crate::content::{Content, write_part};
 use crate::names::NameRules;
 use crate::times::moment;
-use crate::transfer::{FileOutcome, Target, TargetError, TransferReport};
+use crate::transfer::{Acl, FileOutcome, Target, TargetError, TransferReport};
 
 /// Files from this length use 64-bit lengths. It is a little below 4 GiB, because deflating can
 /// increase the size.
@@ -83,12 +83,7 @@ impl<W: Write> Target for Zip<W> {
         NameRules::Zip
     }
 
-    fn directory(
-        &mut self,
-        path: &[u8],
-        stat: &Stat,
-        _: Option<SecurityDescriptor>,
-    ) -> Result<(), TargetError> {
+    fn directory(&mut self, path: &[u8], stat: &Stat, _: Option<Acl>) -> Result<(), TargetError> {
         self.writer()?.add_directory(text(path), options(stat, 0o755)).map_err(ended)
     }
 
@@ -96,7 +91,7 @@ impl<W: Write> Target for Zip<W> {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        _: Option<SecurityDescriptor>,
+        _: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let writer = std::cell::RefCell::new(self.writer()?);

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use cap_std::fs::Dir;
 use outrider_disk::guest::SecurityDescriptor;
+use outrider_disk::guest::xattr::{ACCESS_ACL, DEFAULT_ACL, ExtendedAttributes};
 use rustix::fs::{AtFlags, Gid, Uid, chownat};
 
 /// The extended attribute in which ntfs-3g shows and takes a security descriptor.
@@ -73,6 +74,21 @@ pub(crate) fn holds_acls(dir: &Dir) -> bool {
 pub(crate) fn set_acl(dir: &Dir, path: &Path, acl: &SecurityDescriptor) -> io::Result<()> {
     let flags = rustix::fs::XattrFlags::empty();
     Ok(rustix::fs::fsetxattr(dir.open(path)?, NTFS_ACL, acl.as_bytes(), flags)?)
+}
+
+/// Sets all that can be set, in place of ACLs that the file has inherited. A later change of its
+/// owner would remove its capabilities.
+pub(crate) fn set_attributes(file: &File, all: &ExtendedAttributes) -> io::Result<()> {
+    for name in [ACCESS_ACL, DEFAULT_ACL] {
+        // Most files have none.
+        let _ = rustix::fs::fremovexattr(file, name);
+    }
+    let (flags, mut result) = (rustix::fs::XattrFlags::empty(), Ok(()));
+    // The kernel derives this one from the inode.
+    for (name, value) in all.entries.iter().filter(|(name, _)| name != b"security.evm") {
+        result = result.and(rustix::fs::fsetxattr(file, &name[..], value, flags));
+    }
+    Ok(result?)
 }
 
 /// Does nothing: [`settle`] makes all files durable at once.

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use cap_std::fs::{Dir, OpenOptions, OpenOptionsExt};
 use outrider_disk::guest::SecurityDescriptor;
+use outrider_disk::guest::xattr::ExtendedAttributes;
 use windows_sys::Win32::Security::{DACL_SECURITY_INFORMATION, SetKernelObjectSecurity};
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, GetVolumeInformationByHandleW, READ_CONTROL, WRITE_DAC,
@@ -40,6 +41,11 @@ pub(crate) fn set_rights(
     _owner: Option<(u32, u32)>,
 ) -> io::Result<()> {
     Ok(())
+}
+
+/// Windows has no POSIX ACLs.
+pub(crate) fn set_attributes(_file: &File, _all: &ExtendedAttributes) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Does nothing: directories keep the time of the restore.

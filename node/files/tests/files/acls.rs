@@ -1,7 +1,8 @@
 //! Files from NTFS keep their ACLs on a target that can hold them. ntfs-3g writes the source, and
-//! reads the target.
+//! reads the target. Files from Linux keep theirs together with their owners.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -9,7 +10,7 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::made::{have, open, place};
+use super::made::{ext4, have, open, place};
 
 const NTFS_ACL: &str = "system.ntfs_acl";
 /// Enough for the index of descriptors to outgrow its record.
@@ -95,4 +96,47 @@ fn files_and_folders_keep_their_acls_unless_the_operator_declines() {
             assert_eq!(acl_of(&to.join(name)) == *acl, !no_acls, "{name}");
         }
     }
+}
+
+#[test]
+fn a_posix_acl_comes_back_with_the_owners_and_its_mask_never_goes_to_the_group() {
+    const ACL: &str = "system.posix_acl_access";
+    if !have(&["mke2fs"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |path: &str| dir.path().join(path);
+    fs::create_dir_all(at("guest/app/sub")).expect("folders");
+    fs::write(at("guest/app/sub/f"), "old").expect("written");
+    // The owner and user 1001 may write, and the group may do nothing.
+    let words = [2, 0x6_0001, !0, 0x6_0002, 1001, 4, !0, 0x6_0010, !0, 0x20, !0];
+    let all = [(ACL, words.map(u32::to_le_bytes).concat()), ("user.long", vec![7; 900])];
+    for (name, value) in &all {
+        if setxattr(at("guest/app/sub/f"), *name, value, XattrFlags::empty()).is_err() {
+            return outrider_prerequisites::unsupported("extended attributes in temporary folders");
+        }
+    }
+    ext4(&at("guest"), &at("image"), 8);
+    let volumes = open(&at("image"));
+    let restore = |owners| {
+        let options = Options { owners, overwrite: true, ..Options::default() };
+        let mut folder =
+            Folder::open(&at("app"), options).expect("a folder").into_restored_folder();
+        transfer(&[place(&volumes, "/app")], &mut folder, &mut |_| {}).expect("it ends")
+    };
+    let mode = || at("app/sub/f").metadata().expect("restored").mode() & 0o777;
+    assert!(restore(false).without_attributes > 0);
+    assert_eq!(mode(), 0o600);
+    assert_eq!((restore(true).problems, mode()), (Vec::new(), 0o660));
+    for (name, value) in all {
+        let mut found = [0_u8; 1024];
+        let len = getxattr(at("app/sub/f"), name, &mut found[..]).expect(name);
+        assert_eq!(found[..len], value[..]);
+    }
+
+    fs::rename(at("app/sub"), at("app/other")).expect("renamed");
+    fs::write(at("app/other/f"), "unrelated").expect("written");
+    symlink("other", at("app/sub")).expect("a link");
+    assert_eq!(restore(true).problem_count, 2);
+    assert_eq!(fs::read(at("app/other/f")).expect("there"), b"unrelated");
 }

@@ -4,11 +4,11 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
+use outrider_disk::guest::{Name, Stat};
 use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
-use outrider_files::transfer::{FileOutcome, Target, TargetError};
+use outrider_files::transfer::{Acl, FileOutcome, Target, TargetError};
 use outrider_hypervisor::{GuestFileCopy, Hypervisor, HypervisorError};
 
 use super::{FileRestore, staging};
@@ -61,12 +61,7 @@ impl Target for GuestTarget<'_> {
     }
 
     /// The guest creates folders together with their files.
-    fn directory(
-        &mut self,
-        _: &[u8],
-        _: &Stat,
-        _: Option<SecurityDescriptor>,
-    ) -> Result<(), TargetError> {
+    fn directory(&mut self, _: &[u8], _: &Stat, _: Option<Acl>) -> Result<(), TargetError> {
         Ok(())
     }
 
@@ -74,7 +69,7 @@ impl Target for GuestTarget<'_> {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        _: Option<SecurityDescriptor>,
+        _: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let FileRestore { context, vm, work, runtime, .. } = self.attempt;

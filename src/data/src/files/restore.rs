@@ -31,7 +31,8 @@ pub(crate) struct Args {
     /// Replace files that exist; without it they are kept, and those of the same size and time count as restored
     #[arg(long)]
     overwrite: bool,
-    /// Keep the guest's user and group ids, and set-user-id bits (needs root)
+    /// Keep the guest's user and group ids, set-user-id bits, POSIX ACLs and extended attributes
+    /// (needs root)
     #[arg(long, requires = "dir")]
     owners: bool,
     /// Let files from NTFS inherit the permissions of the folder, and not keep their ACLs
@@ -39,7 +40,8 @@ pub(crate) struct Args {
     no_acls: bool,
     #[command(flatten)]
     remote: Remote,
-    /// Replace the files in DIR itself. Needs an agent there whose `restore_in_place` allows it
+    /// Replace the files where they were; DIR is the folder that holds them. Needs an agent there
+    /// whose `restore_in_place` allows it
     #[arg(long, requires = "into_vm", conflicts_with_all = ["to_host", "zip", "tar"])]
     in_place: bool,
     #[command(flatten)]

@@ -50,6 +50,11 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         );
         super::require(state, &host, HostFeature::GuestFileCopy, &lack)?;
     }
+    // The path on a chosen volume does not show where that is mounted.
+    let is_guest_path = disk == 0 && volume.is_empty();
+    if r.in_place {
+        paths.iter().try_for_each(|path| check_place(path, &r.folder, is_guest_path))?;
+    }
     let id = JobId::random();
     let (own, in_place) = (own_folder(&r.folder, id)?, r.in_place);
     let restore = Restore {
@@ -58,6 +63,25 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };
     Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })
+}
+
+/// In another folder than its own, a file would replace an unrelated one.
+fn check_place(path: &str, folder: &str, is_guest_path: bool) -> Result<(), Status> {
+    let names = |path: &str| {
+        let is_unix = folder.starts_with('/');
+        let path = if is_unix { path.to_owned() } else { path.to_lowercase().replace('\\', "/") };
+        Vec::from_iter(path.split('/').filter(|it| !["", "."].contains(it)).map(str::to_owned))
+    };
+    let (mut parent, given) = (names(path), names(folder));
+    let last = parent.pop_if(|name| !name.ends_with(':'));
+    let fits = if is_guest_path { given == parent } else { given.ends_with(&parent) };
+    if fits && last.as_deref() != Some("..") {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "--in-place puts files back where they were, and {path} was not directly in {folder}; \
+         give --to the folder that holds it, or leave out --in-place"
+    )))
 }
 
 fn host_of(state: &State, point: &Point) -> Result<String, Status> {
@@ -98,6 +122,21 @@ pub(super) fn own_folder(parent: &str, job: JobId) -> Result<String, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn in_place_a_file_goes_only_into_its_own_folder() {
+        for (path, folder, as_guest_path, on_volume) in [
+            ("/srv/app/", "/srv/", true, true),
+            ("/srv", "/", true, true),
+            (r"C:\Data\a", "c:/data", true, true),
+            ("/app/f", "/srv/app", false, true),
+            ("/srv/app/f", "/srv", false, false),
+            ("/srv/app/..", "/srv/app", false, false),
+        ] {
+            let fits = [true, false].map(|it| check_place(path, folder, it).is_ok());
+            assert_eq!(fits, [as_guest_path, on_volume], "{path}");
+        }
+    }
 
     #[test]
     fn each_job_writes_into_a_folder_of_its_own() {

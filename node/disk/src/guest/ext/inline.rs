@@ -5,7 +5,7 @@ use super::super::GuestError;
 use super::super::bytes::{slice, u8_at, u16_at, u32_at};
 use super::inode::Inode;
 
-const MAGIC: u32 = 0xea02_0000;
+pub(super) const MAGIC: u32 = 0xea02_0000;
 /// Name index of `system.`
 const SYSTEM: u8 = 7;
 

@@ -103,6 +103,11 @@ impl Inode {
         self.bytes.get(128 + usize::from(u16_at(&self.bytes, 0x80))..).unwrap_or_default()
     }
 
+    /// The block with further extended attributes, or 0.
+    pub(super) fn attribute_block(&self) -> u64 {
+        u64::from(u32_at(&self.bytes, 0x68)) | u64::from(u16_at(&self.bytes, 0x76)) << 32
+    }
+
     pub(super) fn owner(&self) -> (u32, u32) {
         let id = |low: usize, high: usize| {
             u32::from(u16_at(&self.bytes, low)) | u32::from(u16_at(&self.bytes, high)) << 16

@@ -45,6 +45,7 @@ pub(super) struct Inode {
     pub(super) extents: u64,
     version: u8,
     big_times: bool,
+    fork: Range<usize>,
     bytes: Vec<u8>,
 }
 
@@ -86,6 +87,7 @@ impl Xfs {
             },
             version,
             big_times: more & BIG_TIMES != 0,
+            fork: fork_range(&bytes),
             bytes,
         })
     }
@@ -106,7 +108,24 @@ impl Inode {
     }
 
     pub(super) fn fork(&self) -> &[u8] {
-        &self.bytes[fork_range(&self.bytes)]
+        &self.bytes[self.fork.clone()]
+    }
+
+    /// The inode with its extended attributes in the place of its content.
+    pub(super) fn attribute_fork(&self) -> Option<Self> {
+        let bytes = &self.bytes;
+        let format = match u8_at(bytes, 83) {
+            1 => Format::Local,
+            2 => Format::List,
+            3 => Format::Tree,
+            _ => Format::None,
+        };
+        let extents = match self.version >= 3 && be64(bytes, 120) & MANY_EXTENTS != 0 {
+            true => be32(bytes, 76).into(),
+            false => be16(bytes, 80).into(),
+        };
+        let fork = self.fork.end..bytes.len();
+        (!fork.is_empty()).then(|| Self { format, extents, fork, ..self.clone() })
     }
 
     pub(super) fn time(&self, at: usize) -> Option<GuestTime> {

@@ -28,9 +28,9 @@ mod item {
 /// Flags of a buffer: it holds inodes, or it was freed.
 const INODES: u16 = 0x1;
 const FREED: u16 = 0x2;
-/// Flags of an inode: its second region is its content, its list of extents, or the root of their tree.
-const FORK: u32 = 0xe;
-const TREE: u32 = 0x8;
+/// Flags of an inode, for its content and for its extended attributes: a further region has that
+/// fork; it is the root of a tree of extents.
+const FORK_FLAGS: [(u32, u32); 2] = [(0xe, 0x8), (0x1c0, 0x100)];
 
 /// What is newer in the log than on the disk.
 #[derive(Default)]
@@ -46,9 +46,8 @@ pub(super) struct Replay {
 struct LoggedInode {
     /// Big-endian, as on the disk, in the fields that are read.
     core: Vec<u8>,
-    /// `None`: the disk has the newest one.
-    fork: Option<Vec<u8>>,
-    is_tree: bool,
+    /// Each with whether it is a tree. `None`: the disk has the newest one.
+    forks: [Option<(Vec<u8>, bool)>; 2],
 }
 
 impl Replay {
@@ -87,16 +86,19 @@ impl Replay {
         let Some(logged) = self.inodes.get(&number) else { return Ok(false) };
         bytes[..logged.core.len()].copy_from_slice(&logged.core);
         let (range, version5) = (fork_range(bytes), u8_at(bytes, 4) >= 3);
-        let fits = match (&logged.fork, u8_at(bytes, 5)) {
-            (Some(root), 3) if logged.is_tree => put_root(root, version5, &mut bytes[range]),
-            // A fork that has become empty is not logged, so an older one may be too long for the inode.
-            (Some(fork), _) => {
-                bytes[range].iter_mut().zip(fork).for_each(|(older, newer)| *older = *newer);
-                Some(())
+        let attributes = (range.end..bytes.len(), 83);
+        for (fork, (range, format_at)) in logged.forks.iter().zip([(range, 5), attributes]) {
+            match (fork, u8_at(bytes, format_at)) {
+                (Some((root, true)), 3) => put_root(root, version5, &mut bytes[range])
+                    .ok_or_else(|| bad("the root of a tree does not fit its inode"))?,
+                // A fork that has become empty is not logged, so an older one may be too long.
+                (Some((fork, _)), _) => {
+                    bytes[range].iter_mut().zip(fork).for_each(|(older, newer)| *older = *newer);
+                }
+                (None, _) => {}
             }
-            (None, _) => Some(()),
-        };
-        fits.map(|()| true).ok_or_else(|| bad("the root of a tree does not fit its inode"))
+        }
+        Ok(true)
     }
 
     fn add(&mut self, regions: &[Region]) -> Result<(), GuestError> {
@@ -136,10 +138,12 @@ impl Replay {
         let core = data.first().and_then(|core| big_endian(core));
         let logged = self.inodes.entry(number).or_default();
         logged.core = core.ok_or_else(|| bad("an inode is cut off"))?;
-        let fields = u32_at(format, 4);
-        if fields & FORK != 0 {
-            logged.fork = Some(data.get(1).ok_or_else(|| bad("an inode lacks its fork"))?.clone());
-            logged.is_tree = fields & TREE != 0;
+        let (fields, mut regions) = (u32_at(format, 4), data.iter().skip(1));
+        for (fork, (any, tree)) in logged.forks.iter_mut().zip(FORK_FLAGS) {
+            if fields & any != 0 {
+                let region = regions.next().ok_or_else(|| bad("an inode lacks its fork"))?;
+                *fork = Some((region.clone(), fields & tree != 0));
+            }
         }
         Ok(())
     }
@@ -151,7 +155,7 @@ fn big_endian(logged: &[u8]) -> Option<Vec<u8>> {
     let mut core = slice(logged, 0, if version3 { 176 } else { 96 })?.to_vec();
     let big_times = version3 && u64_at(logged, 120) & BIG_TIMES != 0;
     let numbers = [
-        (2, &[0, 2, 6, 90][..]),
+        (2, &[0, 2, 6, 80, 90][..]),
         (4, &[8, 12, 16, 76]),
         (8, &[24, 56, 120, 152]),
         if big_times { (8, &[32, 40, 144]) } else { (4, &[32, 36, 40, 44, 144, 148]) },
