@@ -69,6 +69,7 @@ pub(crate) fn freeze(
         return Err(MachineError::Changed { volume: volume.name.clone() }.into());
     }
     let machine = without_volumes(settings, &inventory, &volumes);
+    volumes.iter().try_for_each(snapshot::flush)?;
     lease.may_mutate()?;
     Ok(FrozenMachine { volumes: settings.snapshot(&volumes, FreezeStack::default())?, ..machine })
 }

@@ -76,8 +76,8 @@ impl Config {
                 &format!("{volumes:?}"),
                 "expected the absolute paths of mount points or block devices, such as /srv or D:/",
             ),
-            HypervisorKind::None if !(1..=100).contains(&percent) => {
-                wrong("[machine] snapshot_percent", &percent.to_string(), "expected 1 to 100")
+            HypervisorKind::None if percent > 100 => {
+                wrong("[machine] snapshot_percent", &percent.to_string(), "expected 0 to 100")
             }
             HypervisorKind::None => Ok(()),
             _ if !volumes.is_empty() => wrong(

@@ -14,6 +14,9 @@ use super::volume::{Method, Volume, VolumeSelection};
 use super::{layout, remove_snapshots};
 use crate::frozen::{OmittedVolume, Settings};
 
+/// `lvcreate` takes up to about a second.
+const MAX_QUICK_SNAPSHOTS: usize = 2;
+
 /// Freezes each volume as a backup would, and names those that are in no backup.
 #[must_use]
 pub fn examine(config: &MachineConfig, scratch: &Path) -> Vec<Finding> {
@@ -41,6 +44,15 @@ fn examine_set(inventory: &DeviceInventory, settings: &Settings) -> Vec<Finding>
         failures.push(("all".into(), MachineError::NoVolumes));
     }
     let mut found = Vec::from_iter(volumes.iter().map(|it| finding(&it.name, trial(settings, it))));
+    let snapshots =
+        volumes.iter().filter(|it| matches!(it.method, Method::Snapshot { .. })).count();
+    if snapshots > MAX_QUICK_SNAPSHOTS {
+        let detail = format!(
+            "volumes wait for {snapshots} LVM snapshots in turn, which may take more than two \
+             seconds; `[machine] snapshot_percent = 0` reads them in use instead"
+        );
+        found.push(Finding::new("volumes", "the pause", Verdict::Differs, detail));
+    }
     found.extend(failures.into_iter().map(|(name, error)| finding(&name, Err(error))));
     found.extend(omitted.into_iter().map(OmittedVolume::into_finding));
     if layout::has_root(inventory, &volumes) {

@@ -76,6 +76,10 @@ impl Freeze {
         Ok(Self { process, volume: volume.to_owned(), timeout })
     }
 
+    pub(crate) fn begin_thaw(&mut self) {
+        self.process.stdin = None;
+    }
+
     /// Fails unless the volume was frozen until now.
     pub(crate) fn thaw(mut self) -> Result<(), MachineError> {
         if self.process.wait().is_ok_and(|status| status.success()) {

@@ -84,6 +84,7 @@ impl LiveCapture {
             }
             return Ok(self.store(self.live.iter().map(LiveVolume::used).collect()));
         }
+        self.all.iter().filter(|it| !it.is_live()).try_for_each(super::snapshot::flush)?;
         self.live.iter().try_for_each(LiveVolume::flush)?;
         let left = self.left()?;
         let times = self.live.iter().zip(&left).map(|(it, left)| it.time_to_read(left));

@@ -1,6 +1,7 @@
 //! Freezes all volumes at one instant. Each is blocked from before it until it has its own snapshot,
 //! or has been read. Blocks.
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
@@ -50,13 +51,18 @@ impl Settings {
         if thaws_first {
             live.thaw()?;
         }
-        for (number, (volume, origin, _, freeze)) in to_snapshot.into_iter().enumerate() {
+        let mut taken = Vec::new();
+        for (number, (volume, origin, _, mut freeze)) in to_snapshot.into_iter().enumerate() {
             let snapshot = origin.snapshot(&self.tag(), number, self.config.snapshot_percent)?;
-            freeze.map(Freeze::thaw).transpose()?;
+            freeze.iter_mut().for_each(Freeze::begin_thaw);
             live.thaw()?;
-            devices.push((volume, Device::snapshot(&snapshot).map_err(cannot_open(volume))?));
+            taken.push((volume, snapshot, freeze));
         }
         live.thaw()?;
+        for (volume, snapshot, freeze) in taken {
+            freeze.map(Freeze::thaw).transpose()?;
+            devices.push((volume, Device::snapshot(&snapshot).map_err(cannot_open(volume))?));
+        }
         devices.sort_by_key(|(own, _)| volumes.iter().position(|it| it.name == own.name));
         devices.into_iter().map(|(volume, device)| self.open(volume, device)).collect()
     }
@@ -80,6 +86,13 @@ impl Settings {
         });
         Ok(self.frozen_volume(name, &volume.identity, disk, logical_sector, free))
     }
+}
+
+/// Writes back what a freeze would otherwise wait for, while other volumes are already frozen.
+pub(super) fn flush(volume: &Volume) -> Result<(), MachineError> {
+    let Some(mount) = &volume.mount else { return Ok(()) };
+    let flushed = File::open(&mount.target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
+    flushed.map_err(cannot_open(volume))
 }
 
 fn lock(volume: &Volume) -> Result<Device, MachineError> {

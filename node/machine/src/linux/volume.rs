@@ -277,7 +277,7 @@ impl DeviceInventory {
                 _ => None,
             });
             let percent = settings.config.snapshot_percent;
-            if !is_unsafe && origin.can_snapshot(&self.logical, others, percent) {
+            if percent > 0 && !is_unsafe && origin.can_snapshot(&self.logical, others, percent) {
                 volume.method = Method::Snapshot { origin: Box::new(origin.clone()), may_wait };
             }
         }

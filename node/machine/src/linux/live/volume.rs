@@ -1,7 +1,6 @@
 //! Reads a mounted volume. Blocks.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +17,7 @@ use crate::linux::error::MachineError;
 use crate::linux::free_space;
 use crate::linux::freeze::FreezeStack;
 use crate::linux::inventory::Mount;
-use crate::linux::snapshot::cannot_open;
+use crate::linux::snapshot::{cannot_open, flush};
 use crate::linux::volume::{Volume, spans_devices};
 
 /// How many chunks are read for an estimate.
@@ -66,12 +65,9 @@ impl LiveVolume {
         }
     }
 
-    /// Writes back what a freeze would otherwise have to wait for.
     pub(super) fn flush(&self) -> Result<(), MachineError> {
         self.check_mount()?;
-        File::open(&self.mount.target)
-            .and_then(|folder| Ok(rustix::fs::syncfs(folder)?))
-            .map_err(cannot_open(&self.volume))
+        flush(&self.volume)
     }
 
     /// Returns when all writes that have begun are complete. Only a freeze waits for direct I/O.
