@@ -30,6 +30,9 @@ pub struct MachineLayout {
     pub arrays: Vec<RaidArray>,
     /// Partitions and logical volumes of these disks that no extent fills.
     pub empty: Vec<String>,
+    /// Mount points that `/etc/fstab` requires at boot, and that are not backed up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_mounts: Vec<String>,
 }
 
 /// A whole disk. It has zeros outside its extents.

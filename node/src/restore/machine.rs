@@ -104,6 +104,14 @@ impl MachinePoint {
                 self.layout.empty
             ));
         }
+        if !self.layout.missing_mounts.is_empty() {
+            all.push(format!(
+                "the system stops at boot without {:?}, which the point lacks: mount its root, and \
+                 remove those lines from /etc/fstab, or make file systems with their UUIDs \
+                 (`mkfs.ext4 -U UUID DEVICE`, `mkfs.xfs -m uuid=UUID DEVICE`)",
+                self.layout.missing_mounts
+            ));
+        }
         for array in &self.layout.arrays {
             let (name, members) = (&array.device.name, &array.geometry.members);
             let disks = Vec::from_iter(members.iter().map(|it| &it.disk));

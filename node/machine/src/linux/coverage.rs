@@ -83,7 +83,7 @@ impl DeviceInventory {
             || WITHOUT_DATA.iter().any(|it| node.holds(it));
         let (name, why) = match self.first_mount(device) {
             Some(mount) if WITHOUT_DATA.contains(&mount.fstype.as_str()) => return,
-            Some(mount) => (mount.target.display().to_string(), NOT_LISTED),
+            Some(mount) => (self.name_of(mount).display().to_string(), NOT_LISTED),
             None if is_empty => return,
             None if node.holds("zfs_member") => (node.name.clone(), POOL_MEMBER),
             None => (node.name.clone(), NOT_MOUNTED),

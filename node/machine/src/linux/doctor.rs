@@ -55,11 +55,31 @@ fn examine_set(inventory: &DeviceInventory, settings: &Settings) -> Vec<Finding>
     }
     found.extend(failures.into_iter().map(|(name, error)| finding(&name, Err(error))));
     found.extend(omitted.into_iter().map(OmittedVolume::into_finding));
+    for name in settings.config.exclude.iter().filter(|it| it.is_dir()) {
+        if let Some(volume) =
+            volumes.iter().find(|it| inventory.device_with(name) == Some(it.number))
+        {
+            let detail = format!(
+                "is in `[machine] exclude`, but is backed up as a part of {}: only whole file \
+                 systems can be excluded",
+                volume.name.display()
+            );
+            found.push(finding(name, Ok((Verdict::Differs, detail))));
+        }
+    }
     if layout::has_root(inventory, &volumes) {
         let lacks = |why: &str| {
             (Verdict::Differs, format!("comes back as volumes, not as whole disks or a VM: {why}"))
         };
         let (verdict, detail) = match layout::survey(inventory, &volumes) {
+            Ok(Some((machine, _))) if !machine.missing_mounts.is_empty() => (
+                Verdict::Differs,
+                format!(
+                    "can be restored as a VM, or as whole disks, but would then stop at boot \
+                     without {}; add the option nofail in /etc/fstab",
+                    machine.missing_mounts.join(", ")
+                ),
+            ),
             Ok(Some(_)) => (Verdict::Good, "can be restored as a VM, or as whole disks".to_owned()),
             Ok(None) => lacks(
                 "a volume that it boots from is not backed up, is thin, is striped or mirrored by \

@@ -43,6 +43,11 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
+    /// The first option that selects a subvolume of Btrfs.
+    fn subvolume(&self) -> Option<&str> {
+        self.options.split(',').find(|it| it.starts_with("subvol"))
+    }
+
     pub(crate) fn is_freezable(&self) -> bool {
         FREEZABLE.contains(&self.fstype.as_str())
     }
@@ -96,6 +101,25 @@ impl DeviceInventory {
     pub(super) fn first_mount(&self, device: Dev) -> Option<&Mount> {
         let all = self.mounts.iter().filter(|it| it.device == Some(device));
         all.min_by_key(|it| it.target != Path::new("/"))
+    }
+
+    /// One that another mount hides has only its device for a name.
+    pub(super) fn name_of<'m>(&self, mount: &'m Mount) -> &'m Path {
+        let is_hidden = self.device_with(&mount.target) != mount.device;
+        mount.source.as_deref().filter(|_| is_hidden).unwrap_or(&mount.target)
+    }
+
+    /// Whether `excluded` has the mount point of this device, and one of each of its subvolumes.
+    pub(super) fn are_mounts_excluded(&self, device: Dev, excluded: &[PathBuf]) -> bool {
+        let is_own = |it: &&Mount| it.device == Some(device);
+        let all = Vec::from_iter(self.mounts.iter().chain(&self.expected).filter(is_own));
+        let is_named = |it: &Mount| excluded.contains(&it.target);
+        let is_covered = |it: &&Mount| {
+            it.subvolume().is_none()
+                || all.iter().any(|other| other.subvolume() == it.subvolume() && is_named(other))
+        };
+        self.first_mount(device).or(all.first().copied()).is_some_and(is_named)
+            && all.iter().all(is_covered)
     }
 
     /// The device of the file system that has this path.
@@ -169,6 +193,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_file_system_is_excluded_only_with_all_its_subvolumes() {
+        let mount = |target, options| json!({"target": target, "device": 1, "options": options});
+        let inventory = json!({
+            "mounts": [
+                mount("/a", "subvolid=1"), mount("/b", "subvolid=2"), mount("/bind", "subvolid=2"),
+            ],
+            "expected": [mount("/a", "subvol=a"), mount("/c", "subvol=c")],
+        });
+        let inventory: DeviceInventory = serde_json::from_value(inventory).expect("valid");
+        let names = ["/a", "/b", "/c"].map(PathBuf::from);
+        let is_excluded = |count: usize| inventory.are_mounts_excluded(1, &names[..count]);
+        assert_eq!([1, 2, 3].map(is_excluded), [false, false, true]);
+    }
 
     #[test]
     fn only_local_file_systems_that_are_mounted_at_boot_are_expected() {

@@ -129,6 +129,13 @@ pub(crate) fn survey(
 
     let memory_bytes = memory_bytes("MemTotal").ok_or(io::ErrorKind::NotFound)?;
     let mut machine = MachineLayout { is_uefi, memory_bytes, ..MachineLayout::default() };
+    for entry in &inventory.expected {
+        let device = entry.device.or_else(|| inventory.device_with(&entry.target));
+        let is_required = !entry.options.split(',').any(|it| it == "nofail");
+        if is_required && volumes.iter().all(|it| device != Some(it.number)) {
+            machine.missing_mounts.push(entry.target.display().to_string());
+        }
+    }
     let mut live = Vec::new();
     for disk in needed {
         let mut metadata = RangeSet::new();

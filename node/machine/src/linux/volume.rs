@@ -161,13 +161,11 @@ impl DeviceInventory {
     pub(super) fn scope(&self, settings: &Settings, volumes: &[Volume]) -> BackupScope {
         let excluded = settings.config.exclude.clone();
         let is_excluded = |device: &Dev| {
-            let expected = || self.expected.iter().find(|it| it.device == Some(*device));
-            let mount = self.first_mount(*device).or_else(expected);
-            excluded.iter().any(|name| {
-                mount.is_some_and(|it| it.target == *name)
-                    || self.device_at(name) == Some(*device)
-                    || self.logical.iter().any(|lv| lv.is_device(*device) && lv.is_named(name))
-            })
+            self.are_mounts_excluded(*device, &excluded)
+                || excluded.iter().any(|name| {
+                    self.device_at(name) == Some(*device)
+                        || self.logical.iter().any(|lv| lv.is_device(*device) && lv.is_named(name))
+                })
         };
         let devices = self.nodes().filter_map(Node::number).filter(is_excluded);
         BackupScope {
@@ -200,9 +198,7 @@ impl DeviceInventory {
         };
         let mut names = Vec::new();
         for mount in self.mounts.iter().filter(is_local) {
-            // One that another mount hides has only its device for a name.
-            let is_hidden = self.device_with(&mount.target) != mount.device;
-            names.push(mount.source.clone().filter(|_| is_hidden).unwrap_or(mount.target.clone()));
+            names.push(self.name_of(mount).to_owned());
         }
         names
     }
