@@ -6,6 +6,7 @@
 //! | `frozen` | volumes as they were at a checkpoint |
 //! | `layout` | saves what lies outside the volumes |
 //! | `vss_components` | which components of VSS writers lie on the volumes |
+//! | `windows_coverage` | which data of a Windows machine is in no backup |
 //! | `linux`, `windows` | find and freeze the volumes |
 
 #![cfg(any(target_os = "linux", windows))]
@@ -19,6 +20,8 @@ mod source;
 mod vss_components;
 #[cfg(windows)]
 mod windows;
+#[cfg(any(windows, test))]
+mod windows_coverage;
 
 #[cfg(target_os = "linux")]
 use self::linux as platform;

@@ -19,7 +19,7 @@ pub(crate) enum MachineError {
     List(io::Error),
     #[error("no NTFS or ReFS volume is mounted; for streams alone, set `[machine] volumes = []`")]
     NoVolumes,
-    #[error("cannot back up volume {}: {why}; attach and unlock it, or correct `[machine] volumes`", volume.display())]
+    #[error("cannot back up {}, which `[machine] volumes` lists: {why}", volume.display())]
     Unsuitable { volume: PathBuf, why: &'static str },
     #[error("VSS cannot {doing}: error {code:#010X}; {}", remedy(*code))]
     Vss { doing: String, code: HRESULT },

@@ -10,9 +10,10 @@ use windows::Win32::System::SystemInformation::{
 };
 
 use super::device::{Device, disk_geometry, disk_name, extents_of};
-use super::volume::{MAX_HIDDEN_BYTES, Volume, fixed_volumes, mount_points};
+use super::volume::{Volume, fixed_volumes, mount_points};
 use crate::frozen::FrozenVolume;
 use crate::layout::{LiveDisk, SavedLayout};
+use crate::windows_coverage::MAX_HIDDEN_BYTES;
 
 /// `None` unless the system drive is among the volumes, and in one piece.
 pub(super) fn save(

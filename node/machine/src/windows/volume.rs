@@ -18,17 +18,14 @@ use windows::core::{HSTRING, PCWSTR};
 
 use super::device::{disk_geometry, disk_id, disk_name, extents_of};
 use super::error::MachineError;
-use crate::frozen::{NOT_LISTED, NOT_MOUNTED, OmittedVolume};
+use crate::frozen::{NOT_LISTED, OmittedVolume};
+use crate::windows_coverage::{VolumeEntry, key, omissions};
 
 /// `DRIVE_REMOVABLE` and `DRIVE_CDROM`. A volume of an unknown type must not go unnoticed.
 const REMOVABLE_TYPES: [u32; 2] = [2, 5];
 /// The numbers of disks have gaps.
 const MAX_DISKS: u32 = 1024;
 const MAX_MOUNT_CHARS: usize = 32 << 10;
-/// A larger volume without a mount point is no boot or recovery partition.
-pub(super) const MAX_HIDDEN_BYTES: u64 = 2 << 30;
-const NO_VOLUME: &str =
-    "it is a disk without a volume; bring it online, or add it to `[machine] exclude`";
 
 #[derive(Clone, Default)]
 pub(super) struct Volume {
@@ -80,9 +77,16 @@ impl Volume {
     pub(super) fn obstacle(&self) -> Option<&'static str> {
         match self.file_system.as_str() {
             "NTFS" | "ReFS" => None,
-            _ if self.guid_path.is_empty() => Some("no volume of a fixed disk is mounted there"),
-            "" => Some("it is locked or not formatted"),
-            _ => Some("only NTFS and ReFS outside Cluster Shared Volumes get shadow copies"),
+            _ if self.guid_path.is_empty() => {
+                Some("no volume of a fixed disk is mounted there; attach it")
+            }
+            "" => {
+                Some("it is locked or not formatted; unlock it, or add it to `[machine] exclude`")
+            }
+            _ => Some(
+                "only NTFS and ReFS outside Cluster Shared Volumes get shadow copies; back up its \
+                 files as a stream, and add it to `[machine] exclude`",
+            ),
         }
     }
 }
@@ -101,9 +105,8 @@ pub(super) fn chosen(config: &MachineConfig) -> Result<Vec<Volume>, MachineError
         );
     }
     let Some(names) = &config.volumes else {
-        mounted.retain(|_, it| {
-            !is_named(&it.guid_path, config.shared.values().flatten().chain(&config.exclude))
-        });
+        let elsewhere = elsewhere(config);
+        mounted.retain(|_, it| !entry(&it.guid_path).is_ok_and(|it| it.is_named(&elsewhere)));
         return Ok(mounted.into_values().collect());
     };
     let find = |name: &PathBuf| {
@@ -115,45 +118,42 @@ pub(super) fn chosen(config: &MachineConfig) -> Result<Vec<Volume>, MachineError
     Ok(names.iter().map(find).collect())
 }
 
-fn key(name: impl AsRef<Path>) -> String {
-    let name = name.as_ref().to_string_lossy().to_lowercase();
-    name.replace('/', "\\").trim_end_matches('\\').to_owned()
+/// The names of what is excluded, or is backed up as a shared disk.
+fn elsewhere(config: &MachineConfig) -> Vec<PathBuf> {
+    config.shared.values().flatten().chain(&config.exclude).cloned().collect()
 }
 
-/// Whether one of `names` is the path of this volume or disk, or a mount point of it.
-fn is_named<'a>(path: &str, names: impl IntoIterator<Item = &'a PathBuf>) -> bool {
-    let mut own = mount_points(path).unwrap_or_default();
-    own.push(path.to_owned());
-    names.into_iter().any(|name| own.iter().any(|it| key(it) == key(name)))
+fn entry(guid_path: &str) -> io::Result<VolumeEntry> {
+    let extents = extents_of(guid_path).unwrap_or_default();
+    Ok(VolumeEntry {
+        guid_path: guid_path.to_owned(),
+        mounts: mount_points(guid_path)?,
+        disks: extents.iter().map(|(disk, _)| disk_name(*disk)).collect(),
+        size_bytes: extents.iter().map(|(_, range)| range.len).sum(),
+    })
 }
 
 /// What may hold data, and is neither backed up, nor excluded, nor a mounted shared disk.
 pub(super) fn omitted(config: &MachineConfig, chosen: &[Volume]) -> io::Result<Vec<OmittedVolume>> {
-    let (mut omitted, mut with_volumes) = (Vec::new(), Vec::new());
-    for path in all_volumes()? {
-        let extents = extents_of(&path).unwrap_or_default();
-        with_volumes.extend(extents.iter().map(|(disk, _)| *disk));
-        let elsewhere = config.shared.values().flatten().chain(&config.exclude);
-        if !is_fixed(&path) || is_named(&path, elsewhere) {
-            continue;
-        }
-        let mount = mount_points(&path)?.into_iter().next();
-        let why = match (chosen.iter().find(|it| it.guid_path == path), &mount) {
-            (Some(volume), _) => volume.obstacle().filter(|_| config.volumes.is_none()),
-            (None, Some(_)) => Some(NOT_LISTED),
-            (None, None) => {
-                let bytes: u64 = extents.iter().map(|(_, range)| range.len).sum();
-                (bytes > MAX_HIDDEN_BYTES).then_some(NOT_MOUNTED)
-            }
-        };
-        omitted.extend(why.map(|why| OmittedVolume { name: mount.unwrap_or(path), why }));
-    }
-    for name in (0..MAX_DISKS).filter(|it| !with_volumes.contains(it)).map(disk_name) {
-        if disk_geometry(&name).is_ok() && !is_named(&name, &config.exclude) {
-            omitted.push(OmittedVolume { name, why: NO_VOLUME });
-        }
-    }
-    Ok(omitted)
+    // A listed volume fails the backup instead.
+    let obstacle = |it: &Volume| it.obstacle().filter(|_| config.volumes.is_none());
+    Ok(survey(chosen, elsewhere(config), obstacle)?.into_iter().map(|it| it.0).collect())
+}
+
+fn survey(
+    chosen: &[Volume],
+    mut excluded: Vec<PathBuf>,
+    obstacle: impl Fn(&Volume) -> Option<&'static str>,
+) -> io::Result<Vec<(OmittedVolume, Vec<String>)>> {
+    let paths = all_volumes()?;
+    excluded.extend(paths.iter().filter(|it| !is_fixed(it)).map(PathBuf::from));
+    let volumes = paths.iter().map(|it| entry(it)).collect::<io::Result<Vec<_>>>()?;
+    let disks =
+        Vec::from_iter((0..MAX_DISKS).map(disk_name).filter(|it| disk_geometry(it).is_ok()));
+    let system = PathBuf::from(std::env::var_os("SystemDrive").unwrap_or_default());
+    Ok(omissions((&volumes[..], &disks[..]), &system, &excluded, |entry| {
+        chosen.iter().find(|it| it.guid_path == entry.guid_path).map_or(Some(NOT_LISTED), &obstacle)
+    }))
 }
 
 /// Whether a folder lies on one of these volumes, after following junctions and mount points.
@@ -196,14 +196,7 @@ pub(super) fn block_devices(
     backed_up: &[Volume],
     excluded: &[PathBuf],
 ) -> io::Result<Vec<BlockDevice>> {
-    let (mut covered, mut devices) = (BTreeMap::new(), Vec::new());
-    for guid_path in fixed_volumes()? {
-        for (disk, _) in extents_of(&guid_path)? {
-            *covered.entry(disk).or_insert(true) &=
-                backed_up.iter().any(|it| it.guid_path == guid_path)
-                    || is_named(&guid_path, excluded);
-        }
-    }
+    let (omitted, mut devices) = (survey(backed_up, excluded.to_vec(), |_| None)?, Vec::new());
     for number in 0..MAX_DISKS {
         let name = disk_name(number);
         match disk_geometry(&name) {
@@ -211,7 +204,7 @@ pub(super) fn block_devices(
             geometry => devices.push(BlockDevice {
                 id: disk_id(&name).unwrap_or_default(),
                 size_bytes: geometry?.0,
-                is_backed_up: covered.get(&number).copied().unwrap_or(is_named(&name, excluded)),
+                is_backed_up: omitted.iter().all(|(_, disks)| !disks.contains(&name)),
                 name,
             }),
         }
