@@ -38,7 +38,7 @@ pub struct Volume {
     pub size: u64,
     /// Its type in the partition table, as text.
     pub partition: Option<String>,
-    /// The partition's name (GPT).
+    /// The partition's name (GPT), or the mount point of a machine's volume.
     pub label: String,
     /// Set for a logical volume; empty for a partition within one.
     pub(crate) lvm_id: Option<String>,
@@ -103,6 +103,9 @@ impl Volumes {
                 let mut volume =
                     Volume::new(number, found.number.to_string(), &disk, found, &source.left_out);
                 volume.slot = found.partition.is_none().then(|| source.slot.clone());
+                if found.partition.is_none() && source.slot.starts_with('/') {
+                    volume.label.clone_from(&source.slot);
+                }
                 match PhysicalVolume::open(number, &disk, found) {
                     Ok(Some(member)) => {
                         volume.instead = Some("LVM: see its logical volumes".into());

@@ -34,6 +34,7 @@ for it in first thin second; do mkfs.ext4 -q /dev/data/$it && mount -t ext4 /dev
 mkfs.ext4 -q /dev/vdb && mount -t ext4 /dev/vdb /plain
 mount -t vfat /dev/vdc /efi && echo loader >/efi/boot
 lvm lvcreate -s -L 8m -n foreign data/second
+lvm lvcreate -L 1m -n stray data && echo rows >/dev/data/stray
 ";
 
 /// Only the foreign snapshot is left, and all volumes accept writes.
@@ -41,7 +42,7 @@ fn assert_clean(guest: &Guest) {
     let listed = guest.sh("lvm lvs --noheadings -o lv_name 2>/dev/null; dmsetup ls | grep outrider || touch /first /thin /second /plain");
     assert_eq!(
         Vec::from_iter(listed.split_whitespace()),
-        ["first", "foreign", "pool", "second", "thin"]
+        ["first", "foreign", "pool", "second", "stray", "thin"]
     );
 }
 
@@ -86,7 +87,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     fabric.operator.backed_up("erp", BackupKind::Full).await;
     vm_shows(&fabric, "--role guest --vm erp").await;
     done(&fabric, &["host", "link", NAME, "--vm", "erp"]);
-    // The foreign snapshot is in no backup.
+    // Unlike the foreign snapshot, the stray volume holds data that is in no backup.
     vm_shows(&fabric, "backs up: /dev/vda").await;
 
     println!("the snapshot overflows");
@@ -111,7 +112,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     assert_eq!(export(&fabric, "/first").metadata().expect("an image").len(), 40 << 20);
     assert_clean(&guest);
 
-    guest.sh("lvm lvremove -y data/foreign");
+    guest.sh("lvm lvremove -y data/stray; lvm lvrename data second renamed");
     assert_backs_up(&fabric, &guest).await;
     vm_shows(&fabric, "\"on-demand\"").await;
     done(&fabric, &["vm", "pause", NAME]);

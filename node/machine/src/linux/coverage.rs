@@ -78,6 +78,7 @@ impl DeviceInventory {
         let is_empty = !node.children.is_empty()
             || physical.is_some()
             || logical.is_some_and(|it| !it.has_data())
+                && self.expected.iter().all(|it| it.device != Some(device))
             || node.is_blank
             || node.may_hold_loader()
             || WITHOUT_DATA.iter().any(|it| node.holds(it));

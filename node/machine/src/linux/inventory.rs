@@ -40,9 +40,20 @@ pub(crate) struct Mount {
     pub(super) fstype: String,
     pub(super) options: String,
     pub(super) device: Option<Dev>,
+    #[serde(rename = "maj:min")]
+    number: String,
+    /// The folder of the file system that is mounted.
+    fsroot: Option<String>,
 }
 
 impl Mount {
+    /// Whether it binds a folder, so that its paths are not those of the volume.
+    fn shows_a_part(&self) -> bool {
+        self.fsroot.as_ref().is_some_and(|it| it != "/")
+            && self.fstype != "btrfs"
+            && self.target != Path::new("/")
+    }
+
     /// The first option that selects a subvolume of Btrfs.
     fn subvolume(&self) -> Option<&str> {
         self.options.split(',').find(|it| it.starts_with("subvol"))
@@ -62,13 +73,23 @@ impl DeviceInventory {
         AUTOMOUNTS.iter().for_each(|path| drop(std::fs::metadata(path)));
         let Output { filesystems: mut mounts } = report(
             "findmnt",
-            &["--json", "--list", "--nofsroot", "--output=TARGET,SOURCE,FSTYPE,OPTIONS"],
+            &[
+                "--json",
+                "--list",
+                "--nofsroot",
+                "--output=TARGET,SOURCE,FSTYPE,OPTIONS,MAJ:MIN,FSROOT",
+            ],
         )?;
         let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
         let mut expected = parse_fstab(&String::from_utf8_lossy(&fstab));
         let mut found = Self { tree: disks::tree()?, ..Self::default() };
         for mount in mounts.iter_mut().chain(&mut expected) {
             mount.device = mount.source.as_ref().and_then(|it| found.device_at(it));
+            // The kernel keeps the name that a device had when it was mounted.
+            let number = disks::parse_number(&mount.number).filter(|it| mount.device != Some(*it));
+            if let Some(node) = number.and_then(|it| found.node(it)) {
+                (mount.device, mount.source) = (number, Some(PathBuf::from(&node.name)));
+            }
         }
         if found.nodes().any(|it| it.kind == "lvm" || it.holds("LVM2_member")) {
             match lvm::list().and_then(|logical| Ok((logical, lvm::physical_volumes()?))) {
@@ -100,13 +121,17 @@ impl DeviceInventory {
     /// The mount that names a file system. Later ones are bind mounts or subvolumes.
     pub(super) fn first_mount(&self, device: Dev) -> Option<&Mount> {
         let all = self.mounts.iter().filter(|it| it.device == Some(device));
-        all.min_by_key(|it| it.target != Path::new("/"))
+        all.min_by_key(|it| (it.target != Path::new("/"), it.shows_a_part()))
     }
 
-    /// One that another mount hides has only its device for a name.
+    /// One that another mount hides, or that shows a part, has only its device for a name.
     pub(super) fn name_of<'m>(&self, mount: &'m Mount) -> &'m Path {
         let is_hidden = self.device_with(&mount.target) != mount.device;
-        mount.source.as_deref().filter(|_| is_hidden).unwrap_or(&mount.target)
+        mount
+            .source
+            .as_deref()
+            .filter(|_| is_hidden || mount.shows_a_part())
+            .unwrap_or(&mount.target)
     }
 
     /// Whether `excluded` has the mount point of this device, and one of each of its subvolumes.
@@ -162,7 +187,7 @@ fn parse_fstab(text: &str) -> Vec<Mount> {
             && !options.split(',').any(|it| ["noauto", "bind", "rbind"].contains(&it))
             && !fstype.split(',').any(|it| WITHOUT_DATA.contains(&it));
         let (source, target) = (Some(source.into()), target.into());
-        is_expected.then_some(Mount { target, source, fstype, options, device: None })
+        is_expected.then_some(Mount { target, source, fstype, options, ..Mount::default() })
     };
     text.lines().filter_map(entry).collect()
 }

@@ -12,7 +12,8 @@ use super::inventory::device_number;
 /// Begins the names and tags of the agent's snapshots.
 pub(super) const TAG_PREFIX: &str = "outrider-";
 const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,\
-    pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size";
+    pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size,\
+    origin,lv_attr";
 /// A snapshot keeps blocks that the pool would free, and a full pool stops all its volumes.
 const MAX_POOL_PERCENT: f64 = 90.0;
 
@@ -34,6 +35,8 @@ pub(crate) struct LogicalVolume {
     lv_size: String,
     vg_free: String,
     vg_extent_size: String,
+    origin: String,
+    lv_attr: String,
 }
 
 #[derive(Deserialize)]
@@ -185,9 +188,15 @@ impl LogicalVolume {
         self.lv_suspended == "1"
     }
 
-    /// A pool holds only the data of its volumes, and a snapshot of the agent that of its origin.
+    /// A pool holds only the data of its volumes, and a snapshot that of its origin, unless it is
+    /// used as a clone: open, or thin and activated at boot.
     pub(crate) fn has_data(&self) -> bool {
-        !self.segtype.ends_with("-pool") && !self.is_snapshot_with(TAG_PREFIX)
+        let is_idle_snapshot = match self.lv_attr.as_bytes() {
+            [_, _, _, _, _, b'o', ..] => false,
+            [b's' | b'S', ..] | [.., b'k'] => !self.origin.is_empty() && !self.origin.contains('['),
+            _ => false,
+        };
+        !is_idle_snapshot && !self.segtype.ends_with("-pool") && !self.is_snapshot_with(TAG_PREFIX)
     }
 
     /// An administrator who renames one means to keep it.
