@@ -9,8 +9,9 @@ mod whole_machine;
 use std::process::Command;
 
 use outrider_lab::DiskSource;
+use outrider_prerequisites::have;
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::{cli, done};
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
 use outrider_tests::wait::within;
 use outrider_tests::{Fabric, Plan};
@@ -36,6 +37,11 @@ mount -t vfat /dev/vdc /efi && echo loader >/efi/boot
 lvm lvcreate -s -L 8m -n foreign data/second
 lvm lvcreate -L 1m -n stray data && echo rows >/dev/data/stray
 ";
+const VM_DISK: &str = "mkdir -p erp/plain/site erp/first; seq 90000 >erp/plain/site/page
+chmod 640 erp/plain/site/page; touch -d @1000000000 erp/plain/site/page
+mkfs.ext4 -q -d erp erp.img 16M
+for it in 'uid 12' 'gid 34'; do echo sif plain/site/page $it; done | debugfs -wf - erp.img
+qemu-img convert -f raw -O vhdx erp.img erp.vhdx";
 
 /// Only the foreign snapshot is left, and all volumes accept writes.
 fn assert_clean(guest: &Guest) {
@@ -62,10 +68,11 @@ async fn assert_backs_up(fabric: &Fabric, guest: &Guest) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot() {
-    let Some(tools) = guest::tools() else { return };
+    let Some(tools) = guest::tools().filter(|_| have(&["qemu-img"])) else { return };
     let (fabric, _) = fabric(Plan { lease_ms: LEASE_MS, ..Plan::default() }).await;
     sh(&fabric, "truncate -s 192M vda; truncate -s 16M vdb; mkfs.fat -C vdc 2048");
-    let plan = GuestPlan { name: NAME, images: &["vda", "vdb", "vdc"], setup: SETUP, settings: "" };
+    let settings = "restore_in_place = ['/plain']";
+    let plan = GuestPlan { name: NAME, images: &["vda", "vdb", "vdc"], setup: SETUP, settings };
     let guest = Guest::boot(&tools, &fabric, plan).await;
     guest.sh(&format!(
         "{WRITER}\ntouch writing /plain/journal; (exec >/dev/null 2>&1; write {}) &",
@@ -81,14 +88,16 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     assert_clean(&guest);
 
     println!("its VM has the first disk as a pass-through disk");
-    let disk = |size| DiskSource::Empty { size, block_size: 1 << 20 };
-    fabric.vm_with("erp", "alpha", vec![disk(16 << 20), DiskSource::PassThrough]).await;
+    sh(&fabric, VM_DISK);
+    let disk = DiskSource::CopyOf(fabric.dir().join("erp.vhdx"));
+    fabric.vm_with("erp", "alpha", vec![disk, DiskSource::PassThrough]).await;
     done(&fabric, &["group", "create", "all", "--vm", "erp", "--vm", NAME]);
     fabric.operator.backed_up("erp", BackupKind::Full).await;
     vm_shows(&fabric, "--role guest --vm erp").await;
     done(&fabric, &["host", "link", NAME, "--vm", "erp"]);
     // Unlike the foreign snapshot, the stray volume holds data that is in no backup.
     vm_shows(&fabric, "backs up: /dev/vda").await;
+    assert_restores_files_of_vm(&fabric, &guest);
 
     println!("the snapshot overflows");
     guest.sh("dd if=/dev/urandom of=/first/large bs=1M count=20");
@@ -117,6 +126,22 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     vm_shows(&fabric, "\"on-demand\"").await;
     done(&fabric, &["vm", "pause", NAME]);
     vm_shows(&fabric, "relies for /dev/vda").await;
+}
+
+fn assert_restores_files_of_vm(fabric: &Fabric, guest: &Guest) {
+    let restore =
+        |path, to| ["files", "restore", "--vm=erp", path, "--into-vm", "--to", to, "--in-place"];
+    guest.sh("mkdir /plain/site; echo new >/plain/site/page");
+    done(fabric, &restore("/plain/site", "/plain")[..7]);
+    refused(fabric, &restore("/plain/site/page", "/plain"), "where they were");
+    let run = cli(fabric, &restore("/first", "/"));
+    assert!((run.stdout + &run.stderr).contains("restore_in_place"));
+    assert_eq!(guest.sh("cat /plain/site/page"), "new");
+    done(fabric, &restore("/plain", "/"));
+    for file in ["/plain/site/page", "/plain/outrider-*/site/page"] {
+        let check = format!("seq 90000 | cmp - {file}; stat -c '%u:%g %a %Y' {file}");
+        assert_eq!(guest.sh(&check), "12:34 640 1000000000");
+    }
 }
 
 async fn vm_shows(fabric: &Fabric, text: &str) {

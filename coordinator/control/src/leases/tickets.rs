@@ -125,3 +125,39 @@ fn operations(work: &Work) -> Operations {
         Work::Cleanup { .. } | Work::Standby(_) => Operations(0),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::DomainId;
+    use outrider_state::inventory::guests::Guest;
+    use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind};
+    use outrider_state::testing::{World, backed_up};
+    use outrider_state::{Change, levels};
+
+    use super::*;
+
+    #[test]
+    fn only_a_linked_guest_restores_files_of_a_vm_and_it_gets_no_access_to_storage() {
+        let (mut w, name, domain) = (World::new(), "guest:db".to_owned(), DomainId::random());
+        w.apply(Change::RaiseLevel { level: levels::LEVEL });
+        let (vm, point) = backed_up(&mut w, 1, "hv1");
+        let manifest = w.state.points.get(&point).expect("committed").manifest;
+        let host = w.state.hosts.get("hv1").expect("attached").clone();
+        w.state.hosts.insert(name.clone(), host);
+        for (is_linked, relayed) in [(false, true), (true, false), (true, true)] {
+            let link = is_linked.then(|| vm.clone());
+            let guest = Guest { domain, quota: 0, vm: link, devices: None, shared: [].into() };
+            w.state.guests.insert(name.clone(), guest);
+            let (paths, volume, disk) = Default::default();
+            let files =
+                FileSelection { paths, disk, volume, into_vm: true, in_place: false, relayed };
+            let copy = Restore::copy(point, manifest, name.clone(), "vm1".into());
+            let work = Work::Restore(Box::new(Restore { kind: RestoreKind::Files(files), ..copy }));
+            let (id, (group, traceparent, scheduled)) = (JobId::random(), Default::default());
+            let job = NewJob { id, vm: vm.clone(), work, group, traceparent, scheduled };
+            w.apply(Change::CreateJob(Box::new(job)));
+            let access = w.state.jobs.get(id).map(|job| (job.domain, operations(&job.work).0));
+            assert_eq!(access, (is_linked && relayed).then_some((Some(domain), 0)));
+        }
+    }
+}

@@ -7,7 +7,7 @@ use std::path::Path;
 use outrider_disk::guest::{FileSystemKind, path};
 
 use super::images::{
-    Node, Tree, blank, content, have, noise, open, run, text, through_extents, tree,
+    Node, Tree, blank, content, have, noise, open, run, run_with, text, through_extents, tree,
 };
 
 /// Files, links and directories of every kind: stored in the inode, in one block, in many blocks.
@@ -92,5 +92,29 @@ fn what_mkfs_wrote_is_read_and_found_on_the_disk() {
             std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
         let made = stat.modified.expect("has one").seconds;
         assert!((now.as_secs() as i64 - made).abs() < 600, "{options:?}: {made}");
+    }
+}
+
+#[test]
+fn extended_attributes_are_read_from_the_inode_a_leaf_a_tree_and_blocks_of_their_own() {
+    if !have(&["mkfs.xfs", "xfs_db"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (image, mut expected) = (dir.path().join("xfs.img"), Vec::new());
+    blank(&image, 320);
+    run("mkfs.xfs", &["-q", text(&image)]);
+    for (count, len) in [(1, 5), (3, 300), (30, 400), (1, 9000)] {
+        let mut commands = String::from("path /\n");
+        for name in (0..count).map(|n| format!("{len}-{n}")) {
+            let _ = writeln!(commands, "attr_set -u -v {len} {name}");
+            expected.push((format!("user.{name}").into_bytes(), vec![b'v'; len]));
+        }
+        run_with("xfs_db", &["-x", text(&image)], &commands);
+        let fs = open(&image);
+        let mut found = fs.extended_attributes(fs.root()).expect("readable").entries;
+        found.sort();
+        expected.sort();
+        assert!(found == expected, "{count} of {len} bytes: {} found", found.len());
     }
 }
