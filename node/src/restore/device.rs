@@ -16,6 +16,8 @@ use crate::pipeline::PoolError;
 /// This much of the beginning is zeroed first and written last. It holds superblocks and partition tables,
 /// so an interrupted restore does not look like a volume.
 const HEAD_BYTES: u64 = 1 << 20;
+/// The backup of a GPT, and the signatures of RAID and ZFS, lie this close to the end of a disk.
+const TAIL_BYTES: u64 = 1 << 20;
 
 /// Why a device is not written to.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +47,7 @@ pub struct TargetDevice {
     file: File,
     path: PathBuf,
     disk: DiskManifest,
+    size_bytes: u64,
     head: Vec<u8>,
     /// Everything before this offset is written, or in `head`.
     position: u64,
@@ -78,6 +81,7 @@ impl TargetDevice {
             file,
             path: path.to_owned(),
             disk: disk.clone(),
+            size_bytes: found,
             head,
             position: 0,
             written: None,
@@ -85,7 +89,7 @@ impl TargetDevice {
     }
 
     /// Writes the disk, with zeros for its holes. What lies behind it on the device stays.
-    /// `machine` assembles a disk without layers.
+    /// `machine` assembles a disk without layers; then the end of the device is zeroed, too.
     ///
     /// # Errors
     /// [`RestoreError`].
@@ -114,10 +118,17 @@ impl TargetDevice {
         let sources = MachinePoint::sources(machine, std::slice::from_ref(&disk));
         disk::counted(reader, sources, chunk_size, Box::pin(writing)).await?;
         let mut device = device.await.map_err(|_| PoolError)?;
-        Ok(reader
-            .pool
-            .run(move || device.write_at(disk.size, &[]).and_then(|()| device.write_head()))
-            .await??)
+        let is_whole = machine.is_some() && disk.layers.is_empty();
+        let complete = move || {
+            device.write_at(disk.size, &[])?;
+            if is_whole {
+                let end = device.size_bytes;
+                device.position = end.saturating_sub(TAIL_BYTES).max(disk.size);
+                device.write_at(end, &[])?;
+            }
+            device.write_head()
+        };
+        Ok(reader.pool.run(complete).await??)
     }
 
     fn write_head(&mut self) -> Result<(), DiskError> {

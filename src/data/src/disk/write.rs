@@ -71,8 +71,9 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
         .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
     let content = outrider_backends::describe_device(&args.to);
     let plan = format!(
-        "the first {} of {}{} with disk {} of {} as of {}",
+        "the first {}{} of {}{} with disk {} of {} as of {}",
         output::bytes(disk.size),
+        if machine.is_some() && disk.layers.is_empty() { " and the last MiB" } else { "" },
         args.to.display(),
         content.map(|it| format!(" ({it})")).unwrap_or_default(),
         output::plain(&disk.slot),
