@@ -16,7 +16,8 @@ fn page() -> String {
          `delete` deletes recovery points.\n\
          - An argument can also be given as an option: `vm show --vm web`. Where a command needs a \
          VM and has no other argument, `--vm` can be left out: `restore web`.\n\
-         - `--vm` names any workload: a VM, machine, stream or database.\n\n\
+         - `--vm` names any workload: a VM, machine, stream or database.\n\
+         - `--dry-run` shows what a command would do, and changes nothing.\n\n\
          ## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {
@@ -52,14 +53,20 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
     let shown = command.clone().mut_args(|arg| {
         // Global options are those of `Connection`, and `--json`.
         let is_shared = arg.is_global_set() || matches!(arg.get_id().as_str(), "help" | "version");
+        // The heading names it, and so few words add nothing.
+        let is_obvious = arg.is_positional()
+            && arg.get_possible_values().is_empty()
+            && arg.get_help().is_none_or(|it| {
+                it.to_string().split(' ').count() <= 4 && !it.to_string().contains('%')
+            });
+        if is_obvious || arg.get_long() == Some("dry-run") {
+            return arg.hide_short_help(true);
+        }
         if is_shared || arg.is_hide_set() {
             return arg.hide(true);
         }
         let key = format!("{arg} {:?} {:?}", arg.get_help(), arg.get_default_values());
-        // The options of benchmarks and of the chart's own commands are only named.
-        let is_internal = path.starts_with("bench ") || path.starts_with("fabric kubernetes");
-        let source = if is_internal { "--help" } else { path };
-        let first = described.entry(key).or_insert_with(|| source.to_owned());
+        let first = described.entry(key).or_insert_with(|| path.to_owned());
         let is_repeated = first != path;
         if let Some(long) = arg.get_long().filter(|_| is_repeated) {
             repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
@@ -73,6 +80,8 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
     };
     let usage = part("{usage}").replace(" [OPTIONS]", "");
     let usage = usage.lines().last().unwrap_or(name).trim();
+    let has_dry_run = command.get_arguments().any(|it| it.get_long() == Some("dry-run"));
+    let usage = format!("{usage}{}", if has_dry_run { " [--dry-run]" } else { "" });
     page.push_str(&format!("\n## `{usage}`\n\n{}\n", part("{about}")));
     let options = part("{positionals}\n{options}");
     if !options.is_empty() {
@@ -80,6 +89,9 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
     }
     for (first, options) in repeated {
         page.push_str(&format!("\nSee `{first}`: {}.\n", options.join(", ")));
+    }
+    if matches!(path, "bench" | "fabric kubernetes") {
+        return page.push_str("\nIts `--help` lists its commands.\n");
     }
     for sub in command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help") {
         describe(sub, described, page);

@@ -290,16 +290,12 @@ mod tests {
         let name = |same: &[&KnownCode]| {
             format!("{} {}", Vec::from_iter(same.iter().map(code)).join(", "), same[0].meaning)
         };
-        let advice = |known: &KnownCode| match known.next {
-            Reaction::Act => format!("{}. Remedy: {}", known.cause, known.remedy),
-            _ => known.cause.to_owned(),
-        };
         for reaction in reactions {
             let title = reaction.as_str();
             page += &format!("\n## Outrider {title}\n\n| code | usual cause |\n| --- | --- |\n");
             let mut rest: Vec<_> = ALL.iter().filter(|known| known.next == reaction).collect();
-            while let Some(cause) = rest.first().copied().map(advice) {
-                let row = Vec::from_iter(rest.extract_if(.., |known| advice(known) == cause));
+            while let Some(cause) = rest.first().map(|known| known.cause) {
+                let row = Vec::from_iter(rest.extract_if(.., |known| known.cause == cause));
                 let names = Vec::from_iter(row.chunk_by(|a, b| a.meaning == b.meaning).map(name));
                 page += &format!("| {} | {cause} |\n", names.join("; "));
             }

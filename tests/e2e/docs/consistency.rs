@@ -14,16 +14,23 @@ fn root() -> PathBuf {
 #[test]
 fn every_error_code_is_documented() {
     let mut page = String::from(
-        "# Error codes\n\nGenerated from `proto/src/error_code.rs`; a test fails when it is out of date.\n\n\
+        "# Error codes\n\nGenerated from `proto/src/error_code.rs`.\n\n## Hosts and storage\n\n\
          | code | class | what it means | what to do |\n| --- | --- | --- | --- |\n",
     );
-    for code in ALL {
-        let _ = writeln!(
-            page,
-            "| `{}` | {:?} | {} | {} |",
-            code.code, code.class, code.meaning, code.remedy
-        );
+    let mut requests = String::from(
+        "\n## Coordinators\n\nThe answer says what to do.\n\n\
+         | code | class | what it means |\n| --- | --- | --- |\n",
+    );
+    let mut all = Vec::from_iter(ALL);
+    all.sort_by_key(|it| it.code);
+    for code in all {
+        let row = format!("| `{}` | {:?} | {} |", code.code, code.class, code.meaning);
+        let _ = match code.code.starts_with("OUT-C") {
+            true => writeln!(requests, "{row}"),
+            false => writeln!(page, "{row} {} |", code.remedy),
+        };
     }
+    page += &requests;
     let path = root().join("docs/reference/errors.md");
     if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
         std::fs::write(&path, &page).expect("docs folder is writable");

@@ -23,17 +23,13 @@ pub(super) fn reference(groups: &[RouteGroup]) -> String {
     for (status, _, meaning) in ERRORS {
         let _ = writeln!(page, "| {status} | {meaning} |");
     }
+    page += "\n## Calls\n\n| call | role | what it does | takes |\n| --- | --- | --- | --- |\n";
     for RouteGroup { title, routes } in groups {
-        let _ = writeln!(
-            page,
-            "\n## {title}\n\n| call | role | what it does | takes |\n| --- | --- | --- | --- |"
-        );
+        let _ = writeln!(page, "| **{title}** |");
         page.extend(routes.iter().map(row));
-        let examples: String = routes.iter().filter_map(example).collect();
-        if !examples.is_empty() {
-            let _ = writeln!(page, "\n```sh\n{examples}```");
-        }
     }
+    let examples: String = groups.iter().flat_map(|it| &it.routes).filter_map(example).collect();
+    let _ = writeln!(page, "\n## Examples\n\n```sh\n{examples}```");
     page
 }
 
