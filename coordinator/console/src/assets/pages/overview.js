@@ -5,7 +5,7 @@ import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
-import { badge, card, condition, firstSteps, kindTag, may, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
+import { badge, card, condition, firstSteps, kindTag, may, me, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedies } from "../remedies.js";
@@ -51,7 +51,7 @@ export const overview = definePage({
     );
     return [
       answer(data),
-      data.failed_over > 0 && h("p", null, badge("warn", t("overview.failedOver", { n: data.failed_over })), " ", h("a", { href: "#/standbys" }, t("standbys"))),
+      data.failed_over > 0 && h("p", null, badge("warn", t("overview.failedOver", { n: data.failed_over })), " ", !me.scoped && h("a", { href: "#/standbys" }, t("standbys"))),
       fabricRecovery(data.recovery),
       isAlarming && alarmCard(data),
       shown.length > 0 && card(shown.some((vm) => severity(vm) !== "plain") ? t("worstFirst") : t("noSchedule"), riskTable(shown), more),

@@ -3,7 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
-  "field.proveAfter": ["Test restore after each backup", "Testwiederherstellung nach jeder Sicherung", "每次备份后测试恢复"],
+  "field.proveAfter": ["Test restore after each backup, and by default at least every 30 days", "Testwiederherstellung nach jeder Sicherung, standardmäßig mindestens alle 30 Tage", "每次备份后测试恢复，默认至少每 30 天一次"],
   "form.copyTo": ["Off-site copies", "Externe Kopien", "异地副本"],
   "form.noCopies": ["No copies", "Keine Kopien", "不复制"],
   "form.copyHint": ["Copies each backup to this target, with the group's retention. The target's page changes that.", "Kopiert jede Sicherung auf dieses Ziel, mit der Aufbewahrung der Gruppe. Das lässt sich auf der Seite des Ziels ändern.", "将每次备份复制到此目标，并沿用该组的保留策略。可在目标页面中更改。"],
