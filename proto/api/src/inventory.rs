@@ -21,7 +21,7 @@ calls! {
 
     /// VMs
     list: GET "/vms" (VmQuery) -> VmPage, Viewer, cached, grpc(&["Operator.ListVms"]),
-        example("condition=overdue&limit=20");
+        example("condition=late&limit=20");
     /// one VM with its recovery points and its latest jobs
     show: GET "/vms/{vm}" () -> VmDetails, Viewer, cached;
     /// hosts with their VMs and running jobs
