@@ -12,10 +12,10 @@ use super::inventory::device_number;
 /// Begins the names and tags of the agent's snapshots.
 pub(super) const TAG_PREFIX: &str = "outrider-";
 const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,\
-    pool_lv,data_percent,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size,\
+    pool_lv,metadata_percent,lv_tags,lv_suspended,lv_size,vg_free,vg_extent_size,\
     origin,lv_attr";
-/// A snapshot keeps blocks that the pool would free, and a full pool stops all its volumes.
-const MAX_POOL_PERCENT: f64 = 90.0;
+/// Snapshots may double the metadata of a thin pool.
+const MAX_METADATA_PERCENT: f64 = 40.0;
 
 /// A row of `lvs`: one segment of a logical volume.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -28,7 +28,6 @@ pub(crate) struct LogicalVolume {
     lv_kernel_minor: String,
     segtype: String,
     pool_lv: String,
-    data_percent: String,
     metadata_percent: String,
     lv_tags: String,
     lv_suspended: String,
@@ -133,13 +132,20 @@ impl LogicalVolume {
         others: impl Iterator<Item = &'a Self>,
         percent: u8,
     ) -> bool {
-        if self.is_thin() {
-            let is_full = |used: &str| used.parse().is_ok_and(|used: f64| used > MAX_POOL_PERCENT);
-            let mut pool =
-                all.iter().filter(|lv| lv.vg_name == self.vg_name && lv.lv_name == self.pool_lv);
-            return !pool.any(|it| is_full(&it.data_percent) || is_full(&it.metadata_percent));
-        }
         let bytes = |text: &str| text.parse::<u64>().unwrap_or(0);
+        if self.is_thin() {
+            // A full pool loses the writes to all its volumes, so it must hold the worst case.
+            let size = |lv: &Self| {
+                let is_in_pool = (&lv.vg_name, &lv.pool_lv) == (&self.vg_name, &self.pool_lv);
+                if is_in_pool && !lv.is_snapshot_with(TAG_PREFIX) { bytes(&lv.lv_size) } else { 0 }
+            };
+            let needed = all.iter().map(size).chain(others.chain([self]).map(size)).sum::<u64>();
+            return all.iter().any(|pool| {
+                (&pool.vg_name, &pool.lv_name) == (&self.vg_name, &self.pool_lv)
+                    && needed <= bytes(&pool.lv_size)
+                    && pool.metadata_percent.parse().is_ok_and(|it: f64| it <= MAX_METADATA_PERCENT)
+            });
+        }
         let extent = bytes(&self.vg_extent_size).max(1);
         // LVM adds less than a percent for the snapshot's own tables, and rounds up twice.
         let needs = |lv: &Self| bytes(&lv.lv_size) / 99 * u64::from(percent) + 2 * extent;
@@ -213,11 +219,35 @@ impl LogicalVolume {
         path == self.lv_dm_path || Path::new(&self.path()).ancestors().take(2).any(|it| it == path)
     }
 
+    /// Whether LVM lists it on restored disks, although they lack the metadata that it needs.
+    pub(crate) fn is_invalid_when_restored(&self) -> bool {
+        self.segtype == "thin-pool" || self.lv_attr.starts_with(['s', 'S'])
+    }
+
     fn is_thin(&self) -> bool {
         self.segtype == "thin"
     }
 
     fn full_name(&self) -> String {
         format!("{}/{}", self.vg_name, self.lv_name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thin_volume_gets_a_snapshot_only_if_no_writes_can_fill_its_pool() {
+        let fits = |pool_bytes: &str, metadata: &str, earlier: usize| {
+            let thin = serde_json::json!({"segtype": "thin", "pool_lv": "p", "lv_size": "10"});
+            let all = serde_json::json!([
+                thin, thin, {"lv_name": "p", "lv_size": pool_bytes, "metadata_percent": metadata},
+            ]);
+            let all: Vec<LogicalVolume> = serde_json::from_value(all).expect("valid");
+            all[1].can_snapshot(&all, all[..earlier].iter(), 10)
+        };
+        assert!(fits("30", "11.5", 0) && fits("40", "11.5", 1));
+        assert!(!fits("29", "11.5", 0) && !fits("39", "11.5", 1) && !fits("99", "50", 0));
     }
 }
