@@ -33,6 +33,9 @@ pub struct MachineLayout {
     /// Mount points that `/etc/fstab` requires at boot, and that are not backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_mounts: Vec<String>,
+    /// Thin pools and snapshots that LVM lists on these disks, and that are of no use there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub invalid_volumes: Vec<String>,
 }
 
 /// A whole disk. It has zeros outside its extents.

@@ -76,6 +76,15 @@ impl Config {
                 &format!("{volumes:?}"),
                 "expected the absolute paths of mount points or block devices, such as /srv or D:/",
             ),
+            HypervisorKind::None
+                if cfg!(unix) && self.machine.exclude.iter().any(|it| it.is_relative()) =>
+            {
+                wrong(
+                    "[machine] exclude",
+                    &format!("{:?}", self.machine.exclude),
+                    "expected absolute paths, such as /srv, or /dev/NAME for a volume group",
+                )
+            }
             HypervisorKind::None if percent > 100 => {
                 wrong("[machine] snapshot_percent", &percent.to_string(), "expected 0 to 100")
             }

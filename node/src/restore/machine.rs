@@ -104,6 +104,14 @@ impl MachinePoint {
                 self.layout.empty
             ));
         }
+        if !self.layout.invalid_volumes.is_empty() {
+            all.push(format!(
+                "the thin pools and LVM snapshots {:?} come back invalid: note their volumes \
+                 (`lvs`), remove them with `lvremove -ff`, create pools and thin volumes again, \
+                 and fill each volume with `outrider disk write --disk MOUNT_POINT`",
+                self.layout.invalid_volumes
+            ));
+        }
         if !self.layout.missing_mounts.is_empty() {
             all.push(format!(
                 "the system stops at boot without {:?}, which the point lacks: mount its root, and \

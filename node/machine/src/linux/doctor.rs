@@ -55,7 +55,9 @@ fn examine_set(inventory: &DeviceInventory, settings: &Settings) -> Vec<Finding>
     }
     found.extend(failures.into_iter().map(|(name, error)| finding(&name, Err(error))));
     found.extend(omitted.into_iter().map(OmittedVolume::into_finding));
-    for name in settings.config.exclude.iter().filter(|it| it.is_dir()) {
+    // The mount point of an excluded volume is empty while that is not mounted.
+    let has_files = |path: &Path| path.read_dir().is_ok_and(|mut all| all.next().is_some());
+    for name in settings.config.exclude.iter().filter(|it| has_files(it)) {
         if let Some(volume) =
             volumes.iter().find(|it| inventory.device_with(name) == Some(it.number))
         {

@@ -11,7 +11,7 @@ use rustix::fs::Dev;
 use super::device::Device;
 use super::disks::{Node, attribute};
 use super::inventory::{DeviceInventory, memory_bytes};
-use super::lvm::PhysicalVolume;
+use super::lvm::{LogicalVolume, PhysicalVolume};
 use super::raid::{MdArray, PatchedDevice};
 use super::span::Span;
 use super::volume::Volume;
@@ -136,6 +136,10 @@ pub(crate) fn survey(
             machine.missing_mounts.push(entry.target.display().to_string());
         }
     }
+    let logical = inventory.logical.iter().filter(|lv| groups.contains(&&lv.vg_name));
+    let invalid = logical.filter(|lv| lv.is_invalid_when_restored());
+    machine.invalid_volumes = invalid.map(LogicalVolume::path).collect();
+    machine.invalid_volumes.dedup();
     let mut live = Vec::new();
     for disk in needed {
         let mut metadata = RangeSet::new();

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::layout::CIPHERTEXT_SUFFIX;
 use rustix::fs::Dev;
+use rustix::io::Errno;
 
 use super::ciphertext::Ciphertext;
 use super::coverage::BackupScope;
-use super::disks::Node;
+use super::disks::{Node, parse_number};
 use super::error::MachineError;
 use super::inventory::{DeviceInventory, Mount, WITHOUT_DATA, device_number};
 use super::lvm::LogicalVolume;
@@ -168,6 +169,20 @@ impl DeviceInventory {
                 })
         };
         let devices = self.nodes().filter_map(Node::number).filter(is_excluded);
+        // The mount table names only one device of a Btrfs.
+        let devices = devices.flat_map(|device| {
+            let uuid = self.node(device).and_then(|it| it.uuid.as_ref());
+            let members =
+                uuid.and_then(|it| std::fs::read_dir(format!("/sys/fs/btrfs/{it}/devices")).ok());
+            let members = members.into_iter().flatten().flatten();
+            let mut all = Vec::from_iter(members.filter_map(|it| {
+                parse_number(&std::fs::read_to_string(it.path().join("dev")).ok()?)
+            }));
+            if !all.contains(&device) {
+                all = vec![device];
+            }
+            all
+        });
         BackupScope {
             devices: devices.chain(volumes.iter().map(|it| it.number)).collect(),
             shared: settings.config.shared.values().flatten().cloned().collect(),
@@ -229,6 +244,10 @@ impl DeviceInventory {
             .ok_or(refuse("its device is not in /dev; attach it again"))?;
         let identity = node.identity(name);
         if let Some(mount) = mount {
+            if mount.target.metadata().is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::IO))
+            {
+                return Err(refuse("its file system has failed; see `dmesg`, and mount it again"));
+            }
             // Each subvolume of Btrfs has a device number of its own.
             let is_visible = match mount.fstype.as_str() {
                 "btrfs" => self.device_with(&mount.target) == Some(number),
