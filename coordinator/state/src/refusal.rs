@@ -58,7 +58,8 @@ pub enum Refusal {
     #[error("job {0} is not pending, or its VM has moved")]
     NotLeasable(JobId),
     #[error(
-        "storage node {node} restarted as incarnation {current}; {found} is older. If two processes run as {node}, stop this one; otherwise restart it"
+        "storage node {node} restarted as incarnation {current}; {found} is older. If two \
+         processes run as {node}, stop this one; otherwise restart it"
     )]
     StaleStorageNode { node: String, current: u64, found: u64 },
     #[error(
@@ -71,40 +72,47 @@ pub enum Refusal {
     )]
     TokenExpired { id: String, ago_ms: u64 },
     #[error(
-        "join token {id} is used up: {by} joined by it; make a new one with `outrider fabric token create`"
+        "join token {id} is used up: {by} joined by it; make a new one with `outrider fabric \
+         token create`"
     )]
     TokenUsedUp { id: String, by: String },
     #[error(
-        "join token {id} was revoked by {by}; ask them, or make a new one with `outrider fabric token create`"
+        "join token {id} was revoked by {by}; ask them, or make a new one with `outrider fabric \
+         token create`"
     )]
     TokenRevoked { id: String, by: String },
     #[error(
-        "join token {id} is for {wanted:?} alone, not for {found:?}; make one for that name with `outrider fabric token create`"
+        "join token {id} is for {wanted:?} alone, not for {found:?}; make one for that name with \
+         `outrider fabric token create`"
     )]
     TokenName { id: String, wanted: String, found: String },
     #[error(
-        "a {role} named {name:?} is a member already, with another key; if this machine is to take its place, make a \
-         token with `outrider fabric token create --role {role} --name {} --replace`",
+        "a {role} named {name:?} is a member already, with another key; if this machine is to \
+         take its place, make a token with `outrider fabric token create --role {role} --name {} \
+         --replace`",
         quote(.name)
     )]
     NameHeld { role: Role, name: String },
     #[error(
-        "the key of this machine was given up when {member} was removed from the fabric by {by}; remove the folder of its identity, so \
-         that it makes a new one, and join again"
+        "the key of this machine was given up when {member} was removed from the fabric by {by}; \
+         remove the folder of its identity, so that it makes a new one, and join again"
     )]
     Revoked { member: String, by: String },
     #[error(
-        "the certificate of {member} was revoked by {by}; use another identity, which `outrider fabric issue` makes"
+        "the certificate of {member} was revoked by {by}; use another identity, which `outrider \
+         fabric issue` makes"
     )]
     CertificateRevoked { member: String, by: String },
     #[error("{0} is not revoked; see `outrider fabric revoked`")]
     NotRevoked(String),
     #[error(
-        "there are {0} revocations already; accept some again whose certificates have expired, with `outrider fabric revoke --undo`"
+        "there are {0} revocations already; accept some again whose certificates have expired, \
+         with `outrider fabric revoke --undo`"
     )]
     TooManyRevocations(usize),
     #[error(
-        "host {0:?} is not leaving; begin with `outrider host retire`, or say --force if the machine is gone"
+        "host {0:?} is not leaving; begin with `outrider host retire`, or say --force if the \
+         machine is gone"
     )]
     NotLeaving(String),
     #[error("encryption keys have changed in the meantime; run the command again")]
@@ -114,8 +122,9 @@ pub enum Refusal {
     #[error("there are {0} join tokens already; wait until old ones expire")]
     TooManyTokens(usize),
     #[error(
-        "the fabric's coordinators were recovered (generation {current}), and this coordinator is from before that (generation {found}): \
-         stop it, move its data_dir away, and add it as a new member with `outrider coordinator add`"
+        "the fabric's coordinators were recovered (generation {current}), and this coordinator is \
+         from before that (generation {found}): stop it, move its data_dir away, and add it as a \
+         new member with `outrider coordinator add`"
     )]
     Recovered { current: u64, found: u64 },
     #[error(transparent)]
@@ -124,7 +133,8 @@ pub enum Refusal {
     #[error("recovery point {point} stays: {why}")]
     PointKept { point: PointId, why: String },
     #[error(
-        "recovery point {point} is the last good one of VM {vm:?}, which exists; back the VM up first, or add --last to delete it all the same"
+        "recovery point {point} is the last good one of VM {vm:?}, which exists; back the VM up \
+         first, or add --last to delete it all the same"
     )]
     LastPoint { point: PointId, vm: String },
     #[error("recovery point {0} is deleted; bring it back first, with `outrider point undelete`")]
@@ -132,7 +142,8 @@ pub enum Refusal {
     #[error("recovery point {0} is being removed from storage and cannot come back")]
     TooLate(PointId),
     #[error(
-        "nothing is deleted before an operator has looked at the recovered fabric: see `outrider point list`, then run `outrider fabric confirm-recovery`"
+        "nothing is deleted before an operator has looked at the recovered fabric: see `outrider \
+         point list`, then run `outrider fabric confirm-recovery`"
     )]
     Unconfirmed,
     #[error("layout epoch {found} does not follow {current}")]
@@ -142,8 +153,8 @@ pub enum Refusal {
     #[error(transparent)]
     Offsite(OffsiteRefusal),
     #[error(
-        "storage node {0} was removed from the fabric: stop it and delete its data folder. To use the machine again, remove the folder of its \
-         identity, too, and join with a new token"
+        "storage node {0} was removed from the fabric: stop it and delete its data folder. To use \
+         the machine again, remove the folder of its identity, too, and join with a new token"
     )]
     StorageRemoved(String),
 }

@@ -55,7 +55,7 @@ pub struct Vm {
     /// until an operator has confirmed that both are the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relocated_to: Option<String>,
-    /// The other VM from whose recovery point a restore has created this one.
+    /// The original beside which a restore has created this VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<VmKey>,
 }

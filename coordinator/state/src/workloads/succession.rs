@@ -130,7 +130,9 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         let (key, options) = (job.vm.clone(), &restore.options);
-        if let Some(vm) = self.vms.get_mut(new).filter(|_| *new != key && !options.overwrite) {
+        let original = self.vms.get(&key).filter(|vm| vm.gone_since_ms.is_none());
+        let is_beside = original.is_some() && *new != key && !options.overwrite;
+        if let Some(vm) = self.vms.get_mut(new).filter(|_| is_beside) {
             vm.restored_from = Some(key.clone());
         }
         let Some(point) =
@@ -170,13 +172,12 @@ impl State {
         }
     }
 
-    /// Whether a restore has created this VM beside one that a host still has, and no group names it.
+    /// Whether this VM was restored beside one that is still listed, and no group names it.
     pub fn is_restored_copy(&self, key: &VmKey) -> bool {
         let source = self.vms.get(key).and_then(|vm| vm.restored_from.as_ref());
         let original =
             source.map(|it| self.workload_of(it)).filter(|it| *it != self.workload_of(key));
-        original.and_then(|it| self.vms.get(it)).is_some_and(|vm| vm.gone_since_ms.is_none())
-            && !self.is_listed(key)
+        original.is_some_and(|it| self.vms.contains_key(it)) && !self.is_listed(key)
     }
 
     /// Lets the VM that was restored for an absent one take over. If the old one was still backed

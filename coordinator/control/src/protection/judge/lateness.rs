@@ -8,8 +8,8 @@ use crate::alarm::AlarmCode;
 use crate::protection::{Condition, Finding, MAX_GRACE_MS, grace_ms};
 use crate::schedule::timing::{self, span};
 
-/// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the first
-/// run that it missed is this long ago.
+/// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the
+/// first run that it missed is this long ago.
 const MAX_SKIPPED_RUNS: u64 = 3;
 const MAX_SKIPPED_MS: u64 = 3 * 24 * 3_600_000;
 /// A verdict that is recorded so soon after a commit may have been made before it.
@@ -33,7 +33,8 @@ impl ProtectionEvaluator<'_> {
         if let Some(taken) = subject.damaged_ms.filter(|_| needs_point) {
             // `alarms::damage` raises the alarm about damaged points.
             let why = format!(
-                "has a damaged recovery point, taken {}: a part of it is lost on all storage nodes; {}",
+                "has a damaged recovery point, taken {}: a part of it is lost on all storage \
+                 nodes; {}",
                 self.ago(taken),
                 match newest_ms {
                     Some(taken) => format!("the newest intact one was taken {}", self.ago(taken)),
@@ -125,8 +126,8 @@ impl ProtectionEvaluator<'_> {
         });
         let scheduled =
             scheduled.filter(|due| subject.newest_ms().is_none_or(|taken| taken < *due));
-        // A schedule that is changed again and again never has a run due. The age of the point shows
-        // that all the same.
+        // A schedule that is changed again and again never has a run due. The age of the point
+        // shows that all the same.
         scheduled.or_else(|| self.late_since(subject, group)).or_else(|| {
             let since_ms = subject.waits_since_ms(group);
             let latest_ms = self.now_ms.checked_sub(grace_ms(every))?;
