@@ -20,6 +20,7 @@
 //! | digests (storage nodes only, from version 4) | `AskDigests` | `Digests` |
 //! | list ids (storage nodes only, from version 4) | `ListIds` | `PgIds`... then `End` |
 //! | verify local (from version 5) | `VerifyLocal` | `HaveAnswer` |
+//! | list segment (storage nodes only, from version 8) | `ListSegment` | `SegmentIds` or `End` |
 //! | any | | `Refused` instead of the answer |
 
 mod coding;
@@ -33,10 +34,9 @@ use crate::wire::DecodeError;
 
 /// ALPN protocol id.
 pub const ALPN: &[u8] = b"outrider-chunk/1";
-/// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
-/// version 3 removes old backups of the coordinators' state; version 4 added digests; version 5
-/// added [`Frame::VerifyLocal`], version 6 [`Frame::ReadAhead`], version 7 fingerprints.
-pub const PROTOCOL_VERSION: u16 = 7;
+/// Protocol version of this release. Each [`Frame`] names its first version. From version 3, old
+/// backups of the coordinators' state are removed.
+pub const PROTOCOL_VERSION: u16 = 8;
 /// Oldest version that this release understands.
 pub const OLDEST_VERSION: u16 = 1;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
@@ -323,7 +323,7 @@ pub enum Frame {
         /// Ids of records, the most urgent first.
         ids: Vec<ChunkId>,
     },
-    /// Asks for the fingerprints of the blocks of chunks.
+    /// From version 7: asks for the fingerprints of the blocks of chunks.
     AskFingerprints {
         /// At most those of one leaf page.
         ids: Vec<ChunkId>,
@@ -332,6 +332,19 @@ pub enum Frame {
     Fingerprints {
         /// For each id; empty if the chunk is not to be patched.
         chunks: Vec<Bytes>,
+    },
+    /// Storage nodes only, from version 8: asks for the chunks of the newest sealed segment below a
+    /// number. `End` answers if there is none, or if the order of reads does not matter.
+    ListSegment {
+        /// A segment number.
+        below: u64,
+    },
+    /// Answers [`Frame::ListSegment`].
+    SegmentIds {
+        /// Its number.
+        segment: u64,
+        /// In the order of the disk. Some may be left out.
+        ids: Vec<ChunkId>,
     },
     /// The request was refused.
     Refused {
@@ -396,6 +409,8 @@ impl Frame {
             Self::ReadAhead { .. } => "ReadAhead",
             Self::AskFingerprints { .. } => "AskFingerprints",
             Self::Fingerprints { .. } => "Fingerprints",
+            Self::ListSegment { .. } => "ListSegment",
+            Self::SegmentIds { .. } => "SegmentIds",
             Self::Refused { .. } => "Refused",
         }
     }

@@ -3,6 +3,7 @@
 
 pub mod audit;
 mod differences;
+mod disk_order;
 pub mod layout_progress;
 mod moving;
 mod name_comparison;
@@ -32,6 +33,8 @@ use self::name_comparison::NameComparisons;
 
 /// Number of records fetched with one request.
 const FETCH_BATCH: usize = 32;
+/// Number of records announced with one request; a multiple of that.
+const READ_AHEAD_BATCH: usize = 8 * FETCH_BATCH;
 
 /// The task that fetches missing records.
 pub struct CatchUp {
@@ -168,7 +171,7 @@ impl CatchUp {
         pg: PgId,
         passed: impl FnMut(&ChunkId, u64),
     ) -> Result<(), CatchUpError> {
-        self.pull_listed(session, layout, pg, |after| session.list_pg(pg, after), passed).await
+        self.pull_listed(session, layout, |after| session.list_pg(pg, after), passed).await
     }
 
     /// Fetches the listed records that this node lacks. `list` returns the ids that follow an id.
@@ -176,7 +179,6 @@ impl CatchUp {
         &self,
         session: &dyn ChunkSession,
         layout: &Layout,
-        pg: PgId,
         list: impl Fn(ChunkId) -> F,
         mut passed: impl FnMut(&ChunkId, u64),
     ) -> Result<(), CatchUpError> {
@@ -186,33 +188,38 @@ impl CatchUp {
             self.metrics.compared_ids.inc_by(ids.len() as u64);
             let Some(&last) = ids.last() else { return Ok(()) };
             after = last;
-            let mut missing = Vec::new();
-            for id in ids {
-                if !self.store.contains(&id)? {
-                    missing.push(id);
-                }
-            }
-            self.fetch(session, layout, pg, missing, &mut passed).await?;
+            self.fetch(session, layout, ids, &mut passed).await?;
             passed(&last, 0);
         }
     }
 
+    /// Fetches those of the ids that this node lacks, and returns their number.
     async fn fetch(
         &self,
         session: &dyn ChunkSession,
         layout: &Layout,
-        pg: PgId,
-        missing: Vec<ChunkId>,
+        ids: Vec<ChunkId>,
         passed: &mut impl FnMut(&ChunkId, u64),
-    ) -> Result<(), CatchUpError> {
+    ) -> Result<u64, CatchUpError> {
+        let mut missing = Vec::new();
+        for id in ids {
+            if !self.store.contains(&id)? {
+                missing.push(id);
+            }
+        }
         self.metrics.catching_up.set(i64::try_from(missing.len()).unwrap_or(i64::MAX));
-        for ids in missing.chunks(FETCH_BATCH) {
+        let mut announcements = missing.chunks(READ_AHEAD_BATCH);
+        for (number, ids) in missing.chunks(FETCH_BATCH).enumerate() {
+            if (number * FETCH_BATCH).is_multiple_of(READ_AHEAD_BATCH) {
+                session.read_ahead(announcements.next().unwrap_or_default().to_vec()).await?;
+            }
             let records = session.get(ids.to_vec()).await?;
             let appends: Vec<Append> = records
                 .into_iter()
                 .zip(ids)
                 .filter_map(|(record, id)| record.filter(|r| r.id() == *id && r.verify().is_ok()))
-                .map(|record| Append { provenance: self.provenance(layout, pg), record })
+                .filter_map(|record| Some((layout.pg_of(&record.id())?, record)))
+                .map(|(pg, record)| Append { provenance: self.provenance(layout, pg), record })
                 .collect();
             let bytes: u64 = appends.iter().map(|a| a.record.bytes().len() as u64).sum();
             self.metrics.caught_up.inc_by(appends.len() as u64);
@@ -222,9 +229,9 @@ impl CatchUp {
         }
         if !missing.is_empty() {
             self.store.sync().await?;
-            tracing::info!(%pg, records = missing.len(), from = %session.opened().node, "caught up");
+            tracing::info!(records = missing.len(), from = %session.opened().node, "caught up");
         }
-        Ok(())
+        Ok(missing.len() as u64)
     }
 
     /// Compares all names page by page, and fetches missing records one by one.

@@ -310,6 +310,7 @@ async fn dispatch(
         Frame::ReadAhead { ids } => read::read_ahead(context, access, ids, send).await,
         Frame::AskDigests { ranges } => read::digests(context, access, ranges, send).await,
         Frame::ListIds { after, last } => read::list_ids(context, access, after, last, send).await,
+        Frame::ListSegment { below } => read::list_segment(context, access, below, send).await,
         Frame::ListPg { pg, after } => read::list_pg(context, access, pg, after, send).await,
         Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent } => {
             let head = access.head(job, session, window, layout_epoch)?;

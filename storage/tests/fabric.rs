@@ -3,6 +3,8 @@
 #[path = "fabric/bad_replicas.rs"]
 mod bad_replicas;
 mod cluster;
+#[path = "fabric/hard_disks.rs"]
+mod hard_disks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

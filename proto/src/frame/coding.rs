@@ -58,10 +58,12 @@ impl Frame {
             | Self::AskFingerprints { ids } => {
                 put_ids(&mut out, ids);
             }
-            Self::VerifyLocal { layout_epoch, ids } => {
-                out.put_u64(layout_epoch.0);
+            Self::VerifyLocal { layout_epoch: LayoutEpoch(number), ids }
+            | Self::SegmentIds { segment: number, ids } => {
+                out.put_u64(*number);
                 put_ids(&mut out, ids);
             }
+            Self::ListSegment { below } => out.put_u64(*below),
             Self::Missing { id } => out.extend_from_slice(&id.0),
             Self::Barrier { job, session, window, layout_epoch, pgs, traceparent } => {
                 window_head(&mut out, *job, *session, *window, *layout_epoch);
@@ -253,6 +255,8 @@ impl Frame {
             41 => Self::ReadAhead { ids: read_ids(&mut r)? },
             42 => Self::AskFingerprints { ids: read_ids(&mut r)? },
             43 => Self::Fingerprints { chunks: read_slices(&mut r, bytes)? },
+            44 => Self::ListSegment { below: r.u64()? },
+            45 => Self::SegmentIds { segment: r.u64()?, ids: read_ids(&mut r)? },
             n => return Err(value("frame type", n, "a type of this protocol version")),
         };
         r.finish()?;
@@ -291,6 +295,8 @@ impl Frame {
             Self::ReadAhead { .. } => 41,
             Self::AskFingerprints { .. } => 42,
             Self::Fingerprints { .. } => 43,
+            Self::ListSegment { .. } => 44,
+            Self::SegmentIds { .. } => 45,
         }
     }
 }

@@ -79,6 +79,13 @@ fn samples_of_version_7() -> Vec<Frame> {
     ]
 }
 
+fn samples_of_version_8() -> Vec<Frame> {
+    vec![
+        Frame::ListSegment { below: 9 },
+        Frame::SegmentIds { segment: 4, ids: vec![ChunkId([5; 32])] },
+    ]
+}
+
 fn all_samples() -> impl Iterator<Item = Frame> {
     [
         samples(),
@@ -87,6 +94,7 @@ fn all_samples() -> impl Iterator<Item = Frame> {
         samples_of_version_5(),
         samples_of_version_6(),
         samples_of_version_7(),
+        samples_of_version_8(),
     ]
     .into_iter()
     .flatten()
@@ -135,6 +143,7 @@ fn golden_frames_of_later_versions_never_change() {
         (5, samples_of_version_5()),
         (6, samples_of_version_6()),
         (7, samples_of_version_7()),
+        (8, samples_of_version_8()),
     ] {
         let added: Vec<_> = added.iter().map(|f| (f.name().to_owned(), wire(f))).collect();
         crate::golden::compare(&format!("frames-v{version}.txt"), &added);

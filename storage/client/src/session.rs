@@ -325,6 +325,21 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
         self.ids(Frame::ListIds { after, last }).await
     }
 
+    async fn list_segment(
+        &self,
+        below: u64,
+    ) -> Result<Option<(u64, Vec<ChunkId>)>, TransportError> {
+        self.within(self.limits.request, async {
+            let mut recv = self.ask(Frame::ListSegment { below }).await?;
+            match self.answer(&mut recv, "SegmentIds or End").await? {
+                Frame::SegmentIds { segment, ids } if segment < below => Ok(Some((segment, ids))),
+                Frame::End => Ok(None),
+                other => Err(self.unexpected("SegmentIds or End", other)),
+            }
+        })
+        .await
+    }
+
     fn is_closed(&self) -> bool {
         self.connection.is_closed()
     }

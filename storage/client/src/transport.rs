@@ -218,6 +218,15 @@ pub trait ChunkSession: Send + Sync + 'static {
     async fn list_ids(&self, after: ChunkId, last: ChunkId)
     -> Result<Vec<ChunkId>, TransportError>;
 
+    /// The newest sealed segment below a number, with its ids in the order of the disk. Storage
+    /// nodes only, from version 8. `None` at the end, and from a node on SSDs.
+    async fn list_segment(
+        &self,
+        _below: u64,
+    ) -> Result<Option<(u64, Vec<ChunkId>)>, TransportError> {
+        Ok(None)
+    }
+
     /// Whether the connection is closed.
     fn is_closed(&self) -> bool;
 

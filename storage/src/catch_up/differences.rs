@@ -30,14 +30,14 @@ impl CatchUp {
             }
             return Ok(());
         }
-        let whole = |&pg| Some((pg, IdRange::of_pg(pg, layout.pgs.len())?));
-        let mut open: Vec<(PgId, IdRange)> = pgs.iter().filter_map(whole).collect();
+        self.pull_in_disk_order(session, layout, pgs, |_, _| true).await?;
+        let whole = |&pg| IdRange::of_pg(pg, layout.pgs.len());
+        let mut open: Vec<IdRange> = pgs.iter().filter_map(whole).collect();
         while !open.is_empty() {
             let asked = open.split_off(open.len().saturating_sub(MAX_RANGES));
-            let ranges: Vec<IdRange> = asked.iter().map(|(_, range)| *range).collect();
-            let remote = session.digests(ranges.clone()).await?;
-            let local = self.store.digests(ranges).await?;
-            for ((pg, range), (remote, local)) in asked.into_iter().zip(remote.iter().zip(&local)) {
+            let remote = session.digests(asked.clone()).await?;
+            let local = self.store.digests(asked.clone()).await?;
+            for (range, (remote, local)) in asked.into_iter().zip(remote.iter().zip(&local)) {
                 if remote == local || remote.count == 0 {
                     continue;
                 }
@@ -47,9 +47,9 @@ impl CatchUp {
                 if remote.count <= MAX_LISTED_IDS || far_behind || range.first == range.last {
                     let (first, last) = range.bounds();
                     let list = |after| session.list_ids(first.max(after), last);
-                    self.pull_listed(session, layout, pg, list, |_, _| {}).await?;
+                    self.pull_listed(session, layout, list, |_, _| {}).await?;
                 } else {
-                    open.extend(range.split(SPLIT_FACTOR).map(|part| (pg, part)));
+                    open.extend(range.split(SPLIT_FACTOR));
                 }
             }
         }

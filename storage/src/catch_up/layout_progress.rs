@@ -25,6 +25,8 @@ pub struct LayoutProgress {
     pub wanted: u32,
     /// Progress of these moves, in thousandths.
     pub done_permille: u32,
+    /// The same for each PG that is being copied.
+    pub copied_permille: BTreeMap<PgId, u32>,
     /// Bytes fetched for these moves.
     pub copied_bytes: u64,
     /// Layout epoch at which this node last compared itself with all nodes that it could reach.

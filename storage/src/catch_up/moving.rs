@@ -6,6 +6,7 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::{Layout, Move, Source};
 
 use super::audit::Audit;
+use super::layout_progress::LayoutProgress;
 use super::{CatchUp, CatchUpError};
 
 impl CatchUp {
@@ -16,6 +17,7 @@ impl CatchUp {
         self.followed.send_modify(|now| {
             now.epoch = layout.epoch;
             now.looked.retain(|pg, _| layout.move_of(*pg).is_some());
+            now.copied_permille.retain(|pg, _| layout.move_of(*pg).is_some());
             now.wanted =
                 u32::try_from(layout.moves.iter().filter(comes).count()).unwrap_or(u32::MAX);
             if now.wanted == 0 {
@@ -35,14 +37,17 @@ impl CatchUp {
         // PGs that were already checked under this layout are checked again only after all others.
         let (again, first): (Vec<_>, Vec<_>) =
             layout.moves.iter().filter(mine).partition(|m| looked(m));
+        if !self.pull_from_hard_disks(layout, &first, me).await {
+            return false;
+        }
         let mut complete = true;
         for m in first.into_iter().chain(again) {
             let whole = self.look_at_sources(layout, m, me).await;
             if whole {
                 self.followed.send_modify(|now| {
                     now.looked.insert(m.pg, layout.epoch);
+                    now.done_permille = done_permille(layout, me, now);
                 });
-                self.progress(layout, me, None);
             }
             complete &= whole || !layout.keeps(&self.name, m.pg);
             if self.layout.has_changed().unwrap_or(true) {
@@ -51,6 +56,31 @@ impl CatchUp {
             }
         }
         complete
+    }
+
+    /// Reads each source's disk once for all these moves. Returns false if the layout has changed.
+    async fn pull_from_hard_disks(&self, layout: &Layout, moves: &[&Move], me: u16) -> bool {
+        let (mut asked, mut is_current) = (BTreeSet::from([me]), true);
+        let sources = |m: &Move| Vec::from_iter(m.sources.iter().flat_map(|s| &s.nodes).copied());
+        for place in moves.iter().flat_map(|m| sources(m)).collect::<Vec<_>>() {
+            let peer = &layout.nodes[usize::from(place)];
+            if !is_current || !asked.insert(place) || !self.peers.health().is_preferred(peer) {
+                continue;
+            }
+            let from_there = moves.iter().filter(|m| sources(m).contains(&place));
+            let mut pgs = Vec::from_iter(from_there.map(|m| m.pg));
+            pgs.sort_unstable();
+            let proceed = |share, bytes| {
+                self.note_copied(layout, me, &pgs, share, bytes);
+                is_current = !self.layout.has_changed().unwrap_or(true);
+                is_current
+            };
+            if let Ok(session) = self.peers.session(peer).await {
+                // The comparison by id meets the same error, and reports it.
+                let _ = self.pull_in_disk_order(&*session, layout, &pgs, proceed).await;
+            }
+        }
+        is_current
     }
 
     /// Fetches what the sources have. Returns true if the move may take its next step.
@@ -63,11 +93,7 @@ impl CatchUp {
             let pulled = async {
                 let session = self.peers.session(peer).await?;
                 let passed = |id: &ChunkId, bytes| {
-                    self.followed.send_if_modified(|now| {
-                        now.copied_bytes += bytes;
-                        false
-                    });
-                    self.progress(layout, me, Some((m.pg, share(m.pg, layout.pgs.len(), id))));
+                    self.note_copied(layout, me, &[m.pg], share(m.pg, layout.pgs.len(), id), bytes);
                 };
                 self.pull(&*session, layout, m.pg, passed).await
             };
@@ -87,24 +113,30 @@ impl CatchUp {
         may_advance(m, &asked, &self.followed.borrow().audit)
     }
 
-    /// Updates the progress of PGs that are new on this node. `at_work` is the PG being copied and
-    /// the share that is complete.
-    fn progress(&self, layout: &Layout, me: u16, at_work: Option<(PgId, f64)>) {
+    /// Notes that a share of these PGs is here. Receivers are notified only of complete PGs.
+    fn note_copied(&self, layout: &Layout, me: u16, pgs: &[PgId], share: f64, bytes: u64) {
         self.followed.send_if_modified(|now| {
-            let new = layout.moves.iter().filter(|m| is_new(layout, m, me));
-            let (mut all, mut done) = (0.0, 0.0);
-            for m in new {
-                all += 1.0;
-                let looked = now.looked.get(&m.pg).is_some_and(|epoch| *epoch >= m.since);
-                let part = at_work.filter(|(pg, _)| *pg == m.pg).map_or(0.0, |(_, part)| part);
-                done += if looked || m.switched { 1.0 } else { part };
+            for pg in pgs {
+                let copied = now.copied_permille.entry(*pg).or_default();
+                *copied = ((share * 1000.0) as u32).max(*copied);
             }
-            let permille = if all > 0.0 { (done / all * 1000.0) as u32 } else { 0 };
-            // Receivers are notified only when a whole PG is complete.
-            now.done_permille = permille;
-            at_work.is_none()
+            now.copied_bytes += bytes;
+            now.done_permille = done_permille(layout, me, now);
+            false
         });
     }
+}
+
+/// The progress of the PGs that are new on this node.
+fn done_permille(layout: &Layout, me: u16, now: &LayoutProgress) -> u32 {
+    let (mut all, mut done) = (0, 0);
+    for m in layout.moves.iter().filter(|m| is_new(layout, m, me)) {
+        let looked = now.looked.get(&m.pg).is_some_and(|epoch| *epoch >= m.since);
+        let copied = now.copied_permille.get(&m.pg).copied().unwrap_or(0);
+        done += if looked || m.switched { 1000 } else { copied };
+        all += 1;
+    }
+    done / u32::max(all, 1)
 }
 
 /// Whether a move may take its next step, after this node has fetched from the nodes in `asked`.

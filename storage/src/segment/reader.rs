@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use outrider_format::ReadAt;
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
+use outrider_format::footer::Footer;
 use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, ALIGNMENT, SegmentNumber};
 use outrider_process::io::buffers::BufferPool;
 use outrider_process::io::uncached;
+use outrider_proto::ids::ChunkId;
 use outrider_proto::record::Record;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
@@ -137,6 +139,14 @@ impl SegmentReader {
     /// As [`SegmentReader::read`].
     pub fn head(&self, at: Location) -> io::Result<EntryHead> {
         read_head(&*self.file(at.segment)?, at.offset, at.len)
+    }
+
+    /// The ids in a sealed segment, by offset; `None` without an intact footer. Blocks.
+    pub(crate) fn ids(&self, number: SegmentNumber) -> Option<Vec<ChunkId>> {
+        let file = File::open(segment::path(&self.dir, number, true)).ok()?;
+        let mut lines = self.timed(|| Footer::read(&file, file.metadata()?.len())).ok()?.lines;
+        lines.sort_unstable_by_key(|line| line.offset);
+        Some(lines.into_iter().map(|line| line.id).collect())
     }
 
     /// Closes the file of a removed segment.

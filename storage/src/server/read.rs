@@ -328,6 +328,19 @@ pub(super) async fn list_ids(
     Ok(send.end_with(Frame::End).await?)
 }
 
+/// Sends the ids of a segment in the order of the disk.
+pub(super) async fn list_segment(
+    context: &RequestContext,
+    access: &SessionAccess,
+    below: u64,
+    send: &mut impl FrameSink,
+) -> Result<(), RequestError> {
+    access.storage_only()?;
+    let listed = context.store.list_segment(below, MAX_IDS).await?;
+    let answer = listed.map_or(Frame::End, |(segment, ids)| Frame::SegmentIds { segment, ids });
+    Ok(send.end_with(answer).await?)
+}
+
 /// Sends the digests of ranges of ids.
 pub(super) async fn digests(
     context: &RequestContext,

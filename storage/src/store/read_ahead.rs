@@ -14,6 +14,7 @@ use outrider_proto::ids::ChunkId;
 use parking_lot::Mutex;
 
 use super::{DiskType, Store};
+use crate::error::StoreError;
 use crate::index::Location;
 
 /// An announcement is dropped if the disk is busy with others for this long. With its own reading, it
@@ -22,6 +23,10 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of records of one announcement that are read. With a seek for each, they take
 /// about as long as [`TURN_TIMEOUT`].
 const MAX_RECORDS: usize = 2048;
+/// Entries count as abandoned if none of them is requested for this long.
+const IDLE_TIME: Duration = Duration::from_millis(250);
+/// A slow restore delays the others by at most this many of those intervals.
+const MAX_WAITS: u32 = 12;
 
 /// The read-ahead of a store.
 pub(super) struct ReadAhead {
@@ -40,6 +45,21 @@ impl ReadAhead {
     /// The bytes of an entry that was read ahead. They are not verified yet.
     pub(super) fn take(&self, at: &Location) -> Option<Bytes> {
         self.entries.lock().take(at)
+    }
+
+    /// Waits while the entries that `bytes` more would displace are being requested. They are the
+    /// most urgent ones of another restore, which would need a seek for each.
+    async fn wait_for_room(&self, bytes: u64) {
+        for _ in 0..MAX_WAITS {
+            let displaced = self.entries.lock().displaced_by(bytes);
+            if displaced.is_empty() {
+                return;
+            }
+            tokio::time::sleep(IDLE_TIME).await;
+            if displaced.iter().all(|at| self.entries.lock().by_place.contains_key(at)) {
+                return;
+            }
+        }
     }
 }
 
@@ -62,14 +82,35 @@ impl Store {
         let Ok(_turn) = tokio::time::timeout(TURN_TIMEOUT, self.ahead.turn.lock()).await else {
             return;
         };
+        places.retain(|at| !self.ahead.entries.lock().announce_again(at));
+        self.ahead.wait_for_room(places.iter().map(|at| u64::from(at.len)).sum()).await;
         let (reader, ahead) = (Arc::clone(&self.reader), Arc::clone(&self.ahead));
         let read = blocking::spawn(move || {
-            places.retain(|at| !ahead.entries.lock().announce_again(at));
             reader.copy_all(&places, |at, bytes| ahead.entries.lock().insert(at, bytes));
         });
         if let Err(error) = read.await {
             tracing::debug!(%error, "records were not read ahead");
         }
+    }
+
+    /// The newest sealed segment below a number, with up to `limit` of its chunks in the order of
+    /// the disk. `None` on SSDs.
+    pub(crate) async fn list_segment(
+        &self,
+        below: u64,
+        limit: usize,
+    ) -> Result<Option<(u64, Vec<ChunkId>)>, StoreError> {
+        if self.disk_type() == DiskType::Ssd {
+            return Ok(None);
+        }
+        let (mut numbers, reader) = (self.indexed_segments()?, Arc::clone(&self.reader));
+        numbers.sort_unstable();
+        let mut older = numbers.into_iter().rev().filter(move |number| number.0 < below);
+        let listed = blocking::spawn(move || older.find_map(|it| Some((it.0, reader.ids(it)?))));
+        Ok(listed.await.ok().flatten().map(|(number, ids)| {
+            let kept = ids.into_iter().filter(|id| self.contains(id).unwrap_or(false));
+            (number, kept.take(limit).collect())
+        }))
     }
 }
 
@@ -94,6 +135,16 @@ impl AnnouncedEntries {
     /// Expects one more request for an entry, if it is here.
     fn announce_again(&mut self, at: &Location) -> bool {
         self.by_place.get_mut(at).map(|entry| entry.requests += 1).is_some()
+    }
+
+    fn displaced_by(&self, bytes: u64) -> Vec<Location> {
+        let mut total = self.bytes + bytes;
+        let is_displaced = |at: &Location| {
+            let is_over = total > self.capacity;
+            total -= u64::from(at.len);
+            is_over
+        };
+        self.by_number.values().copied().take_while(is_displaced).collect()
     }
 
     fn insert(&mut self, at: Location, bytes: Bytes) {
@@ -130,6 +181,27 @@ mod tests {
     use outrider_format::segment::SegmentNumber;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_announcement_waits_for_a_running_restore_but_not_for_an_ended_one() {
+        let at = |offset| Location { segment: SegmentNumber(1), offset, len: 10 };
+        for (requests, intervals) in [(4, 3), (0, 1)] {
+            let (ahead, began) = (ReadAhead::new(40), tokio::time::Instant::now());
+            (0..4).for_each(|offset| ahead.entries.lock().insert(at(offset), Bytes::new()));
+            let running = async {
+                for offset in 0..requests {
+                    tokio::time::sleep(IDLE_TIME * 9 / 10).await;
+                    assert!(ahead.take(&at(offset)).is_some());
+                }
+            };
+            let second = async {
+                ahead.wait_for_room(30).await;
+                (4..7).for_each(|offset| ahead.entries.lock().insert(at(offset), Bytes::new()));
+                assert_eq!(began.elapsed(), IDLE_TIME * intervals);
+            };
+            tokio::join!(running, second);
+        }
+    }
 
     #[test]
     fn an_entry_stays_for_each_announcement_and_the_oldest_makes_room() {
