@@ -41,13 +41,13 @@ pub(super) struct EndToEndRun<'a> {
 impl EndToEndRun<'_> {
     /// Captures the disk once, until everything is durable. Returns the number of guest bytes read,
     /// and the time.
-    pub(super) async fn run(self) -> Result<(u64, Duration), CommandError> {
+    pub(super) async fn run(&self) -> Result<(u64, Duration), CommandError> {
         let tier =
             StorageTier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(self.disk)?);
         let plan = DiskPlan::full(source.info().size, CHUNK as u32, &source.allocated()?);
         let pool = WorkerPool::new(self.workers, IN_FLIGHT);
-        let captured = capture(&tier, self.agent, self.sealer, pool, source, plan).await;
+        let captured = capture(&tier, self.agent, self.sealer.clone(), pool, source, plan).await;
         tier.stop().await?;
         captured.map(|captured| (captured.stats.read_bytes, captured.took))
     }

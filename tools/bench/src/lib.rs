@@ -28,6 +28,7 @@ mod pipeline;
 mod restore;
 mod sample;
 mod scale;
+mod serial;
 mod stages;
 mod standby;
 mod storage;

@@ -10,6 +10,7 @@ use outrider_proto::record::Record;
 use outrider_storage_client::quic::{endpoint, tuning};
 
 use outrider_terminal::CommandError;
+use tokio::runtime::Handle;
 
 /// Number of parallel streams.
 const LANES: usize = 4;
@@ -17,18 +18,48 @@ const LANES: usize = 4;
 const WINDOW: u32 = 64 << 20;
 const ALPN: &[&[u8]] = &[b"outrider-bench/1"];
 
+/// Where the tasks of a transfer run.
+pub(super) struct QuicRuntimes {
+    /// Takes the packets from the server's socket.
+    pub(super) endpoint: Handle,
+    /// The server's connection, which decrypts them.
+    pub(super) receiver: Handle,
+    /// The client's connection, which encrypts and sends them.
+    pub(super) sender: Handle,
+}
+
 /// Sends all records once and waits until the server has received them.
 pub(super) async fn quic(
     server: &Identity,
     client: &Identity,
     records: &[Record],
 ) -> Result<Duration, CommandError> {
-    let transport = || Arc::new(tuning::server(WINDOW));
+    let [endpoint, receiver, sender] = [(); 3].map(|()| Handle::current());
+    quic_on(&QuicRuntimes { endpoint, receiver, sender }, None, server, client, records).await
+}
+
+/// Likewise, with packets of a fixed size if one is given.
+pub(super) async fn quic_on(
+    on: &QuicRuntimes,
+    packet: Option<u16>,
+    server: &Identity,
+    client: &Identity,
+    records: &[Record],
+) -> Result<Duration, CommandError> {
+    let transport = || {
+        let mut config = tuning::server(WINDOW);
+        if let Some(packet) = packet {
+            config.initial_mtu(packet).min_mtu(packet).mtu_discovery_config(None);
+        }
+        Arc::new(config)
+    };
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let listening =
-        endpoint(Some(UdpSocket::bind(any)?), Some(server.quinn_server(ALPN, transport())?))?;
+    let listening = {
+        let _runtime = on.endpoint.enter();
+        endpoint(Some(UdpSocket::bind(any)?), Some(server.quinn_server(ALPN, transport())?))?
+    };
     let address = listening.local_addr()?;
-    let receiver = tokio::spawn(async move {
+    let receiver = on.receiver.spawn(async move {
         let connection = match listening.accept().await {
             Some(incoming) => incoming.await.map_err(|e| e.to_string())?,
             None => return Err("the endpoint was closed".to_owned()),
@@ -57,7 +88,11 @@ pub(super) async fn quic(
     let mut calling = endpoint(Some(UdpSocket::bind(any)?), None)?;
     calling.set_default_client_config(client.quinn_client(ALPN, transport())?);
     let name = server.peer().role.server_name();
-    let connection = calling.connect(address, &name)?.await?;
+    let connecting = {
+        let _runtime = on.sender.enter();
+        calling.connect(address, &name)?
+    };
+    let connection = connecting.await?;
     let began = Instant::now();
     let lanes = (0..LANES).map(|lane| {
         let connection = connection.clone();

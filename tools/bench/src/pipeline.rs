@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::end_to_end::EndToEndRun;
 use super::sample::{Sample, read_through, synthesize};
+use super::serial::{self, SerialStage};
 use super::tier::BenchIdentities;
 use super::{network, stages};
 use outrider_terminal::CommandError;
@@ -54,6 +55,7 @@ struct PipelineOutput<'a> {
     whole_of_slowest: f64,
     shared_mb_per_s: f64,
     whole_of_shared: f64,
+    serial_stages: Vec<SerialStage>,
 }
 
 #[derive(Serialize)]
@@ -136,6 +138,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         workers,
     };
     let (read, took) = Box::pin(run.run()).await?;
+    let serial_stages = Box::pin(serial::measure(&run, &records)).await?;
     let whole = StageResult { name: "whole", bytes: read, took, note: String::new() };
     // Alone, each stage had all processors; in the pipeline they share them. Their times add up, so
     // the expected rate is the reciprocal of the sum of reciprocals.
@@ -159,6 +162,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                 whole_of_slowest: whole.rate() / all[slowest].rate(),
                 shared_mb_per_s: shared,
                 whole_of_shared: whole.rate() / shared,
+                serial_stages,
             },
         );
         return Ok(ExitCode::SUCCESS);
@@ -176,6 +180,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         all[slowest].name,
         100.0 * whole.rate() / shared
     );
+    let rows =
+        serial_stages.into_iter().map(|it| [it.name, format!("{:.0}", it.mb_per_cpu_second)]);
+    let table = output::table(["stage on one thread", "MB per CPU-second"], rows.collect());
+    println!("\n{}", output::right(table, &[1]));
     eprintln!(
         "rates are guest bytes of the disk per second; {workers} workers; each stage had the machine to itself"
     );
