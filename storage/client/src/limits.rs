@@ -12,6 +12,8 @@ pub struct Limits {
     pub batch: usize,
     /// Maximum number of concurrent put requests to one storage node.
     pub lanes: usize,
+    /// Number of UDP sockets. One task receives the packets of each.
+    pub sockets: usize,
     /// Flow-control window of one connection, bytes: transfer rate x round-trip time.
     pub connection_window: u32,
     /// Maximum number of ids in one `Have` request.
@@ -41,10 +43,12 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             in_flight: 32 << 20,
             batch: 2 << 20,
             lanes: 32,
+            sockets: processors.div_ceil(4).min(8),
             connection_window: 64 << 20,
             ids_per_have: 8192,
             ids_per_get: 32,

@@ -8,7 +8,9 @@ mod socket;
 pub mod tuning;
 
 use std::collections::HashMap;
+use std::iter::Cycle;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,8 +37,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// For this long, an address that did not answer is tried after the node's other addresses.
 const ADDRESS_PENALTY: Duration = Duration::from_secs(60);
 
-/// Connects to storage nodes over QUIC. All connections share one UDP socket, unless the operator
-/// restricts the source networks: then there is one socket for each local address in use.
+/// Connects to storage nodes over QUIC. Connections take turns among a few UDP sockets. If the
+/// operator restricts the source networks, each local address in use has its own.
 ///
 /// After a connection attempt without an answer, new connections get a new socket. NAT and
 /// firewalls keep a broken flow for as long as its source port keeps sending.
@@ -44,8 +46,9 @@ const ADDRESS_PENALTY: Duration = Duration::from_secs(60);
 pub struct QuicTransport {
     config: quinn::ClientConfig,
     network: Network,
-    /// By source address; `None`: any.
-    bound: Mutex<HashMap<Option<IpAddr>, Endpoint>>,
+    /// By source address (`None`: any) and number.
+    bound: Mutex<HashMap<(Option<IpAddr>, usize), Endpoint>>,
+    socket_numbers: Mutex<Cycle<Range<usize>>>,
     /// When each address last failed to answer.
     timeouts: Mutex<HashMap<SocketAddr, Instant>>,
     fabric: FabricId,
@@ -95,8 +98,9 @@ impl QuicTransport {
             .map_err(|e| unusable(e.to_string()))?;
         let endpoint = endpoint(None, None).map_err(|e| unusable(e.to_string()))?;
         let (network, timeouts) = (Network::default(), Mutex::default());
-        let bound = Mutex::new([(None, endpoint)].into());
-        Ok(Self { config, network, bound, timeouts, fabric, role, limits: limits.clone() })
+        let bound = Mutex::new([((None, 0), endpoint)].into());
+        let (socket_numbers, limits) = (Mutex::new((0..limits.sockets).cycle()), limits.clone());
+        Ok(Self { config, network, bound, socket_numbers, timeouts, fabric, role, limits })
     }
 
     /// Restricts connections to these networks.
@@ -109,14 +113,15 @@ impl QuicTransport {
     /// The local endpoint for connections to `remote`.
     fn endpoint_to(&self, remote: IpAddr) -> Result<Endpoint, NoEndpoint> {
         let source = self.network.source_for(remote)?;
+        let key = (source, self.socket_numbers.lock().next().unwrap_or(0));
         let mut bound = self.bound.lock();
-        if let Some(endpoint) = bound.get(&source) {
+        if let Some(endpoint) = bound.get(&key) {
             return Ok(endpoint.clone());
         }
         let socket = source.map(|source| UdpSocket::bind((source, 0))).transpose();
         let made = socket.and_then(|socket| endpoint(socket, None));
         let made = made.map_err(|error| NoEndpoint::Socket { address: source, error })?;
-        bound.insert(source, made.clone());
+        bound.insert(key, made.clone());
         Ok(made)
     }
 
@@ -165,9 +170,8 @@ impl QuicTransport {
                 Ok(Err(error)) => last = unreachable(error.to_string()),
                 Err(_) => {
                     self.timeouts.lock().insert(remote, Instant::now());
-                    // Its connections keep the socket open.
-                    let used = endpoint.local_addr().ok();
-                    self.bound.lock().retain(|_, other| other.local_addr().ok() != used);
+                    // Their connections keep the sockets open.
+                    self.bound.lock().clear();
                     last = unreachable(format!("no answer within {:?}", self.limits.connect));
                 }
             }
