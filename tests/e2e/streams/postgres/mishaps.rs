@@ -112,11 +112,18 @@ async fn a_copy_that_lacks_packs_recovers_what_it_shows() {
     site.sh(&largest_new);
     let moment = database.sh("work; sql 'select now()'; work");
     site.sh(&format!("{copy} >known"));
+    let end_ms = |from: &str| {
+        let status = site.sh(&format!("outrider postgres status --name main --json {from}"));
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        status["windows"][0]["until_unix_ms"].as_u64().expect("a window")
+    };
+    let intact_ms = end_ms("");
     database.sh("work; stop live; mkdir back");
     site.sh(&format!("{largest_new}; cp -a offsite kept; sed s/offsite/kept/ lost | xargs rm"));
 
     let from = from.replace("--from offsite", "--from kept");
     assert!(site.sh(&format!("outrider postgres status --name main {from}")).contains("problem"));
+    assert!((intact_ms..end_ms("")).contains(&end_ms(&from)));
     site.fails(&format!("{RECOVER} --to latest back {from}"), "does not need it");
     assert!(site.sh(&format!("{RECOVER} --to '{moment}' back {from} 2>&1")).contains("not read"));
     assert_eq!(database.sh("open back; count"), "300|t");

@@ -76,3 +76,31 @@ fn a_failed_maintenance_still_reports_lost_locks_and_unreadable_objects() {
         [AlarmCode::CopyLockExpiring, AlarmCode::TargetArchived, AlarmCode::TargetUnreadable];
     assert_eq!(codes.map(|code| s.has_alarm(code)), [true; 3]);
 }
+
+#[test]
+fn a_locked_copy_of_a_superseded_run_stays_expired_without_an_entry_until_it_is_gone() {
+    use outrider_postgres::{LogEntry, SegmentRun};
+    use outrider_proto::ids::{ChunkId, FabricId, VmGuid};
+    use outrider_state::offsite::{CopyUpdate, OffsiteCopy};
+
+    let mut s = Scene::new();
+    s.vm.guid = VmGuid::of_stream(FabricId::random(), "hv1", "main");
+    let [short, long] = [1, 2].map(|count| {
+        let segments = (0..count).map(|hash| (hash, (0, 0))).collect();
+        let run = SegmentRun { system: 1, segment_bytes: 1 << 24, segments, ..Default::default() };
+        let mut copy = OffsiteCopy::new(s.vm.wal_archive(), ChunkId::HOLE, s.leader.w.now);
+        (copy.log, copy.policies) = (Some(LogEntry::Run(run).into()), ["p".into()].into());
+        let id = PointId::random();
+        let update = CopyUpdate::Stored(vec![(id, copy)]);
+        s.apply(TargetChange::Update { repository: String::new(), update });
+        id
+    });
+    for listed in [&[short, long][..], &[short, long], &[long]] {
+        let (job, expired) = s.maintain();
+        assert_eq!(expired, [short]);
+        s.end(&job, listed, surveyed(&[]));
+        let [] = s.round();
+        assert_eq!(Vec::from_iter(s.repository().copies.keys()), [&long]);
+    }
+    assert!(s.maintain().1.is_empty());
+}
