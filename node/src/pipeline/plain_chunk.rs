@@ -23,13 +23,13 @@ impl PlainChunk {
     }
 
     /// The bytes of all chunks without a copy, if they follow each other in one buffer.
-    pub(crate) fn adjacent<'a>(mut chunks: impl Iterator<Item = &'a Self>) -> Option<&'a [u8]> {
+    pub(crate) fn adjacent<'a>(mut chunks: impl Iterator<Item = &'a Self>) -> Option<Bytes> {
         let first = chunks.next()?;
         let end = chunks.try_fold(first.range.end, |end, next| {
             let follows = next.buffer.as_ptr() == first.buffer.as_ptr() && next.range.start == end;
             follows.then_some(next.range.end)
         })?;
-        first.buffer.get(first.range.start..end)
+        Some(first.buffer.slice(first.range.start..end))
     }
 }
 

@@ -98,7 +98,8 @@ pub(super) async fn write_rest(
     let (begun, from) = reader.pool.run(begin).await??;
     let guard = (!more.is_borrowed).then(|| PartialFileGuard::new(path));
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
-    let writing = writer::start(begun, path.to_owned(), receiver, more.marks);
+    let writing =
+        writer::start(begun, path.to_owned(), receiver, more.marks, reader.pool.buffers.get());
     let leaves =
         LeafCursor::new(reader, disk.size, chunk_size, layer.root, below).over(more.existing);
     let fetcher = PartFetcher::new(reader, more.old);

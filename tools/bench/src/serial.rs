@@ -7,7 +7,7 @@ use std::sync::Arc;
 use outrider_disk::{ReadDisk, open_disk};
 use outrider_node::pipeline::{DiskPlan, WorkerPool};
 use outrider_node::restore::{RestoreReader, export_disk};
-use outrider_process::io::uncached;
+use outrider_process::io::buffers::BufferPool;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::record::Record;
 use outrider_proto::ticket::Operations;
@@ -97,8 +97,8 @@ pub(super) async fn measure(
 
 /// Writes up to `bytes` as a restore does, and returns their number.
 fn write(path: &Path, disk: &DiskManifest, bytes: u64) -> Result<u64, CommandError> {
-    let (mut file, mut buffer) = (outrider_hypervisor::new_image(path, disk, false)?, Vec::new());
-    let part = uncached::join(&mut buffer, std::iter::repeat_n(&[7; 4096][..], BATCH.1 / 4096));
+    let mut file = outrider_hypervisor::new_image(path, disk, false)?;
+    let part = &Arc::<BufferPool>::default().join(std::iter::once(&vec![7; BATCH.1][..]))[..];
     let len = part.len() as u64;
     let writes = Vec::from_iter((0..bytes / len).map(|number| (number * len, part)));
     file.bypass_cache();

@@ -243,6 +243,6 @@ mod tests {
         let (queue, mut parts) = mpsc::channel(1);
         PartFetcher::new(&reader, None).fetch_all(leaves, 0, &queue).await.expect("fetched");
         let part = parts.recv().await.expect("a part").await.expect("delivered");
-        assert!(PlainChunk::adjacent(part.contents.iter()) == Some(&bytes));
+        assert!(PlainChunk::adjacent(part.contents.iter()) == Some(bytes.into()));
     }
 }

@@ -1,12 +1,13 @@
 //! The thread that writes the fetched parts of a disk to its file.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures::StreamExt;
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
-use outrider_process::io::uncached;
+use outrider_process::io::buffers::BufferPool;
 use outrider_process::runtime::blocking;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -39,8 +40,9 @@ pub(super) fn start(
     path: PathBuf,
     queue: mpsc::Receiver<QueuedPart>,
     marks: Option<DurabilityMarks>,
+    buffers: Arc<BufferPool>,
 ) -> JoinHandle<Result<Option<u64>, DiskError>> {
-    let writing = async move { write_all(disk, &path, queue, marks).await };
+    let writing = async move { write_all(disk, &path, queue, marks, &buffers).await };
     if blocking::is_single_threaded() {
         tokio::spawn(writing)
     } else {
@@ -55,6 +57,7 @@ async fn write_all(
     path: &Path,
     queue: mpsc::Receiver<QueuedPart>,
     marks: Option<DurabilityMarks>,
+    buffers: &Arc<BufferPool>,
 ) -> Result<Option<u64>, DiskError> {
     disk.bypass_cache();
     // For the writes that do not bypass it. The disk then works while chunks are fetched, instead of
@@ -62,13 +65,13 @@ async fn write_all(
     let file = std::fs::File::open(path).ok();
     let write_back =
         || file.iter().for_each(|file| outrider_process::io::fs::forget_cached(file, 0, 0));
-    let (mut written, mut buffer) = (0, Vec::new());
+    let mut written = 0;
     let mut last = Instant::now();
     // Parts only pile up while the disk is the slowest stage.
     let mut batches = ReceiverStream::new(queue).buffered(1).ready_chunks(PARTS_PER_BATCH);
     while let Some(batch) = batches.next().await {
         let Ok(parts) = batch.into_iter().collect::<Result<Vec<_>, _>>() else { return Ok(None) };
-        let len = write_parts(&mut *disk, &parts, &mut buffer)?;
+        let len = write_parts(&mut *disk, &parts, buffers)?;
         written += len;
         if written % WRITE_BACK_BYTES < len {
             write_back();
@@ -88,11 +91,11 @@ async fn write_all(
     Ok(Some(written))
 }
 
-/// Returns the number of bytes written. Chunks that are apart in memory are joined in `buffer`.
+/// Returns the number of bytes written. Chunks that are apart in memory are joined first.
 fn write_parts(
     disk: &mut dyn NewDisk,
     parts: &[FetchedPart],
-    buffer: &mut Vec<u8>,
+    buffers: &Arc<BufferPool>,
 ) -> Result<u64, DiskError> {
     let mut runs = Vec::new();
     for FetchedPart { part, contents, .. } in parts {
@@ -103,19 +106,11 @@ fn write_parts(
         for run in part.chunks.chunk_by(|it, next| it.offset + it.len as u64 == next.offset) {
             let chunks;
             (chunks, contents) = contents.split_at(run.len());
-            runs.push((run[0].offset, chunks, PlainChunk::adjacent(chunks.iter())));
+            let join = || buffers.join(chunks.iter().map(|it| &it[..]));
+            runs.push((run[0].offset, PlainChunk::adjacent(chunks.iter()).unwrap_or_else(join)));
         }
     }
-    let apart = runs.iter().filter(|(.., whole)| whole.is_none()).flat_map(|run| run.1);
-    let (mut joined, mut writes) = (uncached::join(buffer, apart.map(|it| &it[..])), Vec::new());
-    for (offset, chunks, whole) in runs {
-        let bytes = whole.unwrap_or_else(|| {
-            let bytes;
-            (bytes, joined) = joined.split_at(chunks.iter().map(|it| it.len()).sum());
-            bytes
-        });
-        writes.push((offset, bytes));
-    }
+    let writes = Vec::from_iter(runs.iter().map(|(offset, bytes)| (*offset, &bytes[..])));
     disk.write_batch(&writes)?;
     Ok(writes.iter().map(|(_, bytes)| bytes.len() as u64).sum())
 }

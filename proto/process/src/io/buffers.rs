@@ -1,22 +1,24 @@
 //! Buffers that are used again, so that the system need not map and clear memory for each read or
 //! write. Their addresses suit direct I/O.
 
+use std::convert::Infallible;
+use std::ops::{DerefMut, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
-use super::uncached::{ALIGNMENT, padding};
+use super::uncached::ALIGNMENT;
 
 /// Content of new buffers. With zeros, a source that skips its holes would look correct until a
 /// buffer is used for the second time.
 const FILL_BYTE: u8 = 0xa5;
-/// No more buffers wait for their next use once they have this size together, bytes.
+/// Maximum size of the buffers that wait for their next use, bytes.
 const MAX_SPARE_BYTES: usize = 32 << 20;
 
 /// The buffers that are not in use.
 #[derive(Default)]
-pub struct BufferPool(Mutex<Vec<Vec<u8>>>);
+pub struct BufferPool(Mutex<Vec<Buffer>>);
 
 impl BufferPool {
     /// Returns the `len` bytes that `fill` writes. Those that it skips hold earlier content.
@@ -26,21 +28,29 @@ impl BufferPool {
         fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
     ) -> Result<Bytes, E> {
         // The budget counts `len`, so a short read must not hold a long buffer.
-        let fits = |bytes: &Vec<u8>| (len..=len * 2).contains(&(bytes.len() - ALIGNMENT));
+        let fits = |buffer: &Buffer| (len..=len * 2).contains(&buffer.aligned.len());
         let spare = {
-            let mut free = self.lock();
-            // One that does not fit is dropped, so that the new one takes its place.
-            let chosen = free.iter().rposition(fits).or((!free.is_empty()).then_some(0));
-            chosen.map(|at| free.remove(at)).filter(fits)
+            let mut free = self.0.lock();
+            free.iter().rposition(fits).map(|at| free.remove(at))
         };
-        let mut bytes = spare.unwrap_or_else(|| vec![FILL_BYTE; len + ALIGNMENT]);
-        let used = padding(&bytes)..padding(&bytes) + len;
-        fill(&mut bytes[used.clone()])?;
-        Ok(Bytes::from_owner(PooledBuffer { bytes, home: Arc::clone(self) }).slice(used))
+        let mut buffer = spare.unwrap_or_else(|| Buffer::new(len));
+        let used = buffer.aligned.start..buffer.aligned.start + len;
+        fill(&mut buffer.memory[used.clone()])?;
+        let pooled = PooledBuffer { buffer: Some(buffer), home: Arc::clone(self) };
+        Ok(Bytes::from_owner(pooled).slice(used))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.0.lock()
+    /// Copies the parts into one buffer.
+    pub fn join<'a>(self: &Arc<Self>, parts: impl Iterator<Item = &'a [u8]> + Clone) -> Bytes {
+        let Ok(joined) = self.filled(parts.clone().map(<[u8]>::len).sum(), |mut rest| {
+            for part in parts {
+                let place;
+                (place, rest) = rest.split_at_mut(part.len());
+                place.copy_from_slice(part);
+            }
+            Ok::<_, Infallible>(())
+        });
+        joined
     }
 }
 
@@ -50,22 +60,75 @@ impl std::fmt::Debug for BufferPool {
     }
 }
 
+struct Buffer {
+    memory: Box<dyn DerefMut<Target = [u8]> + Send>,
+    aligned: Range<usize>,
+}
+
+impl Buffer {
+    fn new(len: usize) -> Self {
+        #[cfg(target_os = "linux")]
+        if let Some(buffer) = Self::in_huge_pages(len) {
+            return buffer;
+        }
+        Self::within(vec![FILL_BYTE; len + ALIGNMENT], ALIGNMENT)
+    }
+
+    /// A request to a disk takes only so many pages. With small ones, a long write falls apart.
+    #[cfg(target_os = "linux")]
+    fn in_huge_pages(len: usize) -> Option<Self> {
+        const HUGE_PAGE: usize = 2 << 20;
+        let len = (len > HUGE_PAGE / 2).then(|| len.next_multiple_of(HUGE_PAGE))?;
+        // The padding is never touched, so it takes no memory.
+        let memory = memmap2::MmapMut::map_anon(len + HUGE_PAGE).ok()?;
+        memory.advise(memmap2::Advice::HugePage).ok()?;
+        let mut buffer = Self::within(memory, HUGE_PAGE);
+        if cfg!(debug_assertions) {
+            buffer.memory[buffer.aligned.clone()].fill(FILL_BYTE);
+        }
+        Some(buffer)
+    }
+
+    fn within(memory: impl DerefMut<Target = [u8]> + Send + 'static, alignment: usize) -> Self {
+        let start = memory.as_ptr().addr().wrapping_neg() % alignment;
+        Self { aligned: start..start + memory.len() - alignment, memory: Box::new(memory) }
+    }
+}
+
 struct PooledBuffer {
-    bytes: Vec<u8>,
+    /// `None` only while it is dropped.
+    buffer: Option<Buffer>,
     home: Arc<BufferPool>,
 }
 
 impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        self.buffer.as_ref().map_or(&[], |buffer| &buffer.memory)
     }
 }
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        let mut free = self.home.lock();
-        if free.iter().map(Vec::len).sum::<usize>() < MAX_SPARE_BYTES {
-            free.push(std::mem::take(&mut self.bytes));
+        let mut free = self.home.0.lock();
+        free.extend(self.buffer.take());
+        while free.iter().map(|it| it.aligned.len()).sum::<usize>() > MAX_SPARE_BYTES {
+            free.remove(0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_parts_begin_at_a_block_and_sizes_do_not_displace_each_other() {
+        let pool = Arc::<BufferPool>::default();
+        for (byte, len) in (1..).zip([1, 5 * ALIGNMENT, 3 << 20].repeat(2)) {
+            let parts = [&b"ab"[..], &vec![byte; len]];
+            let joined = pool.join(parts.into_iter());
+            assert!(joined.as_ptr().addr().is_multiple_of(ALIGNMENT) && joined == parts.concat());
+        }
+        assert_eq!(pool.0.lock().len(), 3);
     }
 }

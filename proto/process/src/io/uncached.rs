@@ -27,25 +27,6 @@ pub fn read(file: &File, offset: u64, len: usize, buffers: &Arc<BufferPool>) -> 
     Some(read.ok()?.slice(skipped..skipped + len))
 }
 
-/// Copies the parts into `buffer`, one after the other, at an address that suits such a transfer.
-pub fn join<'a, 'b>(
-    buffer: &'a mut Vec<u8>,
-    parts: impl Iterator<Item = &'b [u8]> + Clone,
-) -> &'a [u8] {
-    buffer.clear();
-    buffer.reserve_exact(parts.clone().map(<[u8]>::len).sum::<usize>() + ALIGNMENT);
-    let start = padding(buffer);
-    buffer.resize(start, 0);
-    parts.for_each(|part| buffer.extend_from_slice(part));
-    &buffer[start..]
-}
-
-/// Bytes before the first block boundary in this memory.
-#[must_use]
-pub fn padding(memory: &[u8]) -> usize {
-    memory.as_ptr().addr().wrapping_neg() % ALIGNMENT
-}
-
 #[cfg(target_os = "linux")]
 fn read_blocks(file: &File, offset: u64, blocks: &mut [u8]) -> Option<usize> {
     use std::os::fd::AsRawFd;
@@ -64,11 +45,11 @@ fn read_blocks(_file: &File, _offset: u64, _blocks: &mut [u8]) -> Option<usize> 
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_read_gives_exactly_the_range_or_nothing() {
         use std::io::Write;
 
@@ -87,15 +68,5 @@ mod tests {
             assert_eq!(found.as_deref(), Some(&content[range]));
         }
         assert_eq!(read(&file, 7, content.len()), None, "the file ends before the range");
-    }
-
-    #[test]
-    fn joined_parts_begin_at_a_block_whatever_the_buffer_held() {
-        let mut buffer = Vec::new();
-        for len in [1, 5 * ALIGNMENT, 3] {
-            let long = vec![7; len];
-            let joined = join(&mut buffer, [&b"ab"[..], &long].into_iter());
-            assert_eq!((padding(joined), joined), (0, &[&b"ab"[..], &long].concat()[..]));
-        }
     }
 }

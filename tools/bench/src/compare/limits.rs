@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 use std::io::Read;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_disk::block_file::BlockFile;
 use outrider_disk::open_disk;
 use outrider_harness::process::CpuUse;
-use outrider_process::io::uncached;
+use outrider_process::io::buffers::BufferPool;
 use outrider_proto::{rpc, seal};
 use outrider_terminal::CommandError;
 
@@ -173,9 +174,9 @@ fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
     let folder = files::temporary_in(dir)?;
     let file = BlockFile::create_new(&folder.path().join("alone"))?;
     file.bypass_cache();
-    let (mut part, mut buffer) = (vec![0; 16 << 20], Vec::new());
+    let mut part = vec![0; 16 << 20];
     fill(1, &mut part);
-    let part = uncached::join(&mut buffer, std::iter::once(&part[..]));
+    let part = &Arc::<BufferPool>::default().join(std::iter::once(&part[..]))[..];
     let began = Instant::now();
     file.set_len(bytes)?;
     file.write_batch(&Vec::from_iter((0..bytes).step_by(part.len()).map(|at| (at, part))))?;
