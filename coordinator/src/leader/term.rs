@@ -117,10 +117,12 @@ impl Leader {
         tokio::time::sleep(self.ask(|c, cx| claimant.delay(cx.state, c.term_age(cx)))).await;
         let holder = self.with_term(|term, cx| {
             let is_open = match claimant {
-                Claimant::Agent { host, .. } => !term.agents.get(host)?.stream.queue.is_closed(),
+                Claimant::Agent { host, .. } => {
+                    term.agents.get(host).is_some_and(|it| !it.stream.queue.is_closed())
+                }
                 Claimant::Storage(node) => !term.storage.get(&node.name)?.queue.is_closed(),
             };
-            is_open.then(|| term.controllers.sessions.check_identity(claimant, cx))?
+            term.controllers.sessions.check_identity(claimant, is_open, cx)
         });
         holder.flatten()
     }

@@ -126,6 +126,21 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     vm_shows(&fabric, "\"on-demand\"").await;
     done(&fabric, &["vm", "pause", NAME]);
     vm_shows(&fabric, "relies for /dev/vda").await;
+    assert_refuses_clone(&fabric, &guest).await;
+}
+
+async fn assert_refuses_clone(fabric: &Fabric, guest: &Guest) {
+    guest.sh("(echo 'state_dir = \"/tmp/clone\"'; cat /etc/node.toml; echo 'volumes = []') >/clone
+        rm writing; outrider node --config /clone >/clone.log 2>&1 &");
+    within(MACHINE_TIMEOUT, "the clone is known", async || {
+        let alarms = cli(fabric, &["alarm", "list", "--json"]).stdout;
+        if alarms.contains("two machines") { Ok(()) } else { Err(alarms) }
+    })
+    .await;
+    guest.sh("old=$(cat /agent.pid); kill $old; while [ -e /proc/$old ]; do sleep 1; done");
+    let restore = ["files", "restore", "--vm", NAME, "/efi/boot", "--into-vm", "--to=/plain"];
+    done(fabric, &restore);
+    assert!(!guest.sh("cat /clone.log").contains("attached to the leader"));
 }
 
 fn assert_restores_files_of_vm(fabric: &Fabric, guest: &Guest) {

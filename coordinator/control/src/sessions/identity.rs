@@ -60,8 +60,14 @@ impl Claimant<'_> {
 
 impl SessionController {
     /// Refuses a process whose identity another live process holds, and returns that one's address.
-    pub fn check_identity(&mut self, claimant: Claimant<'_>, cx: &Context<'_>) -> Option<String> {
-        let holder = self.live_holder(claimant, cx);
+    /// `is_open`: whether the identity has a connection.
+    pub fn check_identity(
+        &mut self,
+        claimant: Claimant<'_>,
+        is_open: bool,
+        cx: &Context<'_>,
+    ) -> Option<String> {
+        let holder = if is_open { self.live_holder(claimant, cx) } else { None };
         let Claimant::Agent { host, boot_id, address } = claimant else { return holder };
         if !is_guest(host) {
             return holder;

@@ -80,7 +80,7 @@ fn two_live_processes_with_one_identity_are_an_alarm_and_a_restart_is_not() {
     let id = leader.attach_agent("hv1");
     let claim = |leader: &mut TestLeader, boot_id| {
         let claimant = Claimant::Agent { host: "hv1", boot_id, address: "10.0.0.2:9" };
-        leader.decide(|controllers, cx| controllers.sessions.check_identity(claimant, cx))
+        leader.decide(|controllers, cx| controllers.sessions.check_identity(claimant, true, cx))
     };
     leader.pass(SECOND);
     assert_eq!(claim(&mut leader, 1), None, "the same process reconnects");
@@ -101,7 +101,9 @@ fn the_clone_of_a_guest_does_not_take_over_while_the_original_restarts() {
     let id = leader.attach_agent("guest:db");
     let is_admitted = |leader: &mut TestLeader, boot_id| {
         let claimant = Claimant::Agent { host: "guest:db", boot_id, address: "10.0.0.2:9" };
-        leader.decide(|controllers, cx| controllers.sessions.check_identity(claimant, cx)).is_none()
+        leader
+            .decide(|controllers, cx| controllers.sessions.check_identity(claimant, true, cx))
+            .is_none()
     };
     let (clone, restarted) = (2, 3);
     assert!(!is_admitted(&mut leader, clone));

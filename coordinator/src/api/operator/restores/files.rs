@@ -36,7 +36,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let by_own_agent = relayed || into_vm && !is_vm;
     let cure = match state.guests_in(&point.vm).next() {
         Some(guest) => format!("start or upgrade the agent of {guest}"),
-        None => "install an agent in the VM (`outrider fabric token create --role guest`)".into(),
+        None => "install a guest agent in the VM, and link it (`outrider host link`)".into(),
     };
     if r.in_place && !by_own_agent {
         return Err(Status::failed_precondition(format!(
