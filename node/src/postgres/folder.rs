@@ -177,7 +177,7 @@ impl DataFolder {
         } else {
             timeline.to_string()
         };
-        let stop = stop_setting(&log, target.time, plan.is_base_complete);
+        let stop = stop_setting(&log, target.time, plan);
         self.configure(&stop, &timeline, target.keeps_archiving).await.map_err(failed)
     }
 
@@ -342,18 +342,18 @@ impl Drop for DataFolder {
 
 /// With a target time, PostgreSQL needs a later commit, and replays all that comes before that: the
 /// whole of a `DROP DATABASE`, for example. So a record is named wherever that is known to work.
-fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, is_base_complete: bool) -> String {
+fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, plan: &RecoveryPlan) -> String {
     let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
     match time {
         // Only checksums show which record is the last complete one.
         _ if log.is_lost && log.last_commit_us <= log.target_us => String::new(),
-        Some(_) if is_base_complete && log.behind_target != 0 => {
+        Some(_) if plan.is_base_complete && log.behind_target != 0 => {
             at(log.behind_target) + "\nrecovery_target_inclusive = off"
         }
         Some(time) if log.last_commit_us > log.target_us => {
             format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"))
         }
-        _ if log.last_record != 0 => at(log.last_record),
+        _ if log.last_record != 0 && !plan.is_log_behind => at(log.last_record),
         _ => "recovery_target = 'immediate'".to_owned(),
     }
 }

@@ -25,6 +25,9 @@ pub struct RecoveryPlan {
     pub base_timeline: u32,
     /// Whether it is consistent before the first segment of `log`.
     pub is_base_complete: bool,
+    /// Whether `log` may end before that, so that the base backup has to open by its own WAL.
+    #[serde(default)]
+    pub is_log_behind: bool,
     /// The segments that follow it, in order.
     pub log: Vec<LogPart>,
     /// Where the ancestors of the last timeline end.
@@ -166,6 +169,7 @@ impl WalArchive {
         let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
         let next = tip.and_then(|tip| self.next_base(base, tip));
         let mut plan = self.plan_along(base, tip, next.map(|next| next.backup.consistent_ms));
+        plan.is_log_behind = !plan.is_base_complete && plan.to_ms <= base.backup.consistent_ms;
         let is_passed =
             self.branches.iter().any(|it| !it.is_copy && it.active_until_ms() > plan.to_ms);
         let is_newest = self.bases.last().is_some_and(|it| it.point == point);
@@ -205,6 +209,7 @@ impl WalArchive {
             earlier_base: None,
             base_timeline: base.backup.start.timeline,
             is_base_complete: base.backup.anchor.is_some(),
+            is_log_behind: false,
             log,
             history: tip.map(|tip| self.branches[tip].history.clone()).unwrap_or_default(),
             last_timeline: timelines.chain(self.histories.iter().map(|it| it.1)).max().unwrap_or(0),

@@ -128,3 +128,15 @@ async fn a_copy_that_lacks_packs_recovers_what_it_shows() {
     assert!(site.sh(&format!("{RECOVER} --to '{moment}' back {from} 2>&1")).contains("not read"));
     assert_eq!(database.sh("open back; count"), "300|t");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `.ci/full random`"]
+async fn the_base_backup_of_a_replica_passes_its_test_before_its_wal_is_archived() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"pg_ctl -s -D live stop; export PGPORT=5433; start live
+        pg_basebackup -D next -R -c fast -N; PGPORT=5432 start next; work; pgbench -n -t 7
+        PGPORT=5432 await 'select count(*) = 207 from pgbench_history'
+        pg_ctl -s -D next stop; PGPORT=5432 start next"#);
+    database.base_backup().await;
+    database.site.sh("outrider verify restore --vm main --to $PWD");
+}
