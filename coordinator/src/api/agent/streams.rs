@@ -202,8 +202,9 @@ impl Streams for AgentService {
         self.prove().await?;
         let request = request.into_inner();
         let key = self.stream_key(&host, &request.vm)?;
+        let now_ms = self.leader.member().clock().unix_millis();
         let answer =
-            self.read(|it| read_access::choose(it, &key, &request, database::doubt(it)))?;
+            self.read(|it| read_access::choose(it, &key, &request, database::doubt(it), now_ms))?;
         let point = self.read(|state| read_access::point_of(state, &answer).cloned());
         if point.as_ref().is_some_and(|point| {
             !self.read(|state| {

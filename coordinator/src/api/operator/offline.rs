@@ -28,7 +28,7 @@ impl DiscoveredFabric {
     /// There is no such point, or the file is in a gap.
     pub fn choose(&self, request: &rpc::ReadAccessRequest) -> Result<FetchAnswer, Status> {
         let doubt = "too few storage nodes answer to tell where the log ends: start the others";
-        find(&self.state, request, (!self.has_all_points).then_some(doubt))
+        find(&self.state, request, (!self.has_all_points).then_some(doubt), 0)
     }
 
     /// Ticket, keys and layout that allow `operator` to read a point, given by its id or as the

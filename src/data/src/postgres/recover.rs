@@ -97,7 +97,8 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     let (folder, plan) = prepared?;
     let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     warnings.extend(plan.warning.iter().map(|it| format!("the database {it}")));
-    warnings.extend((args.keep_archiving && folder.lacks_configuration).then(|| {
+    let needs_service = args.keep_archiving && folder.lacks_configuration;
+    warnings.extend(needs_service.then(|| {
         "the base backup has no postgresql.conf, so `pg_ctl` starts a server that does not \
          archive: set `data_directory` in /etc/postgresql to this folder, and start the service"
             .to_owned()
@@ -129,6 +130,7 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         let dir = quote(dir.display());
         println!("{dir} is prepared, with {wal_files} WAL files");
         match args.keep_archiving {
+            true if needs_service => println!("start its service, then make a base backup"),
             true => println!("start it with `pg_ctl -D {dir} start`, then make a base backup"),
             false => {
                 println!("start it with `pg_ctl -D {dir} -o '-p 5433' start`; archiving is off");

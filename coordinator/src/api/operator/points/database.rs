@@ -52,11 +52,12 @@ pub(super) fn answer(
     point: Option<PointId>,
     r: &rpc::ReadAccessRequest,
     doubt: Option<&str>,
+    now_ms: u64,
 ) -> Result<String, Status> {
     let text = match serde_json::from_str(&r.log_query).map_err(invalid)? {
         LogQuery::LogOfPoint => serde_json::to_string(&state.log_of(point.as_slice())),
         LogQuery::Route { label } => serde_json::to_string(&state.database(vm).route(label)),
-        LogQuery::Status => serde_json::to_string(&describe(state, vm, &r.vm)),
+        LogQuery::Status => serde_json::to_string(&describe(state, vm, &r.vm, now_ms)),
         LogQuery::Plan { to_ms, timeline, base } => {
             if let Some(doubt) = doubt.filter(|_| to_ms.is_none()) {
                 return Err(Status::failed_precondition(format!("{doubt}; or name a time")));
@@ -87,11 +88,12 @@ pub(super) fn open_runs(state: &State, r: &rpc::ReadAccessRequest, text: &str) -
     points
 }
 
-fn describe(state: &State, vm: &VmKey, name: &str) -> DatabaseStatus {
+fn describe(state: &State, vm: &VmKey, name: &str, now_ms: u64) -> DatabaseStatus {
     let database = state.database(vm);
     let (system, timeline) = database.production().unwrap_or_default();
     let back_up = format!("`outrider backup run --vm {}`", quote(name));
-    let fault = database.fault(0).map(|it| format!("it {it}; {}, then run {back_up}", it.remedy()));
+    let fault =
+        database.fault(now_ms).map(|it| format!("it {it}; {}, then run {back_up}", it.remedy()));
     let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
     let stalled = log.map(|log| format!("{}; see PostgreSQL's log", log.traits.notes));
     let mut problems = Vec::from_iter(fault.into_iter().chain(stalled));

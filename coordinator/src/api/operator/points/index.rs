@@ -65,7 +65,7 @@ impl PointIndex {
         request: &rpc::ReadAccessRequest,
         doubt: Option<&str>,
     ) -> Result<FetchAnswer, tonic::Status> {
-        super::read_access::find(&self.state, request, doubt)
+        super::read_access::find(&self.state, request, doubt, 0)
     }
 
     /// The base backups of a database, and all runs of its log.

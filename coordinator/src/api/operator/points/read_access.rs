@@ -26,7 +26,8 @@ impl OperatorService {
         r: rpc::ReadAccessRequest,
     ) -> Result<rpc::ReadAccessReply, Status> {
         let peer = self.caller.clone();
-        let answer = self.read_copy(|state| find(state, &r, database::doubt(state)))?;
+        let now_ms = self.now();
+        let answer = self.read_copy(|state| find(state, &r, database::doubt(state), now_ms))?;
         let point = self.read(|state| point_of(state, &answer).cloned());
         let is_first = self.read(|state| {
             let read = state.retention.readers.iter().filter(|(_, until)| **until > self.now());
@@ -47,26 +48,35 @@ pub(in crate::api) fn find(
     state: &State,
     r: &rpc::ReadAccessRequest,
     doubt: Option<&str>,
+    now_ms: u64,
 ) -> Result<FetchAnswer, Status> {
     if !r.vm.is_empty() {
-        return choose(state, &names::vm_with_points(state, &r.vm).map_err(named)?, r, doubt);
+        return choose(
+            state,
+            &names::vm_with_points(state, &r.vm).map_err(named)?,
+            r,
+            doubt,
+            now_ms,
+        );
     }
     let point = names::point(state, &r.point_id, "").map_err(named)?;
     let r = rpc::ReadAccessRequest { point_id: point.id.to_string(), ..r.clone() };
-    choose(state, &point.vm, &r, doubt)
+    choose(state, &point.vm, &r, doubt, now_ms)
 }
 
-/// What a request asks for of a workload. `doubt`: why the state may lack points.
+/// What a request asks for of a workload. `doubt`: why the state may lack points. `now_ms` is 0
+/// where no further WAL is expected.
 pub(in crate::api) fn choose(
     state: &State,
     vm: &VmKey,
     r: &rpc::ReadAccessRequest,
     doubt: Option<&str>,
+    now_ms: u64,
 ) -> Result<FetchAnswer, Status> {
     let named = r.point_id.parse().ok().and_then(|id| state.points.get(&id));
     let named = named.filter(|it| it.vm == *vm || it.vm == vm.wal_archive()).map(|it| it.id);
     if !r.log_query.is_empty() {
-        return database::answer(state, vm, named, r, doubt).map(FetchAnswer::Text);
+        return database::answer(state, vm, named, r, doubt, now_ms).map(FetchAnswer::Text);
     }
     if named.is_none() && !r.wal_file.is_empty() {
         return database::fetch(state, vm, r, doubt);
