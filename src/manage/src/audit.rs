@@ -57,10 +57,13 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let mut rows = Vec::new();
     for entry in log.entries {
         let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
-        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from, refused]);
-        rows.extend(values.lines().map(|line| ["", "", "", "", line, "", ""].map(str::to_owned)));
+        // A narrow terminal drops the last columns.
+        let action = if refused.is_empty() { action } else { format!("REFUSED: {action}") };
+        rows.push([number.to_string(), output::time(unix_ms), by, action, object, from]);
+        let details = values.lines().chain(refused.lines());
+        rows.extend(details.map(|line| ["", "", "", "", line, ""].map(str::to_owned)));
     }
-    let headers = ["number", "time", "who", "did", "what", "from", "refused"];
+    let headers = ["number", "time", "who", "did", "what", "from"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
     Ok(ExitCode::SUCCESS)
 }

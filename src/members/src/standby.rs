@@ -135,19 +135,7 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
     for (group, policy) in
         all.policies.iter().filter_map(|it| Some((&it.group, it.policy.as_ref()?)))
     {
-        let mappings: String = policy
-            .switches
-            .iter()
-            .chain(&policy.volumes)
-            .map(|it| format!("; {}={}", it.from, it.to))
-            .collect();
-        println!(
-            "{}",
-            output::plain(&format!(
-                "group {group} has its standbys on {}{mappings}",
-                policy.hosts.join(", ")
-            ))
-        );
+        println!("{}", output::plain(&format!("group {group} {}", policy::describe(policy))));
     }
     for rpc::SkippedStandby { name, reason } in &all.uncovered {
         println!("{}", output::plain(&format!("{name}: {reason}")));

@@ -31,17 +31,23 @@ export function duration(milliseconds) {
   return t("days", { n: Math.round(hours / 24) });
 }
 
-/** One unit is enough for how long ago something was. */
+/** One unit is enough for how far ahead something is. */
 function coarse(milliseconds) {
   const hours = milliseconds / 3600000;
   return hours < 1 || hours >= 48 ? duration(milliseconds) : `${Math.round(hours)} h`;
+}
+
+/** Rounded down, as on the command line. */
+function age(milliseconds) {
+  const unit = milliseconds >= 172800000 ? 86400000 : ([3600000, 60000].find((one) => milliseconds >= one) ?? 1000);
+  return duration(milliseconds - (milliseconds % unit));
 }
 
 /** "3 min ago", "in 2 h" */
 export function relative(at, now = Date.now()) {
   const away = at - now;
   if (Math.abs(away) < 5000) return t("now");
-  return away < 0 ? t("ago", { time: coarse(-away) }) : t("ahead", { time: coarse(away) });
+  return away < 0 ? t("ago", { time: age(-away) }) : t("ahead", { time: coarse(away) });
 }
 
 /** The exact time with its zone. */

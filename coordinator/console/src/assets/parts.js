@@ -60,8 +60,8 @@ export function badge(level, text) {
   return h("span", { class: `badge ${level}` }, h("span", { class: "sign", "aria-hidden": "true" }, SIGNS[level]), text);
 }
 
-export function condition(/** @type {{ condition: string, condition_severity?: string, unusual_change?: unknown }} */ vm) {
-  return [badge(severity(vm), word("condition", vm.condition)), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
+export function condition(/** @type {{ condition: string, condition_severity?: string, state?: string, unusual_change?: unknown }} */ vm) {
+  return [badge(severity(vm), word("condition", vm.condition === "restored-copy" && vm.state === "gone" ? "gone" : vm.condition)), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
 
 /** A time that stays relative while the page is open. */

@@ -82,7 +82,7 @@ export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost =
   };
 
   const small = hosts.reduce((sum, host) => sum + host.vms, 0) <= MAX_UNFOLDED_VMS;
-  const hostBranch = (host) => branch(host.name, [!lost && t("vmCount", { n: host.vms }), !host.state.startsWith("up") && [" ", badge("bad", t("tree.hostLost"))]], async () => (await loadAll({ kind, host: host.name })).filter((vm) => vm.condition !== "gone"), small);
+  const hostBranch = (host) => branch(host.name, [!lost && t("vmCount", { n: host.vms }), !host.state.startsWith("up") && [" ", badge("bad", t("tree.hostLost"))]], async () => (await loadAll({ kind, host: host.name })).filter((vm) => vm.state !== "gone"), small);
   const cluster = (realm) => {
     const members = hosts.filter((host) => host.realm === realm).sort((a, b) => compareNames(a.name, b.name));
     const branches = members.map(hostBranch);

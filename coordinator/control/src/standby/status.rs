@@ -64,7 +64,7 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
         all.push(rpc::Standby {
             vm: Some(key.into()),
             name: replaced.map_or(&standby.name, |vm| &vm.name).clone(),
-            group: group(key),
+            group: group(state.workload_of(key)),
             host: standby.host.clone(),
             state: shown.to_owned(),
             problem,

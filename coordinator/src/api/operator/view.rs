@@ -301,7 +301,11 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
             (shown, waits, lease.host.clone(), 0)
         }
         JobStage::Ended { at_ms, end } => {
-            (ended_word(job, *end).to_owned(), job.message.clone(), last_host(), *at_ms)
+            let message = match &job.work {
+                Work::Standby(it) if job.message.is_empty() => it.step.describe(),
+                _ => &job.message,
+            };
+            (ended_word(job, *end).to_owned(), message.to_owned(), last_host(), *at_ms)
         }
     };
     let runs_from_point =

@@ -257,7 +257,8 @@ fn pair(
         });
     let added = left.iter().map(|DiskManifest { slot, size, .. }| {
         obstacle(format!(
-            "the original has no disk for {slot}: attach an empty one of {size} bytes"
+            "the standby has a new disk: attach an empty one of {size} bytes to the original \
+             (the standby's slot is {slot})"
         ))
     });
     let kept = own.iter().map(|it| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use outrider_client::Operator;
 use outrider_proto::rpc::{GroupStandbyPolicy, StandbyList, StandbyPolicy, SwitchChoice};
-use outrider_terminal::{CommandError, duration};
+use outrider_terminal::{CommandError, duration, output};
 
 use super::millis;
 use crate::connect::Connection;
@@ -87,6 +87,20 @@ impl PolicyArgs {
             test_network: self.test_network.clone().unwrap_or(old.test_network),
         }
     }
+}
+
+/// The clause that follows the name of its group.
+pub(super) fn describe(policy: &StandbyPolicy) -> String {
+    let StandbyPolicy { hosts, start_order: order, test_network: network, .. } = policy;
+    let [lag, interval] = [policy.max_lag_ms, policy.test_every_ms].map(output::millis);
+    let mut parts = vec![format!("has its standbys on {}", hosts.join(", "))];
+    let mappings = policy.switches.iter().chain(&policy.volumes);
+    parts.extend(mappings.map(|it| format!("{}={}", it.from, it.to)));
+    parts.push(format!("may lag {lag}"));
+    parts.extend((!order.is_empty()).then(|| format!("starts {} first", order.join(", "))));
+    parts.extend((policy.test_every_ms > 0).then(|| format!("tests every {interval}")));
+    parts.extend((!network.is_empty()).then(|| format!("tests on switch {network}")));
+    parts.join("; ")
 }
 
 fn policy_of(list: &StandbyList, group: &str) -> Option<StandbyPolicy> {

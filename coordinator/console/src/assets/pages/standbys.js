@@ -116,14 +116,17 @@ async function editPolicy(/** @type {Api.GroupStandbyPolicy} */ known, taken = [
   });
 }
 
-function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies) {
+function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies, /** @type {Api.Standby[]} */ all) {
+  // Only a single VM that has taken over can choose another point.
+  const applies = (one, operation) => operationsOf(one).includes(operation) && !(one.state === "failed-over" && FAILOVERS.includes(operation));
+  const offered = (group) => ["test", ...FAILOVERS, ...ENDS].filter((operation) => all.some((one) => one.group === group && applies(one, operation)));
   const disable = (group) => confirm({ title: group, text: t("standby.disableText"), yes: t("standby.disable"), submit: () => ask("DELETE", `/groups/${encodeURIComponent(group)}/standby`) });
   const edits = (one) => may("admin") && [change(t("edit"), () => editPolicy(one)), change(t("standby.disable"), () => disable(one.group))];
   /** @type {Column<Api.GroupStandbyPolicy>[]} */
   const columns = [
     { title: t("group"), main: true, cell: (one) => one.group },
     { title: t("hosts"), text: true, cell: (one) => one.policy.hosts.join(", ") },
-    { title: "", cell: (one) => h("span", { class: "buttons" }, actions(["test", ...FAILOVERS, ...ENDS], one.group, { group: one.group }), edits(one)) },
+    { title: "", cell: (one) => h("span", { class: "buttons" }, actions(offered(one.group), one.group, { group: one.group }), edits(one)) },
   ];
   return [h("h2", null, t("standby.policies")), table(columns, policies, { label: t("standby.policies"), key: (one) => one.group })];
 }
@@ -146,7 +149,7 @@ export const standbys = definePage({
       all.map((one) => one.problem && problem({ level: "bad", what: `${one.name}: ${one.problem}`, next: one.remedy, actions: [] })),
       all.length > 0 ? table(columns, all, { label: t("standbys"), key: (one) => one.vm }) : empty(t("standby.none"), t("standby.noneText")),
       uncovered.length > 0 && [h("h2", null, t("standby.uncovered")), h("ul", { class: "rows" }, uncovered.map((one) => h("li", null, h("span", null, h("strong", null, one.name), `: ${one.reason}`))))],
-      policies.length > 0 && policyTable(policies),
+      policies.length > 0 && policyTable(policies, all),
     ];
   },
 });

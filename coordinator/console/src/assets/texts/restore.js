@@ -3,6 +3,8 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "restore.hasStandby": ["It has a standby on {host}. A failover is faster than a restore.", "Sie hat ein Standby auf {host}. Ein Failover ist schneller als eine Wiederherstellung.", "它在 {host} 上有备用副本，故障转移比恢复更快。"],
+  "restore.failedOver": ["It is failed over. Until that ends, it can only be restored as a copy.", "Sie ist im Failover. Bis zu dessen Ende lässt sie sich nur als Kopie wiederherstellen.", "它已故障转移，在此期间只能恢复为副本。"],
   "restore.original": ["As it was", "Wie sie war", "按原样"],
   "restore.originalHint": ["with its name, GUID, cluster role, switches and group", "mit Name, GUID, Clusterrolle, Switches und Gruppe", "保留名称、GUID、群集角色、交换机和保护组"],
   "restore.inPlaceHint": ["replaces the VM on {host}", "ersetzt die VM auf {host}", "替换 {host} 上的虚拟机"],
