@@ -3,6 +3,7 @@
 
 mod into_vm;
 mod relay;
+mod same_place;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -177,7 +178,11 @@ impl FileRestore {
         doubts.dedup();
         let progress =
             &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
-        let report = transfer(&places, &mut *self.target(&places)?, progress)
+        let mut target = self.target(&places)?;
+        if self.work.in_place && cfg!(unix) {
+            same_place::check(volumes, &places, self.work.folder.as_ref())?;
+        }
+        let report = transfer(&places, &mut *target, progress)
             .map_err(|error| JobError::Files(error.to_string()))?;
         Ok((report, doubts))
     }

@@ -37,10 +37,10 @@ mount -t vfat /dev/vdc /efi && echo loader >/efi/boot
 lvm lvcreate -s -L 8m -n foreign data/second
 lvm lvcreate -L 1m -n stray data && echo rows >/dev/data/stray
 ";
-const VM_DISK: &str = "mkdir -p erp/plain/site erp/first; seq 90000 >erp/plain/site/page
-chmod 640 erp/plain/site/page; touch -d @1000000000 erp/plain/site/page
+const VM_DISK: &str = "mkdir -p erp/srv/site erp/first erp/plain; seq 90000 >erp/srv/site/page
+chmod 640 erp/srv/site/page; touch -d @1000000000 erp/srv/site/page
 mkfs.ext4 -q -d erp erp.img 16M
-for it in 'uid 12' 'gid 34'; do echo sif plain/site/page $it; done | debugfs -wf - erp.img
+for it in 'uid 12' 'gid 34'; do echo sif srv/site/page $it; done | debugfs -wf - erp.img
 qemu-img convert -f raw -O vhdx erp.img erp.vhdx";
 
 /// Only the foreign snapshot is left, and all volumes accept writes.
@@ -71,7 +71,7 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     let Some(tools) = guest::tools().filter(|_| have(&["qemu-img"])) else { return };
     let (fabric, _) = fabric(Plan { lease_ms: LEASE_MS, ..Plan::default() }).await;
     sh(&fabric, "truncate -s 192M vda; truncate -s 16M vdb; mkfs.fat -C vdc 2048");
-    let settings = "restore_in_place = ['/plain']";
+    let settings = "restore_in_place = ['/srv', '/plain']";
     let plan = GuestPlan { name: NAME, images: &["vda", "vdb", "vdc"], setup: SETUP, settings };
     let guest = Guest::boot(&tools, &fabric, plan).await;
     guest.sh(&format!(
@@ -146,14 +146,16 @@ async fn assert_refuses_clone(fabric: &Fabric, guest: &Guest) {
 fn assert_restores_files_of_vm(fabric: &Fabric, guest: &Guest) {
     let restore =
         |path, to| ["files", "restore", "--vm=erp", path, "--into-vm", "--to", to, "--in-place"];
-    guest.sh("mkdir /plain/site; echo new >/plain/site/page");
-    done(fabric, &restore("/plain/site", "/plain")[..7]);
-    refused(fabric, &restore("/plain/site/page", "/plain"), "where they were");
-    let run = cli(fabric, &restore("/first", "/"));
-    assert!((run.stdout + &run.stderr).contains("restore_in_place"));
-    assert_eq!(guest.sh("cat /plain/site/page"), "new");
-    done(fabric, &restore("/plain", "/"));
-    for file in ["/plain/site/page", "/plain/outrider-*/site/page"] {
+    guest.sh("mkdir -p /srv/site; echo new >/srv/site/page");
+    done(fabric, &restore("/srv/site", "/srv")[..7]);
+    refused(fabric, &restore("/srv/site/page", "/srv"), "where they were");
+    for (path, why) in [("/first", "restore_in_place"), ("/plain", "a mount or a link differs")] {
+        let run = cli(fabric, &restore(path, "/"));
+        assert!((run.stdout + &run.stderr).contains(why), "{path}");
+    }
+    assert_eq!(guest.sh("cat /srv/site/page"), "new");
+    done(fabric, &restore("/srv", "/"));
+    for file in ["/srv/site/page", "/srv/outrider-*/site/page"] {
         let check = format!("seq 90000 | cmp - {file}; stat -c '%u:%g %a %Y' {file}");
         assert_eq!(guest.sh(&check), "12:34 640 1000000000");
     }

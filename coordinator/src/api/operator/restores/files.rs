@@ -50,9 +50,9 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         );
         super::require(state, &host, HostFeature::GuestFileCopy, &lack)?;
     }
-    // The path on a chosen volume does not show where that is mounted.
+    // The path on a chosen volume does not show where that is mounted. On Linux the agent knows.
     let is_guest_path = disk == 0 && volume.is_empty();
-    if r.in_place {
+    if r.in_place && (is_guest_path || !r.folder.starts_with('/')) {
         paths.iter().try_for_each(|path| check_place(path, &r.folder, is_guest_path))?;
     }
     let id = JobId::random();
