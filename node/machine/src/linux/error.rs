@@ -19,6 +19,12 @@ pub(crate) enum MachineError {
         volume.display()
     )]
     Suspended { volume: PathBuf },
+    #[error(
+        "cannot freeze volume {}: {source}; if `dmesg` shows that it has failed, repair it, or \
+         unmount or exclude it so that the others are backed up",
+        volume.display()
+    )]
+    Freeze { volume: PathBuf, source: io::Error },
     #[error("`{command}` failed: {output}; `outrider node doctor` checks the machine")]
     Command { command: String, output: String },
     #[error(
@@ -50,7 +56,9 @@ pub(crate) enum MachineError {
 impl BackendError for MachineError {
     fn retry(&self) -> RetryHint {
         match self {
-            Self::Command { .. } | Self::Changed { .. } | Self::Trace(_) => RetryHint::Later,
+            Self::Command { .. } | Self::Freeze { .. } | Self::Changed { .. } | Self::Trace(_) => {
+                RetryHint::Later
+            }
             _ => RetryHint::Never,
         }
     }

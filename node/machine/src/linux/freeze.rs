@@ -125,7 +125,7 @@ impl FreezeStack {
         for (volume, mount) in mounts {
             let folder = File::open(mount).map_err(cannot_open(volume))?;
             control::<FIFREEZE>(&folder)
-                .map_err(|it| failed("fsfreeze", &["--freeze", &mount.to_string_lossy()], it))?;
+                .map_err(|source| MachineError::Freeze { volume: mount.to_owned(), source })?;
             stack.frozen.push((mount.to_owned(), folder));
         }
         Ok(stack)

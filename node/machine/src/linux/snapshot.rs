@@ -92,7 +92,7 @@ impl Settings {
 pub(super) fn flush(volume: &Volume) -> Result<(), MachineError> {
     let Some(mount) = &volume.mount else { return Ok(()) };
     let flushed = File::open(&mount.target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
-    flushed.map_err(cannot_open(volume))
+    flushed.map_err(|source| MachineError::Freeze { volume: volume.name.clone(), source })
 }
 
 fn lock(volume: &Volume) -> Result<Device, MachineError> {

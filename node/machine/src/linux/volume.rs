@@ -112,6 +112,11 @@ impl DeviceInventory {
                 Err(MachineError::Unsuitable { why, .. }) if listed.is_none() => {
                     found.omitted.push(OmittedVolume { name: name.display().to_string(), why });
                 }
+                Err(MachineError::Open { .. }) if listed.is_none() => {
+                    let why =
+                        "its mount point cannot be reached; unmount what hides it, or see `dmesg`";
+                    found.omitted.push(OmittedVolume { name: name.display().to_string(), why });
+                }
                 Err(error) => found.failures.push((name, error)),
             }
         }
