@@ -1,5 +1,6 @@
 //! What commands say about a recovery point before they use it.
 
+use outrider_proto::model::vm_key;
 use outrider_proto::rpc;
 
 /// Warns before an operator relies on a recovery point that is damaged or lacks disks. Reads of a
@@ -22,7 +23,9 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
 
 /// Says which recovery point a restore takes, and what is wrong with it.
 pub(crate) fn announce(point: Option<&rpc::Point>) {
-    if let Some(point) = point {
+    // One recovery reads many runs of WAL files.
+    let is_log = |it: &rpc::Point| vm_key("Point", it.vm.as_ref()).is_ok_and(|vm| vm.is_log());
+    if let Some(point) = point.filter(|it| !is_log(it)) {
         eprintln!("{}", using(point));
     }
     warn_of(point);
@@ -30,7 +33,7 @@ pub(crate) fn announce(point: Option<&rpc::Point>) {
 
 /// The line that names a recovery point, its VM and its time.
 pub(crate) fn using(point: &rpc::Point) -> String {
-    let vm = outrider_proto::model::vm_key("Point", point.vm.as_ref());
+    let vm = vm_key("Point", point.vm.as_ref());
     format!(
         "using recovery point {} of {:?} ({}), taken {}",
         point.point_id,
