@@ -131,6 +131,10 @@ impl WalArchive {
                 }
             }
         }
+        let rescued = pieces.iter().filter(|it| it.run().is_unfinished());
+        let finished = rescued.filter(|old| pieces.iter().any(|it| it.run().finishes(old.run())));
+        let finished = Vec::from_iter(finished.map(|it| (it.point, it.start)));
+        pieces.retain(|it| !finished.contains(&(it.point, it.start)));
         pieces.sort_by_cached_key(|it| {
             let run = it.run();
             (it.start, run.start.timeline, run.first_ms, Reverse(run.segments.len()), it.point)
@@ -158,7 +162,9 @@ impl WalArchive {
             return Admission::Archived(piece.point);
         }
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
-        let Some(branch) = before.filter(|it| it.takes(new, lsn) && new.history.is_empty()) else {
+        let Some(branch) = before
+            .filter(|it| it.takes(new, lsn) && new.history.is_empty() && !new.is_unfinished())
+        else {
             let is_taken = self.with_name(timeline, lsn).next().is_some();
             return if is_taken { Admission::Conflict } else { Admission::Extends(Vec::new()) };
         };

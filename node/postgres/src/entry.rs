@@ -264,6 +264,18 @@ impl SegmentRun {
         self.system != 0 && self.segments.len() < MAX_RUN_SEGMENTS
     }
 
+    /// Whether it is one segment that a crashed server has not written to its end.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        matches!(self.segments[..], [(_, (1.., 0))])
+    }
+
+    /// Whether it has that segment as the same server has finished it, with all of its commits.
+    pub(crate) fn finishes(&self, rescued: &Self) -> bool {
+        (self.system, self.start.timeline) == (rescued.system, rescued.start.timeline)
+            && self.segment(rescued.start.lsn).is_some_and(|(_, (_, last))| last != 0)
+            && rescued.commits.is_none_or(|(_, at_ms)| self.pauses.iter().any(|it| it.0 == at_ms))
+    }
+
     /// This run followed by `next`, if that continues it and there is room.
     #[must_use]
     pub fn extended(&self, next: &Self) -> Option<Self> {

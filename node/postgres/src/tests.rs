@@ -242,6 +242,19 @@ fn the_intact_segments_of_a_damaged_run_stay_in_the_window() {
 }
 
 #[test]
+fn a_rescued_segment_gives_way_only_to_one_that_has_its_commits() {
+    for (kept_ms, windows) in [(29, vec![(10, 40)]), (25, vec![(10, 30), (40, 40)])] {
+        let (mut s, server) = scene();
+        let rescued = Server { segments: vec![(30, (30, 0))], ..s.next(&server) };
+        assert_eq!(s.archive().admit(&rescued), Admission::Extends(Vec::new()));
+        s.add(LogEntry::Run(rescued));
+        let restarted = Server { pauses: vec![(kept_ms, 39)], ..s.next(&server) };
+        s.add(LogEntry::Run(restarted));
+        assert_eq!((s.fault().is_none(), s.windows()), (kept_ms == 29, windows));
+    }
+}
+
+#[test]
 fn only_a_failover_interrupts_the_window() {
     for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
         let (mut s, primary) = scene();

@@ -85,8 +85,9 @@ fn segment(
         DiskId::from_bytes(*scanner.hash().as_bytes().first_chunk().expect("a hash is longer"));
     let mut run =
         SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
-    // A primary confirms no later commit before it has written the end of this segment.
-    if !scanner.is_lost && server.is_some_and(|it| !is_replica(it)) {
+    // A primary confirms no later commit before it has written the end of this segment. In a
+    // copy of its folder, the time of the file is that of the copying.
+    if !scanner.is_lost && server.is_some_and(is_running_primary) {
         let written = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         run.until_ms = run.until_ms.max(written.as_millis() as u64);
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -114,6 +115,18 @@ pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
     let mut page = Vec::with_capacity(HEAD_BYTES);
     File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut page)?;
     Ok(page)
+}
+
+/// A crash leaves the file with the process id behind, which only Linux shows here.
+pub(super) fn is_running_primary(folder: &Path) -> bool {
+    let file = folder.join("postmaster.pid");
+    let text = if file.is_file() { head(&file).unwrap_or_default() } else { Vec::new() };
+    let text = String::from_utf8_lossy(&text);
+    let [pid, own, ..] = Vec::from_iter(text.lines())[..] else { return false };
+    let runs = |pid: u32| !cfg!(target_os = "linux") || Path::new(&format!("/proc/{pid}")).exists();
+    pid.parse().is_ok_and(runs)
+        && Path::new(own).canonicalize().ok() == folder.canonicalize().ok()
+        && !is_replica(folder)
 }
 
 pub(super) fn is_replica(folder: &Path) -> bool {

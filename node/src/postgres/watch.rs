@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::WalSource;
-use super::source::{head, is_replica};
+use super::source::{head, is_replica, is_running_primary};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long WAL may wait while nothing is archived.
@@ -47,6 +47,7 @@ impl ArchiveWatch {
     /// Marks the segment of a server that has started to archive beside another one.
     pub(crate) async fn mark(&self, name: &str, source: &mut WalSource) {
         if let (Some(own), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry)
+            && cfg!(target_os = "linux")
             && let Some(first) = self.first_folder(name).filter(|first| first != own)
         {
             run.is_beside =
@@ -90,14 +91,6 @@ impl ArchiveWatch {
         }
         found
     }
-}
-
-/// A crash leaves the file with the process id behind, which only Linux shows here.
-fn is_running_primary(folder: &Path) -> bool {
-    let file = folder.join("postmaster.pid");
-    let text = if file.is_file() { head(&file).unwrap_or_default() } else { Vec::new() };
-    let pid = String::from_utf8_lossy(&text).lines().next().and_then(|it| it.parse::<u32>().ok());
-    pid.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists()) && !is_replica(folder)
 }
 
 impl WatchedServer {

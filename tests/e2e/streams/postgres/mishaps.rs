@@ -140,3 +140,20 @@ async fn the_base_backup_of_a_replica_passes_its_test_before_its_wal_is_archived
     database.base_backup().await;
     database.site.sh("outrider verify restore --vm main --to $PWD");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `.ci/full random`"]
+async fn rescued_files_extend_the_window_by_their_commits_and_the_server_may_return() {
+    let Some(database) = Database::start().await else { return };
+    let moment = database.sh(r#"pg_ctl -s -D live stop
+        pg_ctl -s -D live -l live.log -o '-c archive_command=' start
+        { pgbench -n -t 5; sql 'select pg_switch_wal()'; pgbench -n -t 2; } >&2; sql 'select now()'
+        sql 'select pg_walfile_name(pg_current_wal_lsn())' >last; cp -r live copy; stop live
+        for it in $(basename -s .ready copy/pg_wal/archive_status/*.ready); do
+            outrider postgres archive --name main copy/pg_wal/$it
+        done"#);
+    database.site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
+    database.sh("outrider postgres archive --name main live/pg_wal/$(cat last); start live; work");
+    assert_eq!(database.count_at(&format!("'{moment}'")), "107|t");
+    database.archive_has_no_gap().await;
+}
