@@ -98,7 +98,9 @@ async fn archive(path: &Path, stream: &LocalStream, json: bool) -> CommandResult
 async fn status(database: &Database, json: bool) -> CommandResult {
     let mut source = database.open_all().await?;
     source.find_damage().await?;
-    let status = source.ask(LogQuery::Status).await?;
+    let mut status: DatabaseStatus = source.ask(LogQuery::Status).await?;
+    // A state backup does not know what the targets have now.
+    status.windows.retain(|it| it.target.is_empty() || !database.offline.is_requested());
     print(database, &status, true, json);
     Ok(ExitCode::SUCCESS)
 }
