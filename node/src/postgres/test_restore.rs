@@ -94,7 +94,7 @@ async fn recover(
         ));
     }
     let io = |error| FolderError::from(FsError::io("prepare", path)(error));
-    let settings = format!("{PLAIN_CONF}fsync = off\ninclude = '{SETTINGS}'\n");
+    let settings = format!("{PLAIN_CONF}fsync = off\ninclude_if_exists = '{SETTINGS}'\n");
     tokio::fs::write(path.join("postgresql.conf"), settings).await.map_err(io)?;
     tokio::fs::write(path.join(AUTO_CONF), "").await.map_err(io)?;
     let version = tokio::fs::read_to_string(path.join("PG_VERSION")).await.map_err(io)?;
@@ -107,11 +107,20 @@ async fn recover(
     folder.pass_to(config.user.as_deref().unwrap_or_default())?;
     let files = folder.wal_files;
     folder.keep();
-    let words =
-        [&*program.to_string_lossy(), "--single", "-D", &path.to_string_lossy(), "template1"]
-            .map(str::to_owned);
-    config.command = words.into();
-    match command::output(config).try_for_each(|_| std::future::ready(Ok(()))).await {
+    let mut opened = Ok(());
+    // Either may have been dropped, which shows only after the recovery.
+    for database in ["template1", "postgres"] {
+        let words =
+            [&*program.to_string_lossy(), "--single", "-D", &path.to_string_lossy(), database]
+                .map(str::to_owned);
+        config.command = words.into();
+        opened = command::output(config.clone()).try_for_each(|_| std::future::ready(Ok(()))).await;
+        let is_dropped = |why: &str| why.contains(database) && why.contains("does not exist");
+        if !matches!(&opened, Err(StreamError::Command(why)) if is_dropped(why)) {
+            break;
+        }
+    }
+    match opened {
         Err(StreamError::Command(why)) if !plan.is_base_complete && why.contains("consistent") => {
             Err(failed(
                 "the WAL of its base backup is not archived yet; run `outrider postgres check` on \

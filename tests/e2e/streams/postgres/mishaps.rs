@@ -151,9 +151,11 @@ async fn rescued_files_extend_the_window_by_their_commits_and_the_server_may_ret
         sql 'select pg_walfile_name(pg_current_wal_lsn())' >last; cp -r live copy; stop live
         for it in $(basename -s .ready copy/pg_wal/archive_status/*.ready); do
             outrider postgres archive --name main copy/pg_wal/$it
-        done"#);
+        done; rm -r copy"#);
     database.site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
     database.sh("outrider postgres archive --name main live/pg_wal/$(cat last); start live; work");
     assert_eq!(database.count_at(&format!("'{moment}'")), "107|t");
     database.archive_has_no_gap().await;
+    database.sh("sql 'alter database template1 is_template false'; dropdb template1; work");
+    database.site.sh("outrider verify restore --vm main --to $PWD");
 }
