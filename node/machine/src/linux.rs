@@ -54,8 +54,9 @@ use self::volume::{Method, Volume};
 use crate::frozen::{FrozenMachine, OmittedVolume, Settings};
 use crate::layout::SavedLayout;
 
-const SEPARATE_INSTANTS: &str = "the machine has several thin or system volumes, whose snapshots are taken one after the other: \
-    keep the data of each application on one of them, or stop the application with a pre-backup hook";
+const SEPARATE_INSTANTS: &str = "the snapshots of the machine's thin, mirrored, cached or system \
+    volumes show different instants: set `[machine] snapshot_percent = 0`, or keep the data of \
+    each application on one of them";
 
 /// For a machine that needs no [`LiveCapture`].
 pub(crate) fn freeze(

@@ -167,6 +167,7 @@ impl FileRestore {
         };
         let places = paths.iter().map(|path| volumes.locate(&choice, path.as_bytes(), false));
         let places: Vec<_> = places.collect::<Result<_, _>>().map_err(|error| {
+            let error = [&[error.to_string()][..], &volumes.doubts[..]].concat().join(": ");
             JobError::Files(format!(
                 "{error}; `outrider files find` shows paths with their volumes"
             ))

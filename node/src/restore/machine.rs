@@ -96,8 +96,21 @@ impl MachinePoint {
     pub fn differences(&self) -> Vec<String> {
         let separate = self.manifest.disks.iter().filter(|it| !self.is_placed(it));
         let mut all: Vec<String> = separate
-            .map(|it| format!("volume {:?} is a disk of its own: mount it by its UUID", it.slot))
+            .map(|it| {
+                format!(
+                    "volume {:?} is a disk of its own: mount it by its UUID; on bare metal, \
+                     write it to its device with `outrider disk write` before the first boot",
+                    it.slot
+                )
+            })
             .collect();
+        if self.layout.disks.len() > 1 {
+            all.push(format!(
+                "of the disks {:?}, restore all that share a volume group, also one that has \
+                 survived: copy its newer files off it first",
+                Vec::from_iter(self.layout.disks.iter().map(|it| &it.name))
+            ));
+        }
         if !self.layout.empty.is_empty() {
             all.push(format!(
                 "these come back empty, and the system may wait for them at boot: {:?}",
@@ -106,7 +119,7 @@ impl MachinePoint {
         }
         if !self.layout.invalid_volumes.is_empty() {
             all.push(format!(
-                "the thin pools and LVM snapshots {:?} come back invalid: note their volumes \
+                "the thin pools and LVM snapshots {:?} lose their content: note their volumes \
                  (`lvs`), remove them with `lvremove -ff`, create pools and thin volumes again, \
                  and fill each volume with `outrider disk write --disk MOUNT_POINT`",
                 self.layout.invalid_volumes

@@ -8,7 +8,7 @@ mod whole_machine;
 
 use std::process::Command;
 
-use outrider_lab::DiskSource;
+use outrider_lab::{CreateVm, DiskSource};
 use outrider_prerequisites::have;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, refused};
@@ -90,7 +90,9 @@ async fn lvm_volumes_give_an_exact_point_or_a_clear_failure_and_keep_no_snapshot
     println!("its VM has the first disk as a pass-through disk");
     sh(&fabric, VM_DISK);
     let disk = DiskSource::CopyOf(fabric.dir().join("erp.vhdx"));
-    fabric.vm_with("erp", "alpha", vec![disk, DiskSource::PassThrough]).await;
+    let vm = CreateVm::new("erp", "alpha", "Volume1", vec![disk, DiskSource::PassThrough]);
+    fabric.lab.create_vm(vm).await.expect("created");
+    fabric.operator.placed_on("erp", "alpha").await;
     done(&fabric, &["group", "create", "all", "--vm", "erp", "--vm", NAME]);
     fabric.operator.backed_up("erp", BackupKind::Full).await;
     vm_shows(&fabric, "--role guest --vm erp").await;
