@@ -255,6 +255,27 @@ fn a_rescued_segment_gives_way_only_to_one_that_has_its_commits() {
 }
 
 #[test]
+fn a_former_primary_that_archives_old_commits_beside_the_new_one_does_not_contest_it() {
+    let (mut s, old) = scene();
+    let new = s.promote(&old, 2, 0);
+    let new = s.base(&new);
+    s.write(&new, 1);
+    let late = Server { is_beside: true, commits: Some((21, 21)), ..s.next(&old) };
+    s.add(LogEntry::Run(late));
+    assert_eq!(s.replayed(None), [50]);
+}
+
+#[test]
+fn the_end_is_recovered_from_a_base_backup_that_is_newer_than_the_log() {
+    let mut s = Scene::default();
+    let start = s.write(&initdb(1), 1).start;
+    s.add(LogEntry::Base(BaseBackup { start, consistent_ms: 30, ..BaseBackup::default() }));
+    let plan = s.archive().plan_from(None, None, None).expect("a plan");
+    assert!(plan.is_log_behind && plan.warning.is_some());
+    assert_eq!((plan.to_ms, s.windows()), (10, vec![]));
+}
+
+#[test]
 fn only_a_failover_interrupts_the_window() {
     for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
         let (mut s, primary) = scene();

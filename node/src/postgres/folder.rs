@@ -345,6 +345,7 @@ impl Drop for DataFolder {
 fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, plan: &RecoveryPlan) -> String {
     let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
     match time {
+        _ if plan.is_log_behind => String::new(),
         // Only checksums show which record is the last complete one.
         _ if log.is_lost && log.last_commit_us <= log.target_us => String::new(),
         Some(_) if plan.is_base_complete && log.behind_target != 0 => {
@@ -353,7 +354,7 @@ fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, plan: &Recovery
         Some(time) if log.last_commit_us > log.target_us => {
             format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"))
         }
-        _ if log.last_record != 0 && !plan.is_log_behind => at(log.last_record),
+        _ if log.last_record != 0 => at(log.last_record),
         _ => "recovery_target = 'immediate'".to_owned(),
     }
 }

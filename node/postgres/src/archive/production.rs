@@ -152,7 +152,9 @@ impl WalArchive {
     fn contests(&self, at: usize, first: usize, lives: &[RangeInclusive<u64>]) -> bool {
         let (other, own, life) = (&self.branches[at], &self.branches[first], &lives[at]);
         let base_ms = |at| self.base_for(at, u64::MAX).map_or(0, |it| it.backup.consistent_ms);
-        let used_ms = other.last_commit_ms().max(*life.start()).max(base_ms(at));
+        // Beside another server, booting is no use.
+        let began_ms = if other.is_beside { 0 } else { *life.start() };
+        let used_ms = other.last_commit_ms().max(began_ms).max(base_ms(at));
         !self.includes(first, at)
             && !life.is_empty()
             && used_ms > base_ms(first)

@@ -158,7 +158,22 @@ impl WalArchive {
                 && timeline.is_none_or(|it| it == base.backup.start.timeline.to_string())
                 && to_ms.is_none_or(|to_ms| to_ms == at_ms)
         });
-        alone.map_or(along_log, |base| Ok(self.plan_along(base, None, None)))
+        let plan = alone.map_or(along_log, |base| Ok(self.plan_along(base, None, None)));
+        plan.or_else(|choices| {
+            let takes_any = choices.is_empty() && to_ms.is_none() && timeline.is_none();
+            let base = self.bases.iter().rfind(|it| takes_any && is_wanted(it));
+            base.and_then(|base| self.plan_ahead_of_log(base)).ok_or(choices)
+        })
+    }
+
+    /// A replica's base backup has no known moment until the log has passed its end.
+    fn plan_ahead_of_log(&self, base: &PlacedBase) -> Option<RecoveryPlan> {
+        let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at))?;
+        let mut plan = self.plan_along(base, Some(tip), None);
+        (plan.is_log_behind, plan.to_ms) = (true, self.branches[tip].until_ms);
+        let why = "has a base backup that is newer than its log, and may open with later commits";
+        plan.warning.get_or_insert_with(|| why.to_owned());
+        Some(plan)
     }
 
     /// Plans the recovery of a base backup with its log, up to the next one. It has a warning if

@@ -139,6 +139,9 @@ async fn the_base_backup_of_a_replica_passes_its_test_before_its_wal_is_archived
         pg_ctl -s -D next stop; PGPORT=5432 start next"#);
     database.base_backup().await;
     database.site.sh("outrider verify restore --vm main --to $PWD");
+    let base = database.site.fabric.operator.points("main").await.remove(1).point_id;
+    database.sh("stop next; stop live");
+    assert_eq!(database.count_at(&format!("latest --point {base}")), "207|t");
 }
 
 #[tokio::test(flavor = "multi_thread")]

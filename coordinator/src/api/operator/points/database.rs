@@ -97,6 +97,12 @@ fn describe(state: &State, vm: &VmKey, name: &str, now_ms: u64) -> DatabaseStatu
     let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
     let stalled = log.map(|log| format!("{}; see PostgreSQL's log", log.traits.notes));
     let mut problems = Vec::from_iter(fault.into_iter().chain(stalled));
+    let windows = database.windows("");
+    problems.extend((windows.is_empty() && problems.is_empty()).then(|| {
+        "its log does not reach the end of a base backup yet; run `outrider postgres check` on the \
+         primary, and repeat any `outrider point copy`"
+            .to_owned()
+    }));
     match state.group_of(vm) {
         // A copy outside the fabric knows no groups.
         _ if !state.vms.contains_key(vm) => {}
@@ -120,7 +126,7 @@ fn describe(state: &State, vm: &VmKey, name: &str, now_ms: u64) -> DatabaseStatu
     DatabaseStatus {
         system_identifier: if system == 0 { String::new() } else { system.to_string() },
         timeline,
-        windows: [database.windows(""), state.offsite_windows(vm)].concat(),
+        windows: [windows, state.offsite_windows(vm)].concat(),
         branches: database.undecided_branches(),
         problems,
     }
