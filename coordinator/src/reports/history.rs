@@ -478,6 +478,37 @@ mod tests {
     }
 
     #[test]
+    fn storage_that_is_away_for_seconds_is_no_gap() {
+        for (away_ms, is_gap) in [(7_000, false), (90_000, true)] {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            let World { state, now, .. } = &mut site.0;
+            let overview = ProtectionOverview::new(state, &["s1".into()], *now);
+            state.conditions = until_now(state, &overview, *now);
+            *now += away_ms;
+            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
+        }
+    }
+
+    #[test]
+    fn a_vm_in_a_new_and_stricter_group_is_late_only_when_it_misses_a_run() {
+        const HOUR_MS: u64 = DAY_MS / 24;
+        let mut site = Site::new();
+        site.back_up([101], true);
+        site.0.now += 10 * HOUR_MS;
+        let created_ms = site.0.now;
+        let next_run_ms = Some(created_ms + HOUR_MS);
+        let mut hourly = Group { created_ms, next_run_ms, ..site.group().clone() };
+        hourly.policy.every_ms = HOUR_MS;
+        site.group().vms.clear();
+        site.0.state.groups.insert(GroupId::random(), hourly);
+        for expected in ["protected", "protected", "late"] {
+            assert_eq!(site.report(101..999).condition, expected);
+            site.0.now += HOUR_MS;
+        }
+    }
+
+    #[test]
     fn a_full_history_gives_up_good_time_and_no_gap() {
         let mut site = Site::new();
         (101..400).for_each(|day| site.back_up([day], day % 2 == 0));

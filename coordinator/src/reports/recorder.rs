@@ -123,9 +123,10 @@ fn verdict(state: &State, found: &Protection) -> ProtectionVerdict {
         _ => ProtectionClass::AtRisk,
     };
     let missed = found.recovery.missed.iter().map(|it| it.as_str().to_owned()).collect();
-    let is_transient = found.alarm.is_none()
-        && (matches!(found.condition, Condition::Gone | Condition::Paused)
-            || found.newest_ms.is_none());
+    let is_transient = found.condition == Condition::Unavailable
+        || found.alarm.is_none()
+            && (matches!(found.condition, Condition::Gone | Condition::Paused)
+                || found.newest_ms.is_none());
     ProtectionVerdict {
         class,
         condition: found.condition.as_str().to_owned(),

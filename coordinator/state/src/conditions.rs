@@ -35,7 +35,7 @@ pub struct ProtectionVerdict {
     pub condition: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<String>,
-    /// A migration, failover or pause may cause it for a moment, so it counts only if it lasts.
+    /// A migration, restart or pause may cause it for a moment, so it counts only if it lasts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_transient: bool,
 }

@@ -28,7 +28,12 @@ impl ProtectionEvaluator<'_> {
     /// Judges a VM of a running group by the age of its newest usable point.
     pub(super) fn by_age(&self, subject: &Subject<'_>, group: &Group) -> Finding {
         let (key, newest_ms) = (subject.key, subject.newest_ms());
-        let missed = self.missed(subject, group);
+        // A new group owes no earlier run, as long as the VM meets the schedule of its former one.
+        let former = subject.newest.and_then(|(point, _)| self.state.groups.get(&point.group?));
+        let is_met = |it: &Group| it.policy.every_ms > 0 && self.missed(subject, it).is_none();
+        let missed = self
+            .missed(subject, group)
+            .filter(|due| *due > group.created_ms || !former.is_some_and(is_met));
         let needs_point = newest_ms.is_none() || missed.is_some();
         if let Some(taken) = subject.damaged_ms.filter(|_| needs_point) {
             // `alarms::damage` raises the alarm about damaged points.
