@@ -128,6 +128,8 @@ async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
     fabric.vm("db", "alpha", 4 * MIB).await;
     holds(fabric, "db", &fabric.operator.backed_up("db", BackupKind::Full).await).await;
     run(fabric, "restore --vm db --name copy --wait");
+    let again = run(fabric, "restore --vm db --name copy --to-host dr1 --dry-run").to_string();
+    assert!(again.contains("Host alpha has a VM named"), "{again}");
     assert_eq!(run(fabric, "standby list")["uncovered"][0]["name"], "copy");
     let reported = run(fabric, "report")["report"]["vms"][0].take();
     assert!(reported["name"] == "db" && reported["proven_unix_ms"].is_u64(), "{reported}");

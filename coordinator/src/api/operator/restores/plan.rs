@@ -90,6 +90,18 @@ pub(crate) fn plan(
              sure that only one of them runs."
         ));
     }
+    let mut namesakes = state.listed().filter(|(key, vm)| {
+        vm.name == restore.name && vm.gone_since_ms.is_none() && key.guid != job.vm.guid
+    });
+    if in_the_way.is_none()
+        && restore.name != point.vm_name
+        && let Some(host) = namesakes.find_map(|(_, vm)| vm.host.as_ref())
+    {
+        copy_warnings.push(format!(
+            "Host {host} has a VM named {:?}, too. Choose another name, or commands will need ids.",
+            restore.name
+        ));
+    }
     // A role is deleted before its VM, so the inventory cannot tell whether a lost VM had one.
     let may_need_role = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
         && state.hosts.get(&restore.host).is_some_and(|host| host.cluster_node.is_some());
