@@ -195,8 +195,13 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
                         format!("{of}: {}", restore.describe_files(files)),
                     );
                 }
-                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => {
-                    if restore.options.overwrite { "restore over" } else { "restore" }
+                RestoreKind::Test(_) => "test restore",
+                RestoreKind::Vm | RestoreKind::Instant => {
+                    if restore.options.overwrite {
+                        "restore over"
+                    } else {
+                        "restore"
+                    }
                 }
             };
             let object = if of == restore.name { of } else { format!("{of} as {}", restore.name) };

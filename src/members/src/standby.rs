@@ -137,6 +137,12 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
     {
         println!("{}", output::plain(&format!("group {group} {}", policy::describe(policy))));
     }
+    for standby in all.standbys.iter().filter(|it| it.problem.is_empty()) {
+        if let Some(last) = standby.last_operation.as_ref().filter(|it| !it.failure.is_empty()) {
+            let (name, when) = (&standby.name, output::ago(last.ended_unix_ms));
+            println!("{}", output::plain(&format!("{name}, {when}: {}", sentence(last))));
+        }
+    }
     for rpc::SkippedStandby { name, reason } in &all.uncovered {
         println!("{}", output::plain(&format!("{name}: {reason}")));
     }

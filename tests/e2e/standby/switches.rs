@@ -151,6 +151,8 @@ async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
     assert!(failed_over() == 2 && content(&fabric.seen("web").await) == own);
     refuses(fabric, "standby failback --group gold --partial", "web: the failback took");
     assert_eq!(failed_over(), 1);
+    let problem = run(fabric, "standby show db")["standby"]["problem"].to_string();
+    assert!(problem.contains("has switched without it"), "{problem}");
 
     let audit = run(fabric, "audit").to_string();
     let outcomes =

@@ -31,7 +31,8 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
                     None if standby.to_verify.is_some() => "verifying",
                     _ => standby.report.phase().name(),
                 };
-                (shown, String::new(), String::new())
+                let (what, next) = left_behind(state, standby).unwrap_or_default();
+                (shown, what, next)
             });
         // The points of a standby that has run do not list the disks that it never had.
         let excluded = |point: &Point| {
@@ -55,7 +56,12 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
         let progress = standby.operation.as_ref().map(|it| rpc::StandbyProgress {
             id: it.id.to_string(),
             operation: it.kind.into(),
-            step: it.steps.front().map(describe).unwrap_or_default(),
+            step: match it.steps.front() {
+                Some(step) if it.is_shared && it.job.is_none() && *step == it.shutdown() => {
+                    "waiting for the other VMs".to_owned()
+                }
+                step => step.map(describe).unwrap_or_default(),
+            },
             job_id: it.job.map(|id| id.to_string()).unwrap_or_default(),
         });
         // After a commit, the workload's name is that of its next standby.
@@ -157,6 +163,19 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         .chain(imported)
         .chain(cloned)
         .collect()
+}
+
+/// The problem and the remedy, if the VM has failed to switch with others that have.
+fn left_behind(state: &State, standby: &Standby) -> Option<(String, String)> {
+    let own = standby.last_operation.as_ref().filter(|it| !it.failure.is_empty())?;
+    let kind = Some(own.operation()).filter(|it| it.is_planned())?;
+    let other = state.standbys.vms.values().find(|other| {
+        other.last_operation.iter().any(|it| it.id == own.id && it.failure.is_empty())
+            && other.active().is_some() != standby.active().is_some()
+    })?;
+    let what =
+        format!("{:?} has switched without it: its {kind} failed {}", other.name, own.failure);
+    Some((what, format!("remove the cause and repeat the {kind}, or switch the others back")))
 }
 
 /// How long the standby has lacked a recovery point of its VM.

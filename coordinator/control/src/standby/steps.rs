@@ -18,6 +18,8 @@ use crate::schedule::LeaderFacts;
 
 /// While both sides are off, a step waits no longer for a host that is not connected.
 const LOST_HOST_MS: u64 = 120_000;
+/// So long, an original that no host has is taken to be migrating.
+const MIGRATION_MS: u64 = 60_000;
 
 pub(super) fn advance(
     vm: &VmKey,
@@ -164,7 +166,12 @@ impl CurrentStep<'_> {
         };
         // Nor is an original written to before all have passed their checks.
         let is_unchecked = |it: &Operation| it.steps.contains(&Step::CheckOriginal);
+        let gone_ms = state.vms.get(self.original).and_then(|vm| vm.gone_since_ms);
+        let is_migrating = self.operation.kind == Kind::PlannedFailover
+            && self.operation.steps.contains(&Step::StopOriginal)
+            && gone_ms.is_some_and(|ms| self.cx.now.unix_ms.abs_diff(ms) < MIGRATION_MS);
         is_open
+            || is_migrating
             || self.operation.needs_all
                 && self.step == Step::StopOriginal
                 && self.peers().any(is_unchecked)
@@ -218,7 +225,7 @@ impl CurrentStep<'_> {
         let host_of_side = present(state, side).and_then(|vm| vm.host.as_ref());
         let is_lost = !state.hosts.contains_key(&standby.host);
         let is_deleted = host_of_side.is_none() && operation.kind != Kind::Failback;
-        let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {side}"));
+        let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {:?}", standby.name));
         let at_standby = |action, point| self.work(&standby.host, action, point);
         let is_forced = operation.kind == Kind::UnplannedFailover && operation.options.force;
         if operation.kind == Kind::Failback
@@ -463,6 +470,22 @@ mod tests {
     use outrider_state::standby::SwitchChoice;
 
     use super::*;
+
+    #[test]
+    fn a_planned_failover_waits_for_an_original_between_two_hosts() {
+        for (gone_ms, waits) in [(1_000, true), (MIGRATION_MS, false)] {
+            let mut leader = crate::testing::TestLeader::new();
+            let vm = leader.w.vm(1, "hv1");
+            leader.w.apply(outrider_state::Change::VmGone { vm: vm.clone() });
+            leader.w.now += gone_ms;
+            let new =
+                Operation::new(outrider_proto::ids::JobId::random(), Kind::PlannedFailover, None);
+            let operation = Some(Operation { steps: [Step::StopOriginal].into(), ..new });
+            let standby = Standby { operation, ..Standby::default() };
+            let next = leader.decide(|_, cx| advance(&vm, &standby, &LeaderFacts::default(), cx));
+            assert_eq!(next.is_none(), waits, "{next:?}");
+        }
+    }
 
     #[test]
     fn a_volume_matches_whole_names_in_either_spelling() {
