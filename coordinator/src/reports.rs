@@ -16,6 +16,7 @@ use outrider_api::reports::{
     VmProtection,
 };
 use outrider_proto::ids::{GroupId, JobId};
+use outrider_proto::rpc::StandbyOperation;
 use outrider_state::State;
 use outrider_state::access::audit;
 use outrider_state::groups::Group;
@@ -46,8 +47,9 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         state.groups.iter().map(|(id, group)| policy(state, *id, group)).collect();
     policies.sort_by(|a, b| a.group.cmp(&b.group));
     let mut restores: Vec<_> = restores(state, &asked).collect();
-    restores.sort_by_key(|restore| std::cmp::Reverse(restore.ended_unix_ms));
     let log = || state.audit.before(u64::MAX);
+    restores.extend(log().filter(|(_, it)| asked.contains(&it.at_ms)).filter_map(aborted_switch));
+    restores.sort_by_key(|restore| std::cmp::Reverse(restore.ended_unix_ms));
     let changes = log().filter(|(_, entry)| asked.contains(&entry.at_ms) && is_change(entry));
     let truncation =
         log().last().filter(|(number, oldest)| *number > 0 && oldest.at_ms > asked.start);
@@ -82,11 +84,24 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
     }
 }
 
-/// Logins and reads are only in the audit log.
+/// Logins are only in the audit log. So are the single points that a read opens.
 fn is_change(entry: &audit::AuditEntry) -> bool {
-    !["log ", "open recovery point", "read recovery point"]
-        .iter()
-        .any(|it| entry.action.starts_with(it))
+    !entry.action.starts_with("log ") && entry.action != "open recovery point"
+}
+
+fn aborted_switch((_, entry): (u64, &audit::AuditEntry)) -> Option<ReportedRestore> {
+    let (kind, name, why) = entry.aborted_switch()?;
+    Some(ReportedRestore {
+        job_id: String::new(),
+        vm_name: name.to_owned(),
+        is_test: false,
+        is_standby: true,
+        is_failback: matches!(kind, StandbyOperation::Failback | StandbyOperation::Undo),
+        boot_check: false,
+        ended_unix_ms: entry.at_ms,
+        took_ms: 0,
+        failure: Some(why.to_owned()),
+    })
 }
 
 /// A numbered entry of the audit log, as the API shows it.

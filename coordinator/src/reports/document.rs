@@ -58,6 +58,10 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
     let unknown = |ms| format!("Conditions were not recorded before {} UTC", time(ms));
     all.extend(report.recorded_from_unix_ms.map(unknown));
     all.extend(report.outages.iter().map(|gap| format!("No coordinator ran {}", during(gap))));
+    for failed in report.restores.iter().filter(|restore| restore.failure.is_some()) {
+        let [ended, name, kind, ..] = restore(failed);
+        all.push(format!("{name}: a {kind} failed at {ended} UTC"));
+    }
     for vm in &report.vms {
         let mut add = |what: String| all.push(format!("{}: {what}", label(vm)));
         for gap in vm.gaps.iter().filter(|it| ![NO_COORDINATOR, NOT_RECORDED].contains(&&*it.cause))
@@ -70,10 +74,6 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
         if vm.throughout.is_none() {
             add("not on a schedule".to_owned());
         }
-    }
-    for failed in report.restores.iter().filter(|restore| restore.failure.is_some()) {
-        let [ended, name, kind, ..] = restore(failed);
-        all.push(format!("{name}: a {kind} failed at {ended} UTC"));
     }
     all
 }
@@ -93,7 +93,8 @@ pub fn summary(report: &ProtectionReport) -> Vec<String> {
     let mut lines = vec![verdict(report)];
     lines.extend(all.iter().take(MAX_SUMMARY_EXCEPTIONS).map(|line| format!("- {line}")));
     if all.len() > MAX_SUMMARY_EXCEPTIONS {
-        lines.push("- and more: the HTML report has all".to_owned());
+        let more = all.len() - MAX_SUMMARY_EXCEPTIONS;
+        lines.push(format!("- and {more} more: the HTML report has all"));
     }
     lines.push(totals(report));
     lines

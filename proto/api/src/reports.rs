@@ -88,7 +88,7 @@ pub struct ProtectionReport {
     /// The newest 1000 restores and test restores of VMs. HTML has all.
     #[serde(default)]
     pub restores: Vec<ReportedRestore>,
-    /// The newest 1000 entries of the audit log, without logins and reads.
+    /// The newest 1000 entries of the audit log, without logins.
     /// Null for callers who may not read it.
     pub changes: Option<Vec<AuditEntry>>,
     /// Set if the audit log no longer has the entries before this time.

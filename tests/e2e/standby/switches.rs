@@ -157,7 +157,9 @@ async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
     let audit = run(fabric, "audit").to_string();
     let outcomes =
         ["restore completed", "failover failed", "failover completed", "failback failed"];
-    assert_eq!(outcomes.map(|it| audit.matches(it).count()), [1, 2, 2, 3], "{audit}");
+    assert_eq!(outcomes.map(|it| audit.matches(it).count()), [1, 1, 2, 2], "{audit}");
+    let reported = run(fabric, "report")["report"]["restores"].to_string();
+    assert_eq!(reported.matches("cannot switch with it").count(), 2, "{reported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

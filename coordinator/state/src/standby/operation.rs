@@ -7,13 +7,16 @@ use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
 use super::{Advance, OperationName, StandbyOptions, StandbyResult, Step};
-use crate::access::audit::LEADER;
+use crate::access::audit::{AuditEntry, LEADER};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
 use crate::{Outcome, Refusal, State};
 
 /// How the failure of a withdrawn operation begins.
 pub const WITHDRAWN: &str = "before any shutdown";
+/// In the audit log, the end of an operation that has failed without a failed job.
+const ABORTED: &str = "aborted";
+const STANDBY_OF: &str = "standby of ";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -88,6 +91,15 @@ impl Operation {
             needs_all: false,
             log: OperationLog::default(),
         }
+    }
+}
+
+impl AuditEntry {
+    /// The kind, the VM and the reason of a switch whose failure only this entry records.
+    pub fn aborted_switch(&self) -> Option<(Kind, &str, &str)> {
+        let kind = Kind::named(&self.action.strip_suffix(ABORTED)?.trim_end().replace(' ', "_"))?;
+        let (name, why) = self.object.strip_prefix(STANDBY_OF)?.split_once(": ")?;
+        (!kind.is_routine()).then_some((kind, name, why))
     }
 }
 
@@ -183,7 +195,7 @@ impl State {
             }
             Ok(()) if operation.kind == Kind::Remove => {
                 let name = self.standbys.vms.remove(vm).map(|it| it.name).unwrap_or_default();
-                self.audit_outcome("removal completed", &format!("standby of {name}"), "", now);
+                self.audit_outcome("removal completed", &format!("{STANDBY_OF}{name}"), "", now);
             }
             Ok(()) => {
                 if let Some(last) = &mut self.standbys.vms[vm].operation {
@@ -325,6 +337,9 @@ impl State {
         });
         let mut log = operation.log;
         log.warn(job.map_or(&[], |it| &it.warnings));
+        let has_failed_job = log.failure.is_some()
+            || job
+                .is_some_and(|it| matches!(it.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
         let side = if operation.kind == Kind::PlannedFailover { "original" } else { "standby" };
         let (failure, summary) = match (log.failure, failed) {
             (None, None) => (String::new(), log.summary.or(job.map(|it| it.message.clone()))),
@@ -334,8 +349,12 @@ impl State {
                 (format!("{first}; the restart of the {side} failed {then}"), None)
             }
         };
-        let end = if failure.is_empty() { "completed" } else { "failed" };
-        let (object, why) = (format!("standby of {}", standby.name), failure.clone());
+        let end = match (failure.is_empty(), has_failed_job) {
+            (true, _) => "completed",
+            (false, true) => "failed",
+            (false, false) => ABORTED,
+        };
+        let (object, why) = (format!("{STANDBY_OF}{}", standby.name), failure.clone());
         let result = Some(StandbyResult {
             id: operation.id.to_string(),
             operation: operation.kind.into(),
