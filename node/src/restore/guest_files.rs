@@ -216,7 +216,8 @@ impl FileRestore {
         })?;
         let opened = Folder::open_below(root, below, options).map_err(|error| {
             JobError::Files(format!(
-                "cannot open {name} on {host}: {error}; name a folder that exists within {}",
+                "cannot open {name} on {host}: {error}; it must exist within {}, so restore a \
+                 deleted folder as a whole",
                 root.display()
             ))
         })?;

@@ -69,6 +69,10 @@ impl Settings {
 
     fn open(&self, volume: &Volume, device: Device) -> Result<FrozenVolume, MachineError> {
         let (name, logical_sector) = (volume.name.clone(), device.sector);
+        // The layout was saved before the other volumes were read.
+        if device.size != volume.size {
+            return Err(MachineError::Changed { volume: name });
+        }
         let source: Arc<dyn ByteSource> = match volume.method {
             Method::Snapshot { .. } if self.is_shared => Arc::new(ReopenedDevice {
                 open: Device::snapshot,
