@@ -31,6 +31,8 @@ pub struct WalArchive {
     branches: Vec<Branch>,
     /// Oldest first.
     bases: Vec<PlacedBase>,
+    /// The time of the newest base backup that is left out as that of a former primary.
+    stale_base_ms: Option<u64>,
     histories: Vec<(PointId, u32, Vec<WalPosition>)>,
     /// Runs that are damaged or suspect. They show that the log went on.
     unusable: Vec<Arc<LogEntry>>,
@@ -144,6 +146,10 @@ impl WalArchive {
         for at in 0..archive.bases.len() {
             archive.bases[at].place = archive.place(&archive.bases[at].backup);
         }
+        let bases = std::mem::take(&mut archive.bases).into_iter();
+        let (stale, bases): (Vec<_>, Vec<_>) = bases.partition(|it| archive.is_stale(it));
+        archive.bases = bases;
+        archive.stale_base_ms = stale.last().map(|it| it.backup.consistent_ms);
         archive.compare_branches();
         archive
     }
@@ -204,7 +210,7 @@ impl WalArchive {
         if let Some(branch) = parent.map(|at| &mut self.branches[at])
             && branch.takes(run, piece.start)
         {
-            branch.pauses.extend(run.pauses_since(branch.until_ms));
+            run.continue_pauses(&mut branch.pauses, branch.until_ms);
             // The first commit of a trimmed run is in a segment that the branch has.
             branch.steps.extend(run.steps_after(branch.commits.filter(|_| !is_trimmed)));
             branch.commits = joined(branch.commits, run.commits);

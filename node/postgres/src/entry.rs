@@ -282,13 +282,15 @@ impl SegmentRun {
         let fits = self.segments.len() + next.segments.len() <= MAX_RUN_SEGMENTS
             && (self.system, self.segment_bytes) == (next.system, next.segment_bytes)
             && next.start == WalPosition { lsn: self.end(), ..self.start };
+        let mut pauses = Vec::from_iter(self.pauses_since(0));
+        next.continue_pauses(&mut pauses, self.until_ms);
         fits.then(|| Self {
             segments: [&self.segments[..], &next.segments].concat(),
             until_ms: advanced(self.until_ms, next.until_ms),
             steps: self.steps_after(None).chain(next.steps_after(self.commits)).collect(),
             earlier_ms: [&self.earlier_ms[..], &[self.until_ms], &next.earlier_ms].concat(),
             commits: joined(self.commits, next.commits),
-            pauses: self.pauses_since(0).chain(next.pauses_since(self.until_ms)).collect(),
+            pauses,
             ..self.clone()
         })
     }
@@ -319,6 +321,14 @@ impl SegmentRun {
         let own_ms = self.commits.map_or(self.first_ms, |it| it.0);
         let first = commits.and_then(|it| ClockStep::between(self.start.lsn, it.1, own_ms));
         first.into_iter().chain(self.steps.iter().copied())
+    }
+
+    /// Adds its pauses to those up to `until_ms`. An open one lasts until its first commit.
+    pub(crate) fn continue_pauses(&self, pauses: &mut Vec<(u64, u64)>, until_ms: u64) {
+        if let Some(open) = pauses.last_mut().filter(|it| it.1 > until_ms) {
+            open.1 = open.1.max(self.commits.map_or(self.until_ms.saturating_add(1), |it| it.0));
+        }
+        pauses.extend(self.pauses_since(until_ms));
     }
 
     /// Its pauses from a time on, and up to its end.

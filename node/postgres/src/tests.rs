@@ -276,6 +276,27 @@ fn the_end_is_recovered_from_a_base_backup_that_is_newer_than_the_log() {
 }
 
 #[test]
+fn the_base_backup_of_a_former_primary_counts_only_when_that_commits() {
+    let (mut s, old) = scene();
+    let new = s.promote(&old, 2, 0);
+    s.write(&new, 1);
+    let old = s.restart(&old, false);
+    let old = Server { commits: None, ..s.next(&old) };
+    let (start, anchor) = (old.start, Some((old.start.lsn, 60)));
+    let base = BaseBackup { system: 1, start, label: 60, anchor, consistent_ms: 60 };
+    for entry in [LogEntry::Base(base), LogEntry::Run(old.clone())] {
+        s.add(entry);
+        assert_eq!(
+            (s.fault(), s.replayed(None)),
+            (Some(ArchiveFault::StaleBase), vec![20, 30, 40])
+        );
+        assert_eq!(s.windows(), [(10, 20), (28, 40)]);
+    }
+    s.write(&old, 1);
+    assert_eq!((s.fault(), s.replayed(None)), (None, vec![70]));
+}
+
+#[test]
 fn only_a_failover_interrupts_the_window() {
     for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
         let (mut s, primary) = scene();

@@ -313,9 +313,14 @@ async fn the_nodes_of_a_guest_cluster_share_an_archive_across_a_switchover() {
     site.fabric.operator.placed_on("shared", "guest:pg:b").await;
     let status = done(&site.fabric, &["postgres", "status", "--name", "shared"]);
     assert_eq!(status["windows"].as_array().map(Vec::len), Some(1), "{status}");
+    site.sh("outrider verify restore --vm shared --to-host guest:pg:a --to $PWD");
+    // The former primary boots, and archives without a commit.
+    database.sh(r#"OUTRIDER_AGENT=$PWD/a/socket start live
+        for _ in 1 2 3; do sql "select pg_create_restore_point('up'), pg_switch_wal()"; done
+        archived; stop live"#);
+    site.fabric.operator.placed_on("shared", "guest:pg:b").await;
     let recover = "outrider postgres recover --name shared --agent a/socket --to latest back >&2";
     assert_eq!(database.sh(&format!("{recover}; open back; count")), "400|t");
-    site.sh("outrider verify restore --vm shared --to-host guest:pg:a --to $PWD");
 }
 
 #[tokio::test(flavor = "multi_thread")]

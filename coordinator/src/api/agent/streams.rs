@@ -63,6 +63,18 @@ impl AgentService {
     }
 }
 
+/// Whether another node of the guest cluster makes the base backups, and production has left the
+/// timeline of this host's WAL file.
+fn is_former_primary(state: &State, vm: &VmKey, host: &str, r: &rpc::OpenStreamRequest) -> bool {
+    let own = r.wal_file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
+    let is_left = |(system, timeline): (u64, u32)| {
+        own.is_some_and(|own| own < timeline)
+            && LogEntry::from_json(&r.log).and_then(|it| it.system()).is_none_or(|it| it == system)
+    };
+    state.vms.get(vm).is_some_and(|it| it.host.as_deref() != Some(host))
+        && state.database(vm).production().is_some_and(is_left)
+}
+
 /// How the archive takes a WAL file.
 fn admit(
     state: &State,
@@ -142,7 +154,8 @@ impl Streams for AgentService {
             return Ok(Response::new(rpc::OpenStreamReply::default()));
         }
         let report = VmReport::of_stream(key.clone(), name.clone(), !has_command);
-        self.list_stream(&host, report, start_job).await?;
+        let leads = start_job && !self.read(|it| is_former_primary(it, &key, &host, &request));
+        self.list_stream(&host, report, leads).await?;
         if is_wal || stalled.is_some() {
             key = key.wal_archive();
             let mut report = VmReport::of_stream(key.clone(), name + WAL_SUFFIX, true);

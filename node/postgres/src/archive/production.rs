@@ -7,7 +7,7 @@ use std::ops::{Range, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Branch, WalArchive};
+use super::{Branch, PlacedBase, WalArchive};
 use crate::entry::agree;
 
 /// Moments that can be recovered, both ends included.
@@ -161,6 +161,25 @@ impl WalArchive {
             && (other.active_until_ms() > own.last_commit_ms().max(own.began_ms)
                 || other.last_commit_ms() > own.began_ms
                 || own.pauses.iter().any(|pause| interrupts(life, *pause)))
+    }
+
+    /// Whether a base backup is of a server that another one has replaced while it was down, and
+    /// that has committed nothing since.
+    pub(super) fn is_stale(&self, base: &PlacedBase) -> bool {
+        let (backup, timeline) = (&base.backup, base.backup.start.timeline);
+        let all = || self.branches.iter().enumerate().filter(|it| it.1.system == backup.system);
+        let was_replaced_at = |at_ms: u64| {
+            let mut own = all().filter(|it| it.1.timeline == timeline || self.leads_to(base, it.0));
+            own.all(|(_, it)| {
+                let is_paused = it.pauses.iter().any(|it| interrupts(&(at_ms..=at_ms), *it));
+                it.last_commit_ms() < at_ms
+                    && (is_paused || !(it.began_ms..=it.until_ms).contains(&at_ms))
+            })
+        };
+        let later = all().map(|it| it.1).filter(|it| it.timeline > timeline && !it.is_beside);
+        let mut used =
+            later.filter(|it| it.commits.is_some() && it.began_ms < backup.consistent_ms);
+        backup.anchor.is_some() && used.any(|it| was_replaced_at(it.began_ms))
     }
 
     /// All branches; that of production first, then those that it was on before, then copies.

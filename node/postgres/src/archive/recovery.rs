@@ -78,6 +78,8 @@ pub enum ArchiveFault {
          back; timeline {followed} counts as production"
     )]
     Fork { file: String, followed: u32 },
+    #[error("has its newest base backup from a former primary, which lacks later commits")]
+    StaleBase,
     #[error("gets WAL from cluster {found}, and its newest base backup is of cluster {expected}")]
     OtherCluster { found: u64, expected: u64 },
 }
@@ -86,7 +88,7 @@ impl ArchiveFault {
     /// Whether two servers have written the log.
     #[must_use]
     pub fn is_fork(&self) -> bool {
-        matches!(self, Self::Fork { .. } | Self::OtherCluster { .. })
+        matches!(self, Self::Fork { .. } | Self::StaleBase | Self::OtherCluster { .. })
     }
 
     /// What to do before a new base backup.
@@ -94,6 +96,7 @@ impl ArchiveFault {
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::NoBase => "let its stream run `pg_basebackup -D - -Ft -X fetch`",
+            Self::StaleBase => "stop that server, or commit on it if it is production again",
             _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
             Self::ClockSetBack => "check the server's clock",
             Self::Gap(_) => {
@@ -273,6 +276,9 @@ impl WalArchive {
     /// Why the log does not lead from the newest base backup to one end.
     #[must_use]
     pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
+        if self.stale_base_ms > self.bases.last().map(|it| it.backup.consistent_ms) {
+            return Some(ArchiveFault::StaleBase);
+        }
         let Some(newest) = self.bases.last() else { return Some(ArchiveFault::NoBase) };
         let timeline = newest.backup.start.timeline;
         let is_new = timeline > 1
