@@ -110,10 +110,11 @@ impl State {
     /// The copies of a log whose files a longer one in their repository has. A run leaves the
     /// fabric only when the leader has seen that.
     pub fn superseded_copies(&self, repository: &Repository, log: &VmKey) -> BTreeSet<PointId> {
-        let database = self.database_in(repository, log, |id| !self.verdict(id).is_suspect());
-        // Of a damaged run, the other one may have only a part.
-        let all = database.superseded().keys().filter(|id| !repository.damaged.contains(*id));
-        all.copied().filter(|id| !self.points.contains_key(id)).collect()
+        // Whole runs are compared, and only the longer one has to be intact.
+        let all = Repository { copies: repository.copies.clone(), ..Repository::default() };
+        let database = self.database_in(&all, log, |id| !self.verdict(id).is_suspect());
+        let runs = database.superseded().iter().filter(|it| !repository.damaged.contains(it.1));
+        runs.map(|it| *it.0).filter(|id| !self.points.contains_key(id)).collect()
     }
 
     /// The recovery windows of a database on all targets.

@@ -129,6 +129,10 @@ fn a_run_gives_way_to_a_longer_one_unless_it_is_in_use() {
     assert_eq!((supersede(&mut s), s.expired()), (vec![held, longest], [].into()));
     store_copy(&mut s.w, s.target, longest);
     assert_eq!(s.expired(), [copying].into());
+    for (damaged, is_expired) in [(copying, true), (longest, false)] {
+        s.update(CopyUpdate::Damaged(vec![damaged]));
+        assert_eq!(s.expired().contains(&copying), is_expired);
+    }
 }
 
 #[test]
