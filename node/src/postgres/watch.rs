@@ -14,7 +14,7 @@ use super::WalSource;
 use super::source::{head, is_replica, is_running_primary};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long WAL may wait while nothing is archived.
+/// How long WAL may wait.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const FILE_NAME: &str = "postgres.json";
 
@@ -77,15 +77,23 @@ impl ArchiveWatch {
         }
     }
 
+    /// Whether a file has waited too long, even if others get through.
+    pub(crate) async fn is_overdue(&self, name: &str) -> bool {
+        let server = self.servers.lock().get(name).cloned();
+        let waited = blocking::spawn(move || server?.longest_wait()).await.ok().flatten();
+        waited >= Some(STALL_TIMEOUT)
+    }
+
     /// For each stream, why it does not archive; empty if it does. Undecided ones are left out.
     pub(crate) async fn poll(&self) -> Vec<(String, String)> {
         let (servers, mut found) = (self.servers.lock().clone(), Vec::new());
         for (name, server) in servers {
             let lag = blocking::spawn(move || server.lag()).await.ok().flatten();
+            let is_overdue = self.is_overdue(&name).await;
             let mut servers = self.servers.lock();
             let Some(WatchedServer { behind_since, .. }) = servers.get_mut(&name) else { continue };
             *behind_since = lag.as_ref().map(|_| behind_since.unwrap_or_else(Instant::now));
-            if behind_since.is_none_or(|since| since.elapsed() >= STALL_TIMEOUT) {
+            if is_overdue || behind_since.is_none_or(|since| since.elapsed() >= STALL_TIMEOUT) {
                 found.push((name, lag.unwrap_or_default()));
             }
         }
@@ -94,13 +102,20 @@ impl ArchiveWatch {
 }
 
 impl WatchedServer {
+    /// `None`: no file waits.
+    fn longest_wait(&self) -> Option<Duration> {
+        let files = std::fs::read_dir(self.folder.join("pg_wal/archive_status")).ok()?.flatten();
+        let ready = files.filter(|file| file.path().extension().is_some_and(|it| it == "ready"));
+        let oldest = ready.filter_map(|file| file.metadata().ok()?.modified().ok()).min()?;
+        Some(oldest.elapsed().unwrap_or_default())
+    }
+
     fn lag(&self) -> Option<String> {
         let (folder, control) = (&self.folder, self.folder.join("global/pg_control"));
         if !folder.join("postmaster.pid").exists() || is_replica(folder) || !control.is_file() {
             return None;
         }
-        let mut files = std::fs::read_dir(folder.join("pg_wal/archive_status")).ok()?.flatten();
-        if files.any(|file| file.path().extension().is_some_and(|it| it == "ready")) {
+        if self.longest_wait().is_some() {
             return Some(format!("files wait in {}", folder.join("pg_wal").display()));
         }
         let checkpoint = u64::from_ne_bytes(*head(&control).ok()?.get(32..)?.first_chunk()?);
@@ -145,6 +160,9 @@ mod tests {
             assert_eq!(watch.poll().await, []);
             tokio::time::advance(STALL_TIMEOUT).await;
             assert!(watch.poll().await[0].1.contains(why));
+            let old = std::fs::File::create(dir.path().join("pg_wal/archive_status/2.ready"));
+            old.and_then(|it| it.set_modified(std::time::UNIX_EPOCH)).expect("dated");
+            assert!(ArchiveWatch::load(dir.path()).poll().await[0].1.contains("wait"));
         }
     }
 }

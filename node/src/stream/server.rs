@@ -136,7 +136,10 @@ impl StreamServer {
                 let stored = Box::pin(self.back_up(&name, &wal_file, &source, input)).await;
                 if stored.is_ok() && source.server.is_some() {
                     self.watch.archived(&name, source).await;
-                    Box::pin(self.report_stall(name, String::new())).await;
+                    let is_clear = self.stalls.lock().get(&name).is_some_and(String::is_empty);
+                    if !is_clear && !self.watch.is_overdue(&name).await {
+                        Box::pin(self.report_stall(name, String::new())).await;
+                    }
                 }
                 write_message(&mut to, stored).await
             }
