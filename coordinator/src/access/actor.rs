@@ -205,7 +205,9 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
                 }
             };
             let object = if of == restore.name { of } else { format!("{of} as {}", restore.name) };
-            (action.to_owned(), format!("{object} on {}", restore.host))
+            let taken = point.map(|it| outrider_state::retention::moment(it.taken_ms));
+            let source = taken.map(|it| format!(", as of {it}")).unwrap_or_default();
+            (action.to_owned(), format!("{object} on {}{source}", restore.host))
         }
     }
 }

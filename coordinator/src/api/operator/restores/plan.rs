@@ -94,6 +94,7 @@ pub(crate) fn plan(
         vm.name == restore.name && vm.gone_since_ms.is_none() && key.guid != job.vm.guid
     });
     if in_the_way.is_none()
+        && !actor::scope().is_confined()
         && restore.name != point.vm_name
         && let Some(host) = namesakes.find_map(|(_, vm)| vm.host.as_ref())
     {
