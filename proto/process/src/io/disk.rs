@@ -4,6 +4,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 use crate::io::fs;
 
@@ -67,7 +68,7 @@ pub struct SystemDisk;
 impl Disk for SystemDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        Ok(Box::new(SystemFile { file }))
+        Ok(Box::new(SystemFile { file, write_back: None }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -90,6 +91,15 @@ impl Disk for SystemDisk {
 
 struct SystemFile {
     file: File,
+    /// Wakes the thread of [`start_write_back`], which ends when this is dropped.
+    write_back: Option<SyncSender<()>>,
+}
+
+/// Starting the writes and dropping the cache would take a quarter of the writing thread's time.
+fn start_write_back(file: &File) -> Option<SyncSender<()>> {
+    let (file, (wake, woken)) = (file.try_clone().ok()?, sync_channel(1));
+    let work = move || woken.iter().for_each(|()| fs::forget_cached(&file, 0, 0));
+    std::thread::Builder::new().name("write-back".to_owned()).spawn(work).ok().map(|_| wake)
 }
 
 impl DiskFile for SystemFile {
@@ -114,7 +124,9 @@ impl DiskFile for SystemFile {
     }
 
     fn write_back(&mut self) {
-        fs::forget_cached(&self.file, 0, 0);
+        self.write_back = self.write_back.take().or_else(|| start_write_back(&self.file));
+        // A request that is still waiting covers these bytes, too.
+        let _ = self.write_back.as_ref().map(|thread| thread.try_send(()));
     }
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {
