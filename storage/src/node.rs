@@ -18,7 +18,7 @@ use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::metrics::Metrics;
 use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::layout::{Layout, StorageNode};
-use outrider_storage_client::quic::{QuicTransport, endpoint};
+use outrider_storage_client::quic::{QuicTransport, endpoint, share_port};
 use outrider_storage_client::transport::ClientRole;
 use outrider_storage_client::{Limits as ClientLimits, TransportError};
 use tokio::sync::watch;
@@ -223,10 +223,12 @@ impl StorageServer {
             signer: identity,
             registered_incarnation,
         };
+        let sockets = share_port(socket, client.sockets).into_iter();
         let node = Self::assemble(environment, config, metrics, tasks).await?;
-        let listener = endpoint(Some(socket), Some(listener)).map_err(failed)?;
+        let endpoints = sockets.map(|socket| endpoint(Some(socket), Some(listener.clone())));
+        let endpoints = endpoints.collect::<Result<_, _>>().map_err(failed)?;
         let budget = limits.receive_budget.as_u64();
-        server::serve(Arc::clone(&node.context), listener, budget, window, &node.tasks);
+        server::serve(Arc::clone(&node.context), endpoints, budget, window, &node.tasks);
         Ok(node)
     }
 

@@ -13,6 +13,7 @@ mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{join_all, select_all};
 use outrider_process::causes::with_causes;
 use outrider_process::identity::{Identity, key_of_connection, peer_of_connection};
 use outrider_process::runtime::clock::Clock;
@@ -156,7 +157,7 @@ pub(crate) fn refuse<T>(refusal: Refusal, message: impl Into<String>) -> Result<
 /// connections, and `window` the maximum for one connection, in bytes.
 pub fn serve(
     context: Arc<RequestContext>,
-    endpoint: Endpoint,
+    endpoints: Vec<Endpoint>,
     budget: u64,
     window: u32,
     tasks: &TaskGroup,
@@ -165,8 +166,9 @@ pub fn serve(
     let budget = ReceiveBudget::new(budget, window);
     tasks.spawn("accept", async move {
         loop {
+            let accept = select_all(endpoints.iter().map(|it| Box::pin(it.accept())));
             let incoming = tokio::select! {
-                incoming = endpoint.accept() => incoming,
+                (incoming, ..) = accept => incoming,
                 () = token.cancelled() => None,
             };
             let Some(incoming) = incoming else { break };
@@ -187,8 +189,10 @@ pub fn serve(
                 }
             });
         }
-        endpoint.close(close::GOING_AWAY.into(), b"this node is shutting down");
-        endpoint.wait_idle().await;
+        for endpoint in &endpoints {
+            endpoint.close(close::GOING_AWAY.into(), b"this node is shutting down");
+        }
+        join_all(endpoints.iter().map(Endpoint::wait_idle)).await;
     });
 }
 

@@ -48,7 +48,7 @@ impl Default for Limits {
             in_flight: 32 << 20,
             batch: 2 << 20,
             lanes: 32,
-            sockets: processors.div_ceil(4).min(8),
+            sockets: processors.div_ceil(4).clamp(2, 8),
             connection_window: 64 << 20,
             ids_per_have: 8192,
             ids_per_get: 32,

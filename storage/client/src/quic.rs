@@ -30,7 +30,7 @@ use crate::session::{FrameSession, Handshake};
 use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionRequest};
 
 use self::connection::QuicConnection;
-pub use self::socket::{endpoint, enlarge_buffers};
+pub use self::socket::{endpoint, enlarge_buffers, share_port};
 
 /// Time limit for resolving a name. It lets the resolver pass over one dead name server.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -68,7 +68,6 @@ pub fn client_limits() -> outrider_storage_client::Limits {
         first_pause: Duration::from_millis(5),
         max_pause: Duration::from_millis(50),
         barrier_attempts: 3,
-        sockets: 2,
         ..Default::default()
     }
 }

@@ -40,6 +40,34 @@ pub fn endpoint(bound: Option<UdpSocket>, server: Option<ServerConfig>) -> io::R
     }
 }
 
+/// The bound socket, and on Linux up to `count` in all, among which the system spreads the peers.
+/// The first was bound exclusively, so the same fails in a second process.
+#[must_use]
+pub fn share_port(first: UdpSocket, count: usize) -> Vec<UdpSocket> {
+    let mut all = Vec::from_iter((1..count).map_while(|_| bind_beside(&first).ok()));
+    all.push(first);
+    all
+}
+
+#[cfg(target_os = "linux")]
+fn bind_beside(first: &UdpSocket) -> io::Result<UdpSocket> {
+    let first = socket2::SockRef::from(first);
+    let address = first.local_addr()?;
+    let socket = socket2::Socket::new(address.domain(), socket2::Type::DGRAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(first.only_v6()?)?;
+    }
+    first.set_reuse_port(true)?;
+    socket.set_reuse_port(true)?;
+    socket.bind(&address)?;
+    Ok(socket.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn bind_beside(_first: &UdpSocket) -> io::Result<UdpSocket> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Gives a socket buffers that hold a burst. Linux grants no more than `net.core.rmem_max` and
 /// `net.core.wmem_max`.
 pub fn enlarge_buffers(socket: &UdpSocket) {
@@ -111,6 +139,22 @@ impl UdpPoller for WritableFuture {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn peers_are_spread_over_the_sockets_of_a_port_that_stays_taken() {
+        let bind = || UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let sockets = share_port(bind(), 2);
+        let address = sockets[1].local_addr().expect("bound");
+        assert!(UdpSocket::bind(address).is_err());
+        for peer in [(); 64].map(|()| bind()) {
+            peer.send_to(&[1], address).expect("sent");
+        }
+        for socket in sockets {
+            socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).expect("settable");
+            socket.recv(&mut [0]).expect("a share of the peers");
+        }
+    }
 
     #[tokio::test]
     async fn a_plain_socket_carries_an_endpoint() {
