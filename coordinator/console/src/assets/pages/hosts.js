@@ -115,7 +115,7 @@ function guestCard(/** @type {Api.Host} */ host, linked) {
   };
   const shown = [
     [t("vm"), host.vm ? vmName(host.vm, linked) : t("none")],
-    [t("hosts.quota"), host.quota ? Number((host.quota / GIB).toPrecision(6)) : t("hosts.unlimited")],
+    [t("hosts.dailyQuota"), host.quota ? bytes(host.quota) : t("hosts.unlimited")],
   ];
   return card(t("hosts.guest"), facts(shown), h("p", { class: "buttons" }, action(t("hosts.editGuest"), edit)));
 }

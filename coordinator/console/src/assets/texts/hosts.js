@@ -18,6 +18,7 @@ addTexts({
   "hosts.limits": ["Limits", "Grenzen", "限制"],
   "hosts.guest": ["Guest", "Gast", "来宾"],
   "hosts.editGuest": ["Set VM and quota", "VM und Kontingent festlegen", "设置虚拟机和配额"],
+  "hosts.dailyQuota": ["Daily quota", "Tägliches Kontingent", "每日配额"],
   "hosts.quota": ["Quota, GiB a day", "Kontingent, GiB pro Tag", "配额（GiB/天）"],
   "hosts.setLimits": ["Set limits", "Grenzen setzen", "设置限制"],
   "hosts.limitsOf": ["Limits of {name}", "Grenzen von {name}", "{name} 的限制"],
