@@ -109,7 +109,7 @@ pub(super) struct Args {
     /// Test whether the VM can be restored: it is removed after the check, and the result is kept with its recovery point
     #[arg(long, value_enum, value_name = "CHECK", num_args = 0..=1, default_missing_value = "boot")]
     test: Option<Check>,
-    /// Show what would be done, and do nothing. Exits with 1 if there is an obstacle
+    /// Show what would be done, and do nothing. With an obstacle, `ok` in the JSON is false
     #[arg(long, alias = "plan", conflicts_with_all = ["wait", "without_coordinators"])]
     dry_run: bool,
     #[command(flatten)]
@@ -291,9 +291,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (dry_run, wait) = (args.dry_run, args.wait);
     let request = args.request();
     if dry_run {
-        let plan = operator.plan_restore(request).await?;
-        show(&plan, json);
-        return Ok(ExitCode::from(u8::from(!plan.obstacles.is_empty())));
+        show(&operator.plan_restore(request).await?, json);
+        return Ok(ExitCode::SUCCESS);
     }
     let request = choose_point(&operator, request).await?;
     let began =

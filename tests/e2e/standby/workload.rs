@@ -66,7 +66,7 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     let written = sites.standby_writes(3).await;
     run(fabric, "standby failback --vm web");
     assert_eq!(assert_one_web(fabric, &id, 6).await, replaced);
-    let plan = planned(fabric, "restore --group gold --overwrite");
+    let plan = run(fabric, "restore --group gold --overwrite --dry-run").to_string();
     assert!(!plan.contains("restored already"), "{plan}");
     sites.fabric.coordinators[0].kill();
     sites.fabric.storage[0].kill();
@@ -137,19 +137,11 @@ async fn a_plan_knows_what_the_current_instance_holds_and_where_it_is() {
     let latest = fabric.operator.backed_up("web", BackupKind::Incremental).await;
     for (point, is_done) in [(latest, true), (first, false)] {
         run(&fabric, &format!("restore --point {} --overwrite --wait", point.point_id));
-        let plan = planned(&fabric, "restore --group gold --overwrite");
+        let plan = run(&fabric, "restore --group gold --overwrite --dry-run").to_string();
         assert_eq!(plan.contains("restored already"), is_done, "{plan}");
     }
     for option in ["--overwrite", "--power-on"] {
-        let plan = planned(&fabric, &format!("restore --vm web {option} --to-host beta"));
-        assert!(plan.contains("replaces nothing"), "{plan}");
+        let plan = run(&fabric, &format!("restore --vm web {option} --to-host beta --dry-run"));
+        assert!(plan.to_string().contains("replaces nothing"), "{plan}");
     }
-}
-
-/// The plan of a restore, also if a cleanup that is still under way is an obstacle.
-fn planned(fabric: &Fabric, line: &str) -> String {
-    let words = Vec::from_iter(line.split(' ').chain(["--dry-run", "--json"]));
-    let answer = fabric.operator.cli(&words).json();
-    assert!(answer["plan"].is_object(), "{answer}");
-    answer.to_string()
 }

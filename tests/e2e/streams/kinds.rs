@@ -43,9 +43,8 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
     assert!(!lists.contains("main.wal"), "{lists}");
     let noted = site.sh("outrider restore --group all --wait");
     assert!(noted.contains("main: it is not a VM") && !noted.contains("main.wal"), "{noted}");
-    let plan = site.sh("outrider restore --group all --overwrite --dry-run || echo exit $?");
+    let plan = site.sh("outrider restore --group all --overwrite --dry-run");
     assert!(plan.contains("dump: it is not a VM") && plan.contains("2 of 3"), "{plan}");
-    assert!(plan.contains("exit 1"), "{plan}");
     site.fails("outrider verify boot --vm dump >&2", "does not boot");
     assert_eq!(fabric.operator.jobs("main.wal").await.len(), 1);
     site.sh("outrider verify restore --group all");

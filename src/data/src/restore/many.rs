@@ -42,7 +42,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if dry_run {
         let plan = operator.plan_restores(request).await?;
         show(&plan, json);
-        return Ok(ExitCode::from(u8::from(plan.restores.iter().any(is_blocked))));
+        return Ok(ExitCode::SUCCESS);
     }
     let started = operator.start_restores(request).await?;
     let taken = started.restores.iter().filter(|restore| restore.state == "started");

@@ -17,7 +17,7 @@ impl Site<'_> {
         let dry_run: Vec<&str> =
             command.split_whitespace().chain(["--dry-run", "--json"]).collect();
         let plan = fabric.operator().cli(&dry_run);
-        assert!(plan.json()["plan"].is_object(), "{plan:?}");
+        assert_eq!(plan.code, Some(0), "{plan:?}");
         let removed = removed_files(&plan.json());
         // QEMU writes to its image when it ends.
         let written = self.vm.is_running().then(|| old.clone());
