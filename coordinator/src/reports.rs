@@ -40,7 +40,15 @@ pub(crate) async fn run(leader: Arc<Leader>) {
 
 /// The report on `state`, which is the leader's or a part of it. It takes long in a large fabric.
 pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> ProtectionReport {
-    let history = ProtectionHistory::of(state, &leader.protection(), asked.clone(), now_ms);
+    let mut history = ProtectionHistory::of(state, &leader.protection(), asked.clone(), now_ms);
+    let mut stopped: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for copy in state.stopped_copies() {
+        let workload = state.workload_of(&copy.vm).to_string();
+        stopped.entry(workload).or_default().push(copy.target_name);
+    }
+    for vm in &mut history.records {
+        vm.stopped_copies = stopped.remove(&vm.vm).unwrap_or_default();
+    }
     let count =
         |fits: fn(&VmProtection) -> bool| history.records.iter().filter(|vm| fits(vm)).count();
     let mut policies: Vec<_> =

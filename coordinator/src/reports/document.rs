@@ -71,6 +71,9 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
         for gap in &vm.missed_objectives {
             add(format!("missed its {} objective {}", gap.cause, during(gap)));
         }
+        for target in &vm.stopped_copies {
+            add(format!("no longer copied to off-site target {target}"));
+        }
         if vm.throughout.is_none() {
             add("not on a schedule".to_owned());
         }
@@ -144,6 +147,10 @@ pub fn render(report: &ProtectionReport) -> String {
                     (table(["Database", "Place", "From", "Until"], &windows, Clone::clone))
                 }
                 h2 { "Restores and test restores" }
+                p {
+                    "Downloads and database recoveries on an operator's machine are not listed: "
+                    "their reads are among the changes, without a result."
+                }
                 (table(["Ended", "Workload", "Kind", "Measured time", "Result"],
                     &report.restores, restore))
                 @if let Some(changes) = &report.changes {

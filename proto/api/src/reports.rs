@@ -218,6 +218,9 @@ pub struct VmProtection {
     pub copies_succeeded: u32,
     #[serde(default)]
     pub copies_failed: u32,
+    /// The targets to which it is no longer copied, although nobody has confirmed that.
+    #[serde(default)]
+    pub stopped_copies: Vec<String>,
     #[serde(default)]
     pub recovery: RecoveryStatus,
 }

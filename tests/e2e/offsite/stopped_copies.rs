@@ -47,6 +47,8 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
 
     assert_warns(&fabric, "group create prod --vm ledger --move");
     alarms_say(&fabric, &[r#"group "prod" has no copy policy"#]).await;
+    let report = cli(&fabric, &["report"]).stdout;
+    assert!(report.contains("no longer copied to off-site target nas"), "{report}");
     let meanwhile = next_point(&fabric, 2).await;
     done(&fabric, &["group", "edit", "nightly", "--vm", "ledger", "--move"]);
     eventually("the point is copied without a command", async || {

@@ -49,6 +49,7 @@ function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, outages = [
     return [
       ...vm.gaps.filter((gap) => !["no-coordinator", "not-recorded"].includes(gap.cause)).map((gap) => row(who(), "bad", word("condition", gap.cause || "late"), gap)),
       ...(vm.missed_objectives ?? []).map((gap) => row(who(), "warn", `${word("coverage", gap.cause)}: ${t("recovery.missed")}`, gap)),
+      ...vm.stopped_copies.map((target) => row(who(), "warn", t("report.stopped", { target }), {})),
       vm.throughout === null && row(who(), "warn", t("notScheduled"), {}),
     ];
   };

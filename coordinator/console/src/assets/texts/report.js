@@ -6,6 +6,7 @@ addTexts({
   "report.length": ["Duration", "Dauer", "时长"],
   "report.unrecorded": ["Conditions were not recorded yet", "Zustände wurden noch nicht aufgezeichnet", "尚未记录状态"],
   "report.outage": ["No coordinator ran", "Kein Koordinator lief", "没有协调器在运行"],
+  "report.stopped": ["no longer copied to {target}", "wird nicht mehr nach {target} kopiert", "不再复制到 {target}"],
   "report.gaps": ["had gaps", "hatte Lücken", "存在缺口"],
   "report.exceptions": ["Exceptions", "Abweichungen", "例外"],
   "report.missed": ["No gaps, but {n} missed a recovery objective.", "Keine Lücken, aber {n} verfehlten ein Wiederherstellungsziel.", "没有缺口，但有 {n} 个未达到恢复目标。"],
