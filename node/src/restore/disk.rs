@@ -219,12 +219,24 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_disk_continues_where_it_was_durable_when_the_process_died() {
+    /// Sends the length of each write that suits direct I/O.
+    struct CountingDisk(std::sync::mpsc::SyncSender<usize>);
+
+    impl NewDisk for CountingDisk {
+        fn write_at(&mut self, _: u64, bytes: &[u8]) -> Result<(), DiskError> {
+            assert!(bytes.as_ptr().addr().is_multiple_of(4096));
+            self.0.send(bytes.len()).expect("the test waits");
+            Ok(())
+        }
+
+        fn finish(self: Box<Self>) -> Result<(), DiskError> {
+            Ok(())
+        }
+    }
+
+    async fn backed_up(bytes: &[u8]) -> (MemoryStore, RestoreReader, DiskManifest) {
         let store = MemoryStore::default();
-        // Four leaf pages and a part of a fifth.
-        let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
-        let root = full(&store, &bytes).await;
+        let root = full(&store, bytes).await;
         let pool = WorkerPool::new(2, 4 << 20);
         let reader = RestoreReader {
             store: Arc::new(store.clone()),
@@ -245,6 +257,24 @@ mod tests {
             excluded: vec![],
             format: ImageFormat::default(),
         };
+        (store, reader, disk)
+    }
+
+    #[tokio::test]
+    async fn each_record_is_read_once_and_each_part_is_one_write() {
+        let (store, reader, disk) = backed_up(&noise(7, 128 * CHUNK as usize)).await;
+        let ((sender, writes), before) = (std::sync::mpsc::sync_channel(128), store.reads());
+        let create = || Ok(Box::new(CountingDisk(sender)) as Box<dyn NewDisk>);
+        write(&reader, &disk, None, CHUNK, Path::new(""), create).await.expect("written");
+        assert_eq!(Vec::from_iter(writes), [32 * CHUNK as usize; 4]);
+        assert_eq!(store.reads() - before, 128 + 1, "the chunks and their page");
+    }
+
+    #[tokio::test]
+    async fn a_disk_continues_where_it_was_durable_when_the_process_died() {
+        // Four leaf pages and a part of a fifth.
+        let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
+        let (store, reader, disk) = backed_up(&bytes).await;
         let dir = tempfile::tempdir().expect("a folder");
         let (path, crashed) = (dir.path().join("os.vhdx"), dir.path().join("crashed.vhdx"));
 
