@@ -66,7 +66,9 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
             return arg.hide(true);
         }
         let key = format!("{arg} {:?} {:?}", arg.get_help(), arg.get_default_values());
-        let first = described.entry(key).or_insert_with(|| path.to_owned());
+        // The options of benchmarks are only named.
+        let source = if path.starts_with("bench ") { "--help" } else { path };
+        let first = described.entry(key).or_insert_with(|| source.to_owned());
         let is_repeated = first != path;
         if let Some(long) = arg.get_long().filter(|_| is_repeated) {
             repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
@@ -90,7 +92,7 @@ fn describe(command: &clap::Command, described: &mut BTreeMap<String, String>, p
     for (first, options) in repeated {
         page.push_str(&format!("\nSee `{first}`: {}.\n", options.join(", ")));
     }
-    if matches!(path, "bench" | "fabric kubernetes") {
+    if path == "fabric kubernetes" {
         return page.push_str("\nIts `--help` lists its commands.\n");
     }
     for sub in command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help") {
