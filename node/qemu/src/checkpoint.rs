@@ -180,7 +180,9 @@ impl Checkpoints {
         let busy = |what: &str| Self::busy(machine, what);
         // Ask QEMU directly, because its events may still be on their way.
         machine.query_migration().await;
-        if machine.is_migrating() {
+        // After a migration, an export would take back the locks that the target needs to start.
+        let state = machine.run_state().await.map_err(QemuError::from)?;
+        if machine.is_migrating() || matches!(&*state, "finish-migrate" | "postmigrate") {
             return Err(busy("it is being migrated").into());
         }
         if let Some(open) = self.list(machine).await.map_err(QemuError::from)?.first() {

@@ -250,6 +250,8 @@ async fn a_migration_removes_the_checkpoint_and_carries_its_bitmap() {
             (!seen.realized).then_some(())
         })
         .await;
+        let refused = here.create_checkpoint(&lease, guid, NAME, PLAIN).await.expect_err("gone");
+        assert!(refused.to_string().contains("being migrated"), "{refused}");
         let point = there.reference_points(guid).await.expect("listed").remove(0);
         assert_eq!(point.id, there.point_of(made.id));
         let tracking = point.tracking_of("disk0").expect("it recorded all the way").to_owned();
