@@ -64,3 +64,11 @@ pub mod wait;
 pub use fabric::Fabric;
 pub use plan::Plan;
 pub use wait::eventually;
+
+/// The seed of a random test that runs before each merge: `OUTRIDER_SEED`, or always the same.
+#[must_use]
+pub fn seed() -> u64 {
+    let seed = std::env::var("OUTRIDER_SEED").map_or(1, |it| it.parse().expect("a number"));
+    println!("OUTRIDER_SEED={seed}");
+    seed
+}

@@ -44,8 +44,7 @@ async fn contents(site: &LibvirtFabric) -> Vec<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_standby() {
     let Some(site) = LibvirtFabric::start(2, "").await else { return };
-    let (seed, first, second) = (rand::random(), &site.hosts[0], &site.hosts[1]);
-    println!("seed {seed}");
+    let (seed, first, second) = (outrider_tests::seed(), &site.hosts[0], &site.hosts[1]);
     let mut random = StdRng::seed_from_u64(seed);
     // qemu-img may fail to time its key derivation.
     let script = format!(

@@ -30,8 +30,7 @@ fn definition(vm: &VmState) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_random_vm_comes_back_with_its_definition_and_the_data_of_its_standby() {
-    let (sites, seed) = (Sites::start().await, rand::random());
-    println!("seed {seed}");
+    let (sites, seed) = (Sites::start().await, outrider_tests::seed());
     let (fabric, lab, mut random) = (&sites.fabric, &sites.fabric.lab, StdRng::seed_from_u64(seed));
     run(fabric, "group edit gold --keep-guardians");
     run(fabric, "standby enable gold --to-host dr1");

@@ -18,7 +18,7 @@ const COMMANDS: &[&str] = &[
      |--skip-page-files|--lock-for ?d|--own-keys",
     "group edit g# --only-for vm# --no-quiesce|--accept-incomplete",
     "standby enable g# --to-host beta|--switch a?=b?|--volume *=/v?|--max-lag ?h|--test-every ?d",
-    "target add --allow-local t# FOLDER/#|--verify-every ?d",
+    "target add --allow-local t# FOLDER/#|--verify-every ?d|--node s1",
     "target policy add p# --group g# --to t# --keep-weekly ?|--keep-daily ?",
     "host limit alpha --jobs ?|--backups ?GiB|--restores ?GiB",
     "|vm exclude-disk vm# 2",
@@ -33,7 +33,7 @@ const LISTS: &[(&str, &str, &[&str])] = &[
     ("standby list", "policies", &[]),
     ("vm list", "vms", &["name", "excluded_disks"]),
     ("host list", "hosts", &["name", "backup_limit", "restore_limit", "job_limit"]),
-    ("target list", "targets", &["name", "url", "node", "verify_every_ms"]),
+    ("target list", "targets", &["name", "url", "verify_every_ms"]),
 ];
 
 fn run(fabric: &Fabric, line: &str) -> Value {
@@ -60,10 +60,7 @@ fn listed(fabric: &Fabric) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_settings_survive_export_and_apply() {
-    let seed = std::env::var("OUTRIDER_SEED")
-        .map_or_else(|_| rand::random(), |it| it.parse().expect("a number"));
-    println!("OUTRIDER_SEED={seed}");
-    let mut rng = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(outrider_tests::seed());
     let (old, new) = (Fabric::start(Plan::default()).await, Fabric::start(Plan::default()).await);
     let (file, folder) = (old.dir().join("settings.json"), old.dir().join("nas"));
     let apply = |fabric, settings: &Value| {
