@@ -118,7 +118,9 @@ impl Machine {
         line.pair("-machine", "q35");
         line.pair("-accel", boot.accel);
         line.pair("-cpu", "max");
-        line.pair("-m", self.memory);
+        // Before QEMU 9, an emulated guest can lose writes to its memory in a live migration if
+        // the size is a multiple of 64 pages.
+        line.pair("-m", format!("{}k", self.memory * 1024 + 8));
         line.pair("-display", "none");
         for flag in ["-nodefaults", "-no-user-config"] {
             line.0.push(flag.into());
