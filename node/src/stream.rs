@@ -34,6 +34,9 @@ use tokio::sync::{Mutex, RwLock, oneshot};
 pub use self::protocol::{Failure, StoredStream};
 pub use self::socket::DEFAULT_SOCKET;
 
+/// How long a new job waits for others to end. If its own stream is still busy, it is tried again.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// `[streams.NAME]`
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -122,7 +125,7 @@ impl StreamSources {
         (wal_file, entry, id): (&str, Option<LogEntry>, Option<DiskId>),
         input: StreamInput,
     ) -> Result<(String, oneshot::Receiver<StreamAnswer>), (E, StreamInput)> {
-        drop(self.finishing.write().await);
+        drop(tokio::time::timeout(FINISH_TIMEOUT, self.finishing.write()).await);
         let mut pushed = self.pushed.lock().await;
         let reply = match open.await {
             Ok(reply) => reply,
