@@ -17,6 +17,7 @@ use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::rpc::FileChanges;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
+use outrider_state::jobs::{Job, Work};
 use outrider_state::points::Point;
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
 
@@ -134,7 +135,21 @@ fn assess_after(
     // The point before the first suspicious backup must be one that can be restored.
     let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
     let is_reported = state.unusual_change_of(vm).is_some();
-    advance(history, (before.id, previous.taken_ms), backup, is_reported)
+    let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
+    advance(history, (before.id, previous.taken_ms), backup, unmeasured_bytes, is_reported)
+}
+
+/// How much of a backup's new data interrupted attempts may have sent, so that its figures lack it.
+fn unmeasured_bytes(state: &State, previous: &Point, backup: &BackupFigures) -> u64 {
+    let data_bytes = backup.stats.changed_bytes.saturating_sub(backup.stats.zero_bytes);
+    let bytes = data_bytes.saturating_sub(backup.touched_bytes());
+    let was_interrupted = |job: &Job| {
+        job.vm == previous.vm
+            && matches!(job.work, Work::Backup { .. })
+            && job.attempts.first().is_some_and(|it| it.started_ms > previous.committed_ms)
+            && (job.attempts.len() > 1 || job.has_ended() && job.committed.is_none())
+    };
+    if bytes >= MIN_LIMIT_BYTES && state.jobs.iter().any(was_interrupted) { bytes } else { 0 }
 }
 
 /// The history of a VM whose points were made before it had one, or by the VM that it continues.
@@ -156,6 +171,7 @@ fn advance(
     mut history: ChangeHistory,
     (before, previous_ms): (PointId, u64),
     backup: &BackupFigures,
+    unmeasured_bytes: u64,
     is_reported: bool,
 ) -> ChangeAssessment {
     let (day, mut bytes) = (backup.taken_ms / DAY_MS, backup.incompressible_bytes(&history));
@@ -188,13 +204,14 @@ fn advance(
     let mut is_unusual = rise.excess_bytes >= limit;
     let is_widespread = backup.touched_bytes()
         >= scale(history.data_bytes, WIDESPREAD_PERCENT, 100).max(MIN_LIMIT_BYTES);
-    let compare_with = (is_unusual || is_widespread).then_some(rise.after);
+    let compare_with = (is_unusual || is_widespread || unmeasured_bytes > 0).then_some(rise.after);
     if let Some(files) = backup.files {
         let days = (day.saturating_sub(rise.first_day) + 1) * u64::from(!is_early);
         let replaced = files
             .replaced_bytes
             .saturating_sub(daily_drain(usual, history.data_bytes).saturating_mul(days));
-        let lost = files.encrypted_bytes.saturating_add(replaced.min(rise.excess_bytes));
+        let random = rise.excess_bytes.saturating_add(unmeasured_bytes.min(files.harmless_bytes));
+        let lost = files.encrypted_bytes.saturating_add(replaced.min(random));
         // What no file accounts for may lie on a volume that cannot be read.
         let unexplained = rise.excess_bytes.saturating_sub(files.harmless_bytes);
         let is_confirmed = is_unusual && lost >= scale(limit, LOST_PERCENT, 100);

@@ -183,3 +183,29 @@ fn new_files_excuse_only_their_own_size_and_no_loss_of_old_ones() {
         assert!(guest.held().is_some(), "an excused change does not raise the limit");
     }
 }
+
+#[test]
+fn the_files_decide_about_data_that_an_interrupted_backup_has_sent() {
+    for is_retried in [true, false] {
+        let Guest { mut w, vm } = Guest::after_usual_days(10);
+        w.now += DAY_MS;
+        let stats = RunStats { changed_bytes: 20 * GIB, ..RunStats::default() };
+        let backup = BackupFigures { stats, taken_ms: w.now, is_full: false, files: None };
+        let (job, epoch) = w.leased(&vm, "hv1");
+        assert_eq!(assess(&w.state, &vm, &backup, None).compare_with, None);
+
+        let retry_at_ms = is_retried.then_some(w.now);
+        w.apply(Change::Finish { job, epoch, report: Box::default(), retry_at_ms });
+        w.apply(Change::SourcesClosed { job, epoch });
+        assert_eq!(matches!(w.lease(job, "hv1"), Outcome::Leased(_)), is_retried);
+        let cases =
+            [([20, 0, 0], true), ([0, 20, 20], true), ([0, 20, 0], false), ([0, 0, 20], false)];
+        for (gib, is_alarm) in cases {
+            let [encrypted_bytes, replaced_bytes, harmless_bytes] = gib.map(|gib| gib * GIB);
+            let files = Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes });
+            let result = assess(&w.state, &vm, &BackupFigures { files, ..backup }, None);
+            assert!(result.compare_with.is_some());
+            assert_eq!(result.passed_limit_bytes.is_some(), is_alarm, "{gib:?}");
+        }
+    }
+}
