@@ -103,6 +103,11 @@ impl State {
         self.changes.pending.get(vm).map(|(point, _)| *point)
     }
 
+    /// The point that will be held if the VM's pending assessment finds an unusual change.
+    pub fn point_before_unassessed(&self, vm: &VmKey) -> Option<&Point> {
+        self.points.get(&self.changes.pending.get(vm)?.1.compare_with?)
+    }
+
     /// Records the assessment of a point that is about to be added.
     pub(crate) fn note_change(&mut self, point: &Point, assessment: ChangeAssessment, now: u64) {
         if let Some((_, overtaken)) = self.changes.pending.remove(&point.vm) {

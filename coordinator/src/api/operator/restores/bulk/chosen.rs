@@ -78,7 +78,11 @@ pub(super) fn choose<'s>(
         .into_iter()
         .map(|wanted| {
             let change_ms = request.before_change.then(|| change_time(state, &wanted.vm)).flatten();
-            one(state, wanted, &options, before_ms.min(change_ms.unwrap_or(u64::MAX)))
+            let mut vm = one(state, wanted, &options, before_ms.min(change_ms.unwrap_or(u64::MAX)));
+            if request.before_change && vm.wanted.point_id.is_empty() {
+                vm.point = vm.point.and_then(|point| assessed(state, point));
+            }
+            vm
         })
         .collect();
     if request.test {
@@ -143,6 +147,18 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
 fn change_time(state: &State, vm: &str) -> Option<u64> {
     let (held, _) = state.unusual_change_of(&names::vm_with_points(state, vm).ok()?)?;
     Some(held.taken_ms.saturating_add(1))
+}
+
+/// Refuses a point that may yet turn out to follow an unusual change.
+fn assessed<'s>(state: &State, point: &'s Point) -> Result<&'s Point, String> {
+    match state.point_before_unassessed(&point.vm) {
+        Some(before) if order::is_later(point, before) => Err(format!(
+            "its last backup is still being checked for unusual change: try again in a few \
+             minutes, or choose the earlier recovery point {}",
+            before.id
+        )),
+        _ => Ok(point),
+    }
 }
 
 fn one<'s>(
@@ -255,6 +271,7 @@ fn content_bytes(state: &State, point: &Point) -> u64 {
 #[cfg(test)]
 mod tests {
     use outrider_state::Outcome;
+    use outrider_state::points::unusual_change::ChangeAssessment;
     use outrider_state::testing::{World, backed_up};
 
     use super::*;
@@ -269,6 +286,24 @@ mod tests {
         let chosen = one(&w.state, wanted, &rpc::RestoreRequest::default(), u64::MAX);
         assert_eq!(chosen.point.map(|point| point.id), Ok(first));
         assert_eq!(chosen.remarks, Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_point_without_a_verdict_is_not_taken_for_one_before_a_change() {
+        let mut w = World::new();
+        let (vm, first) = backed_up(&mut w, 1, "hv1");
+        let (job, epoch) = w.leased(&vm, "hv1");
+        let Outcome::Committed(second) = w.commit(job, epoch) else { panic!("it commits") };
+        let (history, compare_with) = (Default::default(), Some(first));
+        let pending = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
+        w.state.changes.pending.insert(vm.clone(), (second, pending));
+        let [newest, clean] = [false, true].map(|before_change| {
+            let vms = vec![rpc::WantedVm { vm: vm.to_string(), ..Default::default() }];
+            let request = rpc::RestoresRequest { vms, before_change, ..Default::default() };
+            choose(&w.state, &request).expect("valid").remove(0).point.map(|point| point.id)
+        });
+        assert_eq!(newest, Ok(second));
+        assert!(clean.expect_err("refused").contains(&first.to_string()));
     }
 
     #[test]
