@@ -184,8 +184,10 @@ fn lag_ms(state: &State, vm: &VmKey, standby: &Standby, now_ms: u64) -> u64 {
         .points
         .of(vm)
         .filter(|it| standby.failover.is_none() && state.is_ahead_of_standby(it, standby));
+    // The first points after an unusual change may have expired.
+    let held_ms = state.unusual_change_of(vm).map_or(u64::MAX, |(_, it)| it.noticed_ms);
     later
-        .map(|it| now_ms.saturating_sub(it.committed_ms.max(standby.created_ms)))
+        .map(|it| now_ms.saturating_sub(it.committed_ms.min(held_ms).max(standby.created_ms)))
         .max()
         .unwrap_or(0)
 }
