@@ -220,19 +220,23 @@ impl Operator {
     /// Runs an operator's command, with the connection options in the environment.
     #[must_use]
     pub fn cli(&self, args: &[&str]) -> Outcome {
-        self.cli_as(&self.identity, args)
+        run(args, &self.environment())
+    }
+
+    /// The environment in which the program acts as this operator.
+    #[must_use]
+    pub fn environment(&self) -> [(&str, &std::ffi::OsStr); 2] {
+        [
+            ("OUTRIDER_COORDINATORS", self.coordinators.as_ref()),
+            ("OUTRIDER_IDENTITY", self.identity.as_os_str()),
+        ]
     }
 
     /// Like [`Self::cli`], with another identity.
     #[must_use]
     pub fn cli_as(&self, identity: &std::path::Path, args: &[&str]) -> Outcome {
-        run(
-            args,
-            &[
-                ("OUTRIDER_COORDINATORS", self.coordinators.as_ref()),
-                ("OUTRIDER_IDENTITY", identity.as_os_str()),
-            ],
-        )
+        let [coordinators, (name, _)] = self.environment();
+        run(args, &[coordinators, (name, identity.as_os_str())])
     }
 }
 

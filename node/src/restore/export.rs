@@ -1,10 +1,11 @@
 //! Writes the disks of a recovery point into a folder, for users and tools. No VM is made of them.
 
-use std::io::Write;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
+use outrider_process::io::partial::PartialFile;
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest, StreamManifest};
 use outrider_repository::read_stream;
@@ -29,7 +30,7 @@ pub async fn export_disks(
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
     if let Some(stream) = &manifest.stream {
-        return Ok(vec![write_stream(reader, stream, dir).await?]);
+        return write_stream(reader, stream, dir).await;
     }
     let disks = MachinePoint::sources(machine, &manifest.disks);
     let work = write_disks(reader, manifest, machine, kind, foreign, dir);
@@ -40,18 +41,55 @@ async fn write_stream(
     reader: &RestoreReader,
     stream: &StreamManifest,
     dir: &Path,
-) -> Result<PathBuf, RestoreError> {
-    let path = dir.join(safe_name(&stream.file_name, "stream"));
+) -> Result<Vec<PathBuf>, RestoreError> {
+    let mut files = ExportedFiles::default();
+    let path = files.add(dir, safe_name(&stream.file_name, "stream"))?;
     let failed = |source| DiskError::Io { path: path.clone(), op: "write", source };
     let mut file = tokio::fs::File::from_std(create_private(&path).map_err(failed)?);
-    let guard = disk::PartialFileGuard::new(&path);
     read_stream(&*reader.store, &reader.sealer, stream, &mut file).await?;
     file.sync_all().await.map_err(failed)?;
-    guard.keep();
-    Ok(path)
+    drop(file);
+    files.finish(dir).await
 }
 
-fn create_private(path: &Path) -> std::io::Result<std::fs::File> {
+/// The files of an export. They get their names when all are complete.
+#[derive(Default)]
+struct ExportedFiles {
+    names: Vec<String>,
+    partial: Vec<PartialFile>,
+}
+
+impl ExportedFiles {
+    /// Returns where to write the file meanwhile.
+    fn add(&mut self, dir: &Path, name: String) -> Result<PathBuf, DiskError> {
+        let name = disk_files::unlike(&self.names, name);
+        let path = dir.join(&name);
+        let partial = match path.symlink_metadata() {
+            Ok(_) => Err(io::Error::new(ErrorKind::AlreadyExists, "it exists; use another folder")),
+            Err(_) => PartialFile::beside(&path),
+        };
+        let partial = partial.map_err(|source| DiskError::Io { path, op: "create", source })?;
+        let path = partial.path();
+        self.names.push(name);
+        self.partial.push(partial);
+        Ok(path)
+    }
+
+    async fn finish(self, dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
+        let mut paths = Vec::new();
+        for (name, partial) in self.names.iter().zip(self.partial) {
+            let path = dir.join(name);
+            if let Err(source) = blocking(move || partial.finish(false)).await? {
+                remove_files(paths).await;
+                return Err(DiskError::Io { path, op: "create", source }.into());
+            }
+            paths.push(path);
+        }
+        Ok(paths)
+    }
+}
+
+fn create_private(path: &Path) -> io::Result<std::fs::File> {
     let mut options = std::fs::File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -66,37 +104,27 @@ async fn write_disks(
     foreign: CreateImage,
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
-    let mut names: Vec<String> = Vec::new();
+    let mut files = ExportedFiles::default();
     for (index, disk) in manifest.disks.iter().enumerate() {
         let name = safe_name(&disk.file_name, &format!("disk{index}"));
-        let name = disk_files::unlike(&names, named_as(&name, kind.extension(disk)));
-        let path = dir.join(&name);
+        let path = files.add(dir, named_as(&name, kind.extension(disk)))?;
         let create = move |path: &Path, disk: &DiskManifest| kind.create(path, disk, foreign);
-        let written = match machine.filter(|_| disk.layers.is_empty()) {
+        match machine.filter(|_| disk.layers.is_empty()) {
             Some(machine) => {
                 let (file, like) = (path.clone(), disk.clone());
                 let create = move || Ok((create(&file, &like)?, 0));
-                Box::pin(machine.assemble(reader, &disk.slot, &path, create)).await
+                Box::pin(machine.assemble(reader, &disk.slot, &path, create)).await?
             }
-            None => write(reader, disk, manifest.chunk_size, create, &path).await,
+            None => write(reader, disk, manifest.chunk_size, create, &path).await?,
         };
-        if let Err(e) = written {
-            remove_files(names.iter().map(|name| dir.join(name)).collect()).await;
-            return Err(e);
-        }
-        names.push(name);
     }
     // Only this kind of definition is of use without Outrider.
     let is_domain = manifest.config.iter().any(|file| file.name.ends_with(".xml"));
     for file in manifest.config.iter().filter(|_| is_domain) {
-        let name = disk_files::unlike(&names, safe_name(&file.name, "configuration"));
-        if let Err(e) = write_config(reader, file, manifest.chunk_size, dir.join(&name)).await {
-            remove_files(names.iter().map(|name| dir.join(name)).collect()).await;
-            return Err(e);
-        }
-        names.push(name);
+        let path = files.add(dir, safe_name(&file.name, "configuration"))?;
+        write_config(reader, file, manifest.chunk_size, path).await?;
     }
-    Ok(names.iter().map(|name| dir.join(name)).collect())
+    files.finish(dir).await
 }
 
 /// Writes a small configuration file. Only its owner may read it, because it may hold keys.
@@ -108,11 +136,8 @@ async fn write_config(
 ) -> Result<(), RestoreError> {
     let content = read_config(reader, file, chunk_size).await?;
     let write = move || {
-        let written = create_private(&path).and_then(|mut file| {
-            file.write_all(&content)
-                .and_then(|()| file.sync_all())
-                .inspect_err(|_| _ = remove_file(&path))
-        });
+        let written = create_private(&path)
+            .and_then(|mut file| file.write_all(&content).and_then(|()| file.sync_all()));
         written.map_err(|source| DiskError::Io { path, op: "write", source })
     };
     Ok(blocking(write).await??)

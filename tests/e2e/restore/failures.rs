@@ -7,7 +7,7 @@ use outrider_lab::{
     Comparison, DiskSource, Fault, FaultKind, HoldSpec, HostSetup, Quirk, VmSetup, WaitFor, When,
 };
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_tests::command::cli;
+use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
 use outrider_tests::wait::DEADLINE;
@@ -396,4 +396,28 @@ async fn pools_and_gpus_are_adapted_and_bulk_plans_and_saved_vms_are_tried() {
     let job = restored(&fabric, copy_to(&point, "alpha", "early")).await;
     assert!(job.reason.contains("out of order") && job.host_clean, "{job:?}");
     assert_eq!(files_of_restores(&fabric), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_export_leaves_no_disk_and_can_be_repeated() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let folder = fabric.dir().join("out");
+    let export = ["export", "--vm", VM, "--format", "raw", "--to", text(&folder)];
+    let killed = std::process::Command::new("sh")
+        .args(["-c", r#"ulimit -c 0; ulimit -f 64; exec "$0" "$@""#])
+        .arg(outrider_tests::binary::outrider())
+        .args(export)
+        .envs(fabric.operator.environment())
+        .status();
+    assert!(!killed.expect("it runs").success());
+    let are_files = || {
+        let entries = std::fs::read_dir(&folder).expect("a folder").flatten();
+        Vec::from_iter(entries.map(|it| it.path().is_file()))
+    };
+    assert!(!are_files().contains(&true));
+    done(&fabric, &export);
+    refused(&fabric, &export, "exists");
+    assert_eq!(are_files(), [true]);
 }

@@ -48,12 +48,13 @@ impl PartialFile {
         let lock = File::create_new(folder.path().join(LOCK))?;
         // Where the file system has no locks, other runs get none either, and leave the folder alone.
         lock.try_lock().ok();
+        fs::create_dir(folder.path().join(DATA))?;
         Ok(Self { _lock: lock, folder, target: target.to_owned() })
     }
 
-    /// Where to create the file.
+    /// Where to create the file. It has the target's name, which some formats record.
     pub fn path(&self) -> PathBuf {
-        self.folder.path().join(DATA)
+        self.folder.path().join(DATA).join(self.target.file_name().unwrap_or(DATA.as_ref()))
     }
 
     /// Gives the synced file its name, durably. Without `replace`, a file that has appeared there meanwhile stays.
@@ -96,13 +97,14 @@ pub fn write_complete<T, E: From<FsError>>(
     Ok(result)
 }
 
-/// Fails if the folder is in use. Never removes more than the two files of a [`PartialFile`].
+/// Fails if the folder is in use. Never removes more than the data and the lock of a [`PartialFile`].
 fn remove_abandoned(folder: &Path) -> io::Result<()> {
     // A run takes its lock before it creates the data; without data it may be just starting.
-    folder.join(DATA).symlink_metadata()?;
+    let data = folder.join(DATA);
+    let is_folder = data.symlink_metadata()?.is_dir();
     let lock = File::options().write(true).open(folder.join(LOCK))?;
     lock.try_lock().map_err(io::Error::other)?;
-    fs::remove_file(folder.join(DATA))?;
+    if is_folder { fs::remove_dir_all(data) } else { fs::remove_file(data) }?;
     drop(lock);
     fs::remove_file(folder.join(LOCK))?;
     fs::remove_dir(folder)
