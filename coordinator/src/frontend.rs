@@ -82,9 +82,16 @@ pub enum RelayError {
     Unreadable(String),
 }
 
-/// Yields `None` if the files cannot be read.
+/// Storage did not answer, so a comparison says nothing about the files.
+#[derive(Debug, Clone, Copy)]
+pub struct StorageOutage;
+
+/// `None` if the files cannot be compared.
+pub type ComparedFiles = Result<Option<rpc::FileChanges>, StorageOutage>;
+
+/// Compares the files of an earlier and a later point.
 pub type CompareFiles =
-    dyn Fn([rpc::ReadAccessReply; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>> + Send + Sync;
+    dyn Fn([rpc::ReadAccessReply; 2]) -> BoxFuture<'static, ComparedFiles> + Send + Sync;
 
 pub(crate) struct FileComparer {
     /// The name in the certificate with which it reads.

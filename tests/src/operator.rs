@@ -186,7 +186,7 @@ impl Operator {
         let job = self.backup(vm, kind).await;
         let job = self.done(&job.job_id).await;
         // No smaller backup is assessed after its commit, except in a slow rise.
-        if job.stats.is_some_and(|it| it.read_bytes >= 16 << 20) {
+        if job.stats.is_some_and(|it| it.read_bytes.max(it.changed_bytes) >= 16 << 20) {
             eventually("the backup is assessed", async || match self.vm(vm).await {
                 Ok(it) if it.unassessed_point_id == job.point_id => Err("pending".to_owned()),
                 _ => Ok(()),

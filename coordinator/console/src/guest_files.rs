@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use outrider_api::files::{FileResults, FileVersion};
-use outrider_coordinator::frontend::RelayReads;
+use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
 
@@ -28,8 +28,8 @@ pub trait GuestFiles: Send + Sync + 'static {
         place: GuestPlace,
     ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>>;
 
-    /// What has become of the first point's files in the second; `None` if they cannot be compared.
-    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, Option<rpc::FileChanges>>;
+    /// What has become of the first point's files in the second.
+    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles>;
 
     /// Answers a guest's reads of the disks, until they end or pause.
     fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()>;

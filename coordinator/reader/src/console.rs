@@ -11,7 +11,7 @@ use outrider_api::files::{
 use outrider_console::guest_files::{
     Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
-use outrider_coordinator::frontend::RelayReads;
+use outrider_coordinator::frontend::{ComparedFiles, RelayReads, StorageOutage};
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
@@ -69,16 +69,15 @@ impl GuestFiles for ConsoleFiles {
         }))
     }
 
-    fn compare(
-        &self,
-        [before, after]: [PointAccess; 2],
-    ) -> BoxFuture<'static, Option<FileChanges>> {
+    fn compare(&self, [before, after]: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles> {
         Box::pin(async move {
             let open = |it: PointAccess| OpenPoint::in_cluster(&it.reply, &it.identity).ok();
-            let (before, after) = (open(before)?, open(after)?);
+            let Some((before, after)) = open(before).zip(open(after)) else { return Ok(None) };
             let changes = compare(&before, &after).await;
+            // The readers of file systems take what they cannot read for damaged or gone.
+            let is_void = before.has_met_outage() || after.has_met_outage();
             futures::join!(before.close(), after.close());
-            changes
+            if is_void { Err(StorageOutage) } else { Ok(changes) }
         })
     }
 

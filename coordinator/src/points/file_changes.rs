@@ -11,17 +11,16 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, join_all};
 use outrider_control::unusual_change::{self, BackupFigures};
 use outrider_proto::ids::{ChunkId, PointId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::points::{CommitProposal, Point};
-use outrider_state::{Change, levels};
+use outrider_state::{Change, State, levels};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::operator::read_access;
-use crate::frontend::FileComparer;
+use crate::frontend::{ComparedFiles, FileComparer, StorageOutage};
 use crate::leader::Leader;
 
 /// A call waits this long for the result.
@@ -29,17 +28,30 @@ const POLL_TIME: Duration = Duration::from_secs(2);
 /// Including the wait for other comparisons.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Between the starts of a comparison during an outage of storage.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 const MAX_COMPARISONS: usize = 4096;
 /// A comparison takes up to about 200 MB.
 static PERMIT: Semaphore = Semaphore::const_new(1);
 
-type Comparison = Shared<BoxFuture<'static, Option<rpc::FileChanges>>>;
+type Comparison = Shared<BoxFuture<'static, ComparedFiles>>;
 
 /// The recent comparisons with their starts, by earlier point and new manifest.
 #[derive(Default)]
 pub(crate) struct FileComparisons {
     pub(crate) comparer: OnceLock<Arc<FileComparer>>,
     recent: Mutex<BTreeMap<(PointId, String), (Instant, Comparison)>>,
+    last_outage: Arc<Mutex<Option<Instant>>>,
+    /// Since when other work has waited for a point that storage does not deliver.
+    awaited: Mutex<BTreeMap<PointId, Instant>>,
+}
+
+impl FileComparisons {
+    fn has_waited_too_long(&self, point: PointId) -> bool {
+        let mut awaited = self.awaited.lock();
+        awaited.retain(|_, since| since.elapsed() < 4 * TIMEOUT);
+        awaited.entry(point).or_insert_with(Instant::now).elapsed() > TIMEOUT
+    }
 }
 
 /// The assessment for a commit; `None` while members of older releases would ignore it.
@@ -56,7 +68,7 @@ pub(super) async fn assessment(
     });
     let job = job.filter(|(vm, _)| level >= levels::UNUSUAL_CHANGE && vm.profile().has_disks);
     let Some((vm, domain)) = job else { return Poll::Ready(None) };
-    if conclude(leader, &vm).await.is_none() && can_wait {
+    if conclude(leader, &vm, true).await.is_none() && can_wait {
         return Poll::Pending;
     }
     let CommitProposal { stats, taken_ms, parent, point, manifest, .. } = *proposal;
@@ -69,7 +81,7 @@ pub(super) async fn assessment(
         return Poll::Ready(Some(change));
     }
     if let Some(earlier) = change.compare_with.filter(|_| can_wait) {
-        change = assess(ready!(poll(leader, earlier, point, manifest).await));
+        change = assess(ready!(poll(leader, earlier, point, manifest).await).unwrap_or_default());
     }
     Poll::Ready(Some(ChangeAssessment { compare_with: None, ..change }))
 }
@@ -84,14 +96,14 @@ pub(crate) async fn keep_concluding(leader: Arc<Leader>) {
             continue;
         }
         if leader.member().leads().is_some() && leader.keys().is_some() {
-            join_all(Vec::from_iter(vms.iter().map(|vm| conclude(&leader, vm)))).await;
+            join_all(Vec::from_iter(vms.iter().map(|vm| conclude(&leader, vm, false)))).await;
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
 /// `None` if the VM still has a pending assessment afterwards.
-async fn conclude(leader: &Leader, vm: &VmKey) -> Option<()> {
+async fn conclude(leader: &Leader, vm: &VmKey, is_committing: bool) -> Option<()> {
     let replica = leader.member().replica();
     let pending = replica.read(|state| {
         let (id, by_figures) = state.changes.pending.get(vm)?;
@@ -100,9 +112,19 @@ async fn conclude(leader: &Leader, vm: &VmKey) -> Option<()> {
     let Some((point, inputs)) = pending else { return Some(()) };
     let files = match inputs {
         Some((earlier, manifest)) => poll(leader, earlier, point, manifest).await,
-        None => Poll::Ready(None),
+        None => Poll::Ready(Ok(None)),
     };
     let Poll::Ready(files) = files else { return None };
+    // The verdict waits for storage, but holds up no backup and no switch for ever.
+    let gives_up = || {
+        (is_committing || replica.read(|state| is_switching(state, vm)))
+            && leader.file_comparisons.has_waited_too_long(point)
+    };
+    if files.is_err() && !gives_up() {
+        sleep(RETRY_PAUSE).await;
+        return None;
+    }
+    let files = files.unwrap_or_default();
     let assessment = Box::new(replica.read(|state| unusual_change::conclude(state, vm, files))?);
     let is_unusual = assessment.passed_limit_bytes.is_some();
     if let Err(error) =
@@ -118,23 +140,31 @@ async fn conclude(leader: &Leader, vm: &VmKey) -> Option<()> {
     Some(())
 }
 
+fn is_switching(state: &State, vm: &VmKey) -> bool {
+    let mut standbys = state.standbys.vms.iter();
+    standbys.any(|(original, it)| it.operation.is_some() && it.active().unwrap_or(original) == vm)
+}
+
 /// Starts or joins a comparison. Its result is `None` if the files cannot be read in time.
 async fn poll(
     leader: &Leader,
     earlier: PointId,
     id: PointId,
     manifest: ChunkId,
-) -> Poll<Option<rpc::FileChanges>> {
+) -> Poll<ComparedFiles> {
     match join(leader, earlier, id, manifest) {
         Some(comparison) => timeout(POLL_TIME, comparison).await.map_or(Poll::Pending, Poll::Ready),
-        None => Poll::Ready(None),
+        None => Poll::Ready(Ok(None)),
     }
 }
 
 fn join(leader: &Leader, earlier: PointId, id: PointId, manifest: ChunkId) -> Option<Comparison> {
     let key = (earlier, manifest.to_string());
     let mut recent = leader.file_comparisons.recent.lock();
-    recent.retain(|_, (start, _)| start.elapsed() < 2 * TIMEOUT);
+    recent.retain(|_, (start, comparison)| {
+        let is_void = comparison.peek().is_some_and(Result::is_err);
+        start.elapsed() < if is_void { OUTAGE_PAUSE } else { 2 * TIMEOUT }
+    });
     if let Some((_, comparison)) = recent.get(&key) {
         return Some(comparison.clone());
     }
@@ -154,7 +184,14 @@ fn join(leader: &Leader, earlier: PointId, id: PointId, manifest: ChunkId) -> Op
         );
         changes
     })));
-    let comparison = task.map(|ended| ended.ok()?.ok()?).boxed().shared();
-    recent.insert(key, (Instant::now(), comparison.clone()));
+    let (start, last_outage) = (Instant::now(), Arc::clone(&leader.file_comparisons.last_outage));
+    let comparison = task.map(move |ended| match ended {
+        Ok(Ok(changes)) => changes.inspect_err(|_| *last_outage.lock() = Some(Instant::now())),
+        // An outage has used up its time.
+        _ if *last_outage.lock() > Some(start) => Err(StorageOutage),
+        _ => Ok(None),
+    });
+    let comparison = comparison.boxed().shared();
+    recent.insert(key, (start, comparison.clone()));
     Some(comparison)
 }

@@ -89,7 +89,7 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
     if !have_tools() {
         return;
     }
-    let fabric = Fabric::start(Plan::default()).await;
+    let mut fabric = Fabric::start(Plan::default()).await;
     let (root, image) = (fabric.dir().join("root"), fabric.dir().join("ext4"));
     std::fs::create_dir(&root).expect("a folder");
     for (name, byte) in [("download", b'd'), ("ledger", b'l')] {
@@ -109,7 +109,7 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
     done(&fabric, &["group", "create", "all", "--vm", "erp"]);
     fabric.operator.backed_up("erp", BackupKind::Full).await;
 
-    let fill_with_noise = async |ranges: &RangeSet| {
+    let fill_with_noise = async |fabric: &Fabric, ranges: &RangeSet| {
         for range in ranges {
             let write = GuestWrite::at("erp", 0, range.start, range.len, range.start);
             fabric
@@ -118,12 +118,29 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
                 .await
                 .expect("written");
         }
-        let point = fabric.operator.backed_up("erp", BackupKind::Incremental).await;
-        (point.point_id, fabric.operator.vm("erp").await.expect("known").unusual_change)
+        let job = fabric.operator.backup("erp", BackupKind::Incremental).await;
+        fabric.operator.done(&job.job_id).await.point_id
     };
-    let (clean, change) = fill_with_noise(&download).await;
-    assert_eq!(change, None);
-    let (_, change) = fill_with_noise(&ledger).await;
+    let verdict = async |fabric: &Fabric| {
+        eventually("the backup is assessed", async || {
+            let vm = fabric.operator.vm("erp").await.expect("known");
+            vm.unassessed_point_id.is_empty().then_some(vm.unusual_change).ok_or("pending".into())
+        })
+        .await
+    };
+    let clean = fill_with_noise(&fabric, &download).await;
+    // An outage, which mostly hits the comparison, changes no verdict.
+    fabric.storage[0].stop().await;
+    eventually("a comparison has ended", async || {
+        let log = std::fs::read_to_string(fabric.coordinators[0].log()).expect("a log");
+        log.contains("compared the files").then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    fabric.storage[0].restart();
+    fabric.settled().await;
+    assert_eq!(verdict(&fabric).await, None);
+    fill_with_noise(&fabric, &ledger).await;
+    let change = verdict(&fabric).await;
     assert_eq!(change.expect("an alarm").held_point_id, clean);
 
     let versions = done(&fabric, &["files", "versions", "/ledger", "--vm", "erp"]);

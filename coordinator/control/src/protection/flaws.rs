@@ -67,7 +67,7 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 pub fn change_warning(state: &State, point: &Point) -> Option<String> {
     let Some((held, _)) = state.unusual_change_of(&point.vm) else {
         let text = "Much has changed in this point, and it is still being checked for encrypted \
-                    files. That takes up to five minutes.";
+                    files. That takes up to five minutes while storage answers.";
         return (state.unassessed_point(&point.vm) == Some(point.id)).then(|| text.to_owned());
     };
     order::is_later(point, held).then(|| {
