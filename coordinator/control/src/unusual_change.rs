@@ -210,7 +210,7 @@ fn advance(
         let replaced = files
             .replaced_bytes
             .saturating_sub(daily_drain(usual, history.data_bytes).saturating_mul(days));
-        let random = rise.excess_bytes.saturating_add(unmeasured_bytes.min(files.harmless_bytes));
+        let random = rise.excess_bytes.saturating_add(unmeasured_bytes.min(files.random_bytes));
         let lost = files.encrypted_bytes.saturating_add(replaced.min(random));
         // What no file accounts for may lie on a volume that cannot be read.
         let unexplained = rise.excess_bytes.saturating_sub(files.harmless_bytes);

@@ -18,7 +18,9 @@ use crate::walk::{WalkStep, walk};
 const SAMPLES: u64 = 512;
 /// Long enough to contain an encrypted block if only every sixteenth is.
 const SAMPLE_BYTES: u64 = 64 << 10;
-/// Each sample waits for storage, and so does the commit.
+/// Likewise for the new files, with one block each.
+const NEW_SAMPLES: u64 = 64;
+/// Each sample waits for storage.
 const THREADS: usize = 4;
 const BLOCK_BYTES: usize = 4096;
 /// Shorter data does not show whether it is random.
@@ -27,6 +29,8 @@ const MIN_JUDGED_BYTES: usize = 512;
 const MAX_FILES: usize = 1_000_000;
 /// Number of new files of its size among which a missing file is searched.
 const MAX_RENAME_CANDIDATES: usize = 8;
+/// A renamed file may have grown by this much, for example by a key.
+const MAX_TRAILER_BYTES: u64 = 4096;
 /// Bounds of the chi-squared statistic of byte values. Random data has 255, give or take 23. Compressed
 /// formats lie between the two, and must not count as encrypted when they are written again.
 const MAX_RANDOM: usize = 350;
@@ -70,14 +74,33 @@ pub fn compare(
             added.entry(file.size).or_default().push(*file);
         }
     }
-    let share =
-        old.values().try_fold(0_u64, |sum, file| sum.checked_add(file.size))?.div_ceil(SAMPLES);
-    let samples = samples(&old, share)?;
+    let mut by_inode = Vec::from_iter(added.values().flatten());
+    by_inode.sort_unstable_by_key(|file| file.inode());
+    let (new_share, blocks) = samples(by_inode.iter().map(|it| (it, it.size)), NEW_SAMPLES)?;
+    for (file, offset) in blocks {
+        goes_on().then_some(())?;
+        let block = file.read(offset - offset % BLOCK_BYTES as u64, BLOCK_BYTES as u64);
+        if looks_random(&block) {
+            changes.random_bytes = changes.random_bytes.saturating_add(new_share);
+        }
+    }
+    let (share, samples) = samples(old.iter().map(|(path, it)| (*path, it.size)), SAMPLES)?;
+    if new.is_empty() {
+        changes.random_bytes = share.saturating_mul(SAMPLES);
+    }
     let judge = |&(path, offset): &(u64, u64)| {
         let file = &old[&path];
-        goes_on().then(|| match new.get(&path) {
-            Some(now) => file.fate(now, offset, is_unchanged),
-            None => {
+        let at = by_inode.binary_search_by_key(&file.inode(), |it| it.inode());
+        let sizes = file.size..=file.size.saturating_add(MAX_TRAILER_BYTES);
+        let renamed = at.ok().map(|at| by_inode[at]).filter(|now| sizes.contains(&now.size));
+        goes_on().then(|| match (new.get(&path), renamed) {
+            (Some(now), _) => file.fate(now, offset, is_unchanged),
+            (None, Some(now)) => match file.fate(now, offset, is_unchanged) {
+                // It is counted among the new ones.
+                Fate::Harmless => Fate::Unchanged,
+                fate => fate,
+            },
+            (None, None) => {
                 file.fate_without_its_name(added.get(&file.size).map_or(&[], Vec::as_slice), offset)
             }
         })
@@ -96,17 +119,22 @@ pub fn compare(
     Some(changes)
 }
 
-/// The path and offset of one byte in each `share` bytes of the files.
-fn samples(files: &BTreeMap<u64, ListedFile<'_>>, share: u64) -> Option<Vec<(u64, u64)>> {
+/// Spreads samples evenly over files with these sizes. Returns the bytes for which each one stands,
+/// and their files and offsets.
+fn samples<F: Copy>(
+    files: impl Iterator<Item = (F, u64)> + Clone,
+    count: u64,
+) -> Option<(u64, Vec<(F, u64)>)> {
+    let share = files.clone().try_fold(0_u64, |sum, it| sum.checked_add(it.1))?.div_ceil(count);
     let (mut samples, mut offset) = (Vec::new(), share / 2);
-    for (path, file) in files {
-        while offset < file.size {
-            samples.push((*path, offset));
+    for (file, size) in files {
+        while offset < size {
+            samples.push((file, offset));
             offset = offset.checked_add(share)?;
         }
-        offset -= file.size;
+        offset -= size;
     }
-    Some(samples)
+    Some((share, samples))
 }
 
 fn in_parallel<I: Send, T: Send, const N: usize>(
@@ -161,7 +189,12 @@ fn list<'v>(
     Some(files)
 }
 
-impl ListedFile<'_> {
+impl<'v> ListedFile<'v> {
+    /// What a rename keeps. A new file may get that of a deleted one.
+    fn inode(&self) -> (FileId, usize, &'v str) {
+        (self.id, self.volume.disk, &self.volume.name)
+    }
+
     /// Judges the bytes around `offset`, and the header, without which they are of no use.
     fn fate(&self, now: &Self, offset: u64, is_unchanged: IsUnchanged<'_>) -> Fate {
         let fate = |start, len| {
@@ -228,16 +261,17 @@ impl ListedFile<'_> {
 fn fate_of_block(old: &[u8], new: &[u8]) -> Fate {
     if new.starts_with(old) {
         Fate::Unchanged
-    } else if new.len() < MIN_JUDGED_BYTES
-        || chi_squared(new) > MAX_RANDOM
-        || old.iter().all(|byte| *byte == 0)
-    {
+    } else if !looks_random(new) || old.iter().all(|byte| *byte == 0) {
         Fate::Harmless
     } else if chi_squared(old) >= MIN_STRUCTURED {
         Fate::Encrypted
     } else {
         Fate::Replaced
     }
+}
+
+fn looks_random(bytes: &[u8]) -> bool {
+    bytes.len() >= MIN_JUDGED_BYTES && chi_squared(bytes) <= MAX_RANDOM
 }
 
 fn chi_squared(bytes: &[u8]) -> usize {

@@ -188,7 +188,7 @@ impl Replay {
         let point = self.guest.commit(plain * MIB, sent * MIB, |earlier| {
             let found = compare(self.points.iter().position(|id| *id == earlier)?);
             let [encrypted_bytes, replaced_bytes, harmless_bytes] = found.map(|kib| kib * MIB);
-            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes })
+            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes: 0 })
         });
         self.points.push(point);
     }

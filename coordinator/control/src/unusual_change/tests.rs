@@ -176,7 +176,7 @@ fn new_files_excuse_only_their_own_size_and_no_loss_of_old_ones() {
         let [encrypted_bytes, replaced_bytes, harmless_bytes] = gib.map(|gib| gib * GIB);
         let mut guest = Guest::after_usual_days(10);
         guest.commit(20 * GIB, 20 * GIB, |_| {
-            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes })
+            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes: 0 })
         });
         assert_eq!(guest.held().is_some(), is_alarm, "{gib:?}");
         guest.back_up(0, 5 * GIB);
@@ -201,8 +201,10 @@ fn the_files_decide_about_data_that_an_interrupted_backup_has_sent() {
         let cases =
             [([20, 0, 0], true), ([0, 20, 20], true), ([0, 20, 0], false), ([0, 0, 20], false)];
         for (gib, is_alarm) in cases {
-            let [encrypted_bytes, replaced_bytes, harmless_bytes] = gib.map(|gib| gib * GIB);
-            let files = Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes });
+            let [encrypted_bytes, replaced_bytes, random_bytes] = gib.map(|gib| gib * GIB);
+            let harmless_bytes = 20 * GIB;
+            let files =
+                Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes });
             let result = assess(&w.state, &vm, &BackupFigures { files, ..backup }, None);
             assert!(result.compare_with.is_some());
             assert_eq!(result.passed_limit_bytes.is_some(), is_alarm, "{gib:?}");

@@ -12,6 +12,8 @@ use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::Kind;
 use outrider_proto::rpc::FileChanges;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 use tempfile::TempDir;
 
 pub(super) const PROGRAMS: [&str; 4] = ["mkntfs", "ntfscp", "mke2fs", "debugfs"];
@@ -177,4 +179,27 @@ impl Volume {
         assert!(!has_failed, "{program} {args:?}: {errors}");
         String::from_utf8_lossy(&ran.stdout).into_owned()
     }
+}
+
+#[test]
+fn renamed_and_new_files_are_judged_by_their_content() {
+    if !outrider_prerequisites::have(&PROGRAMS) {
+        return;
+    }
+    const BYTES: usize = 64 << 10;
+    let (mut volume, text, mut noise) = (Volume::format(false), vec![b't'; BYTES], vec![0; BYTES]);
+    StdRng::seed_from_u64(1).fill_bytes(&mut noise);
+    volume.create("moved", &text);
+    volume.create("locked", &text);
+    volume.back_up();
+    volume.overwrite("locked", &[&noise[..BLOCK_BYTES], &text[BLOCK_BYTES..]].concat());
+    for name in ["moved", "locked"] {
+        volume.debugfs(&format!("ln {name} {name}.new"));
+        volume.debugfs(&format!("unlink {name}"));
+    }
+    volume.create("download", &noise);
+    volume.back_up();
+    let found = volume.compare_with(0);
+    let figures = [found.encrypted_bytes, found.replaced_bytes, found.random_bytes];
+    assert_eq!(figures.map(|bytes| bytes / BYTES as u64), [1, 0, 1], "{found:?}");
 }
