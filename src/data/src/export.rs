@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{Args as ClapArgs, ValueEnum};
 use outrider_node::restore::ImageKind;
 use outrider_repository::LostRange;
-use outrider_terminal::{CommandResult, output};
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
@@ -91,6 +91,10 @@ impl ExportOutput {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    if args.to.as_os_str() == "-" {
+        return Err(CommandError::usage("an export writes to a folder, not to standard output")
+            .hint("`outrider restore --to -` prints a stream."));
+    }
     let kind = args.format.map_or(ImageKind::Original, ImageKind::from);
     let what = match args.with_checkpoints {
         true => ExportScope::Tree,

@@ -419,5 +419,6 @@ async fn a_killed_export_leaves_no_disk_and_can_be_repeated() {
     assert!(!are_files().contains(&true));
     done(&fabric, &export);
     refused(&fabric, &export, "exists");
+    refused(&fabric, &["export", "--vm", VM, "--to", "-"], "restore --to -");
     assert_eq!(are_files(), [true]);
 }
