@@ -58,19 +58,20 @@ impl QemuFabric {
         .await
     }
 
-    /// Starts the fabric with each host in its own network namespace. If that is not permitted,
-    /// prints a message and uses loopback.
-    pub async fn start_apart(plan: Plan, installation: &Installation, more: &str) -> Self {
+    /// Starts the fabric with each host in its own network namespace. `None` if the test is to
+    /// return: see [`outrider_prerequisites::in_network_namespace`].
+    pub async fn start_apart(more: &str) -> Option<Self> {
+        let installation = Installation::for_test()?;
+        let turn = FABRIC_PERMITS.acquire().await.expect("never closed");
+        if !outrider_prerequisites::in_network_namespace() {
+            return None;
+        }
+        drop(turn);
+        let plan = Plan::default();
         let hosts: Vec<&str> = plan.hosts.iter().map(String::as_str).collect();
-        let network = match Network::new(&hosts) {
-            Ok(network) => Some(network),
-            Err(reason) => {
-                outrider_prerequisites::unsupported(format!("network namespaces ({reason})"));
-                None
-            }
-        };
-        let address = network.as_ref().map_or(plan.address, |n| n.outside);
-        Self::start_on(Plan { address, ..plan }, installation, more, network).await
+        let network = Network::new(&hosts).expect("a network");
+        let plan = Plan { address: network.outside, ..plan };
+        Some(Self::start_on(plan, &installation, more, Some(network)).await)
     }
 
     /// Starts the fabric. `more` contains additional settings of `[qemu]` for every agent.

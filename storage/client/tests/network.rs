@@ -19,7 +19,6 @@ use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::transport::{ChunkTransport, SessionRequest};
 use outrider_storage_client::{ClientRole, Limits};
 
-const INSIDE: &str = "OUTRIDER_TEST_NAMESPACE";
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Addresses in the namespace. 10.79.0.1 and fd79::1 stand for other machines; the rest are the
 /// host's own.
@@ -30,34 +29,6 @@ fn ip(args: &str) {
     let program = outrider_prerequisites::program("ip").expect("found before");
     let status = Command::new(program).args(args.split(' ')).status().expect("iproute2");
     assert!(status.success(), "ip {args}");
-}
-
-/// Runs the given test again in a namespace. Returns `true` inside the namespace.
-fn in_namespace(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        ip("link set lo up");
-        for address in ADDRESSES {
-            let nodad = if address.contains(':') { " nodad" } else { "" };
-            ip(&format!("addr add {address} dev lo{nodad}"));
-        }
-        return true;
-    }
-    if !outrider_prerequisites::have(&["ip", "unshare"]) {
-        return false;
-    }
-    let permitted = Command::new("unshare").args(["-rn", "true"]).output();
-    if !permitted.is_ok_and(|o| o.status.success()) {
-        outrider_prerequisites::unsupported("the right to make network namespaces");
-        return false;
-    }
-    let status = Command::new("unshare")
-        .args(["-rn"])
-        .arg(std::env::current_exe().expect("a test has a path"))
-        .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, "1")
-        .status();
-    assert!(status.expect("unshare runs").success(), "the test failed in its namespace");
-    false
 }
 
 fn network(text: &str) -> Network {
@@ -115,10 +86,12 @@ async fn knock(transport: &QuicTransport, at: &[&str]) -> (IpAddr, usize) {
 
 #[tokio::test]
 async fn connections_leave_from_the_preferred_network_and_never_through_a_forbidden_one() {
-    if !in_namespace(
-        "connections_leave_from_the_preferred_network_and_never_through_a_forbidden_one",
-    ) {
+    if !outrider_prerequisites::in_network_namespace() {
         return;
+    }
+    for address in ADDRESSES {
+        let nodad = if address.contains(':') { " nodad" } else { "" };
+        ip(&format!("addr add {address} dev lo{nodad}"));
     }
     let dir = tempfile::tempdir().expect("a folder");
     let identity = Arc::new(identity(dir.path()));

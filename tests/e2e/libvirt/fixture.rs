@@ -38,8 +38,12 @@ impl LibvirtFabric {
         Self::start_on(plan, hosts, settings, || None).await
     }
 
-    /// Two hosts whose agents have network namespaces of their own.
+    /// Two hosts whose agents have network namespaces of their own. `None` if the test is to
+    /// return: see [`outrider_prerequisites::in_network_namespace`].
     pub(crate) async fn start_apart() -> Option<Self> {
+        if !Daemon::is_possible() || !outrider_prerequisites::in_network_namespace() {
+            return None;
+        }
         Self::start_on(Plan::default(), 2, "", || Some(Network::new(&HOSTS).expect("a network")))
             .await
     }

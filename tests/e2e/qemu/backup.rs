@@ -18,18 +18,11 @@ use serde_json::json;
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
 const SLOW: &str = "max_read_rate = \"4 MiB\"";
 
-/// Starts a fabric, or skips the test if QEMU is missing. `apart` puts hosts into network
-/// namespaces, if that is permitted.
+/// Starts a fabric, or skips the test if QEMU is missing.
 macro_rules! fabric {
-    (apart $more:expr) => {
-        fabric!(start_apart, $more)
-    };
     ($more:expr) => {
-        fabric!(start, $more)
-    };
-    ($start:ident, $more:expr) => {
         match Installation::for_test() {
-            Some(installation) => QemuFabric::$start(Plan::default(), &installation, $more).await,
+            Some(installation) => QemuFabric::start(Plan::default(), &installation, $more).await,
             None => return,
         }
     };
@@ -93,7 +86,7 @@ async fn full_and_incrementals_of_real_vms_restore_exactly_and_boot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_migration_in_a_backup_is_one_job_on_two_hosts() {
-    let mut fabric = fabric!(apart SLOW);
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("traveller", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("traveller").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
@@ -161,7 +154,7 @@ async fn a_migration_that_fails_in_a_backup_leaves_the_job_where_the_vm_is() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_dies_in_a_backup_costs_no_point_and_no_byte() {
-    let mut fabric = fabric!(apart SLOW);
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("survivor", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("survivor").expect("it runs").guest;
     guest.write(1, 8 * MIB).await.expect("it writes");

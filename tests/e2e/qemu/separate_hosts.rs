@@ -1,18 +1,16 @@
 //! Migration and failure tests with separate hosts. Each host is in its own network namespace with
 //! its own address, and a switch connects them. So a host can be disconnected while its VM and its
-//! agent continue to run. If namespaces are not permitted, the other tests run on loopback and
-//! print a message.
+//! agent continue to run.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeSet;
 
 use outrider_proto::rpc::BackupKind;
-use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
 use outrider_qemulab::migrate::AbandonedTarget;
+use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
 use outrider_tests::qemu::QemuFabric;
-use outrider_tests::{Plan, eventually};
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
 const SLOW: &str = "max_read_rate = \"4 MiB\"";
@@ -44,8 +42,7 @@ async fn assert_has_everything(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_the_job_nor_commits()
 {
-    let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("traveller", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("traveller").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
@@ -54,19 +51,14 @@ async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_th
 
     let job = fabric.in_the_middle("traveller", BackupKind::Full).await;
     let moved = fabric.cluster.migrate("traveller", "beta").await.expect("it moves");
-    let apart = fabric.cluster.network().is_some();
-    if let Some(network) = fabric.cluster.network() {
-        // Immediately, so that the last messages of the source's agent are lost.
-        network.cut("alpha", true).expect("cut");
-    }
+    // Immediately, so that the last messages of the source's agent are lost.
+    fabric.cluster.network().expect("a network").cut("alpha", true).expect("cut");
     let job = fabric.operator.done(&job.job_id).await;
     let hosts: BTreeSet<&str> = job.attempts.iter().map(|a| a.host.as_str()).collect();
     assert_eq!(hosts, BTreeSet::from(["alpha", "beta"]), "one job, two hosts: {job:?}");
     assert_eq!(fabric.operator.points("traveller").await.len(), 1, "one job, one point");
-    println!("moved in {:?}, cut off: {apart}; {:?}", moved.took, job.stats);
-    if let Some(network) = fabric.cluster.network() {
-        network.cut("alpha", false).expect("joined");
-    }
+    println!("moved in {:?}; {:?}", moved.took, job.stats);
+    fabric.cluster.network().expect("a network").cut("alpha", false).expect("joined");
     host_is(&fabric, "alpha", "up").await;
     assert_has_everything(&mut fabric, &job.point_id, "traveller", "alpha", before).await;
     assert_eq!(fabric.operator.points("traveller").await.len(), 1, "nobody else committed");
@@ -75,31 +67,24 @@ async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_th
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_is_cut_off_in_a_backup_and_joined_again_finishes_it() {
-    let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("islander", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("islander").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
     let before = guest.last_committed();
     let job = fabric.in_the_middle("islander", BackupKind::Full).await;
-    if let Some(network) = fabric.cluster.network() {
-        network.cut("alpha", true).expect("cut");
-    }
-    if fabric.cluster.network().is_some() {
-        eventually("its lease ends, and nobody has a point", async || {
-            let now = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
-            let over = now.attempts.iter().any(|a| a.ended_unix_ms != 0);
-            if over && now.ended_unix_ms == 0 { Ok(()) } else { Err(format!("{now:?}")) }
-        })
-        .await;
-        assert!(fabric.operator.points("islander").await.is_empty());
-        // The guest is not affected.
-        let guest = &mut fabric.cluster.vm("islander").expect("it runs").guest;
-        guest.write(2, MIB).await.expect("it writes");
-    }
-    if let Some(network) = fabric.cluster.network() {
-        network.cut("alpha", false).expect("joined");
-    }
+    fabric.cluster.network().expect("a network").cut("alpha", true).expect("cut");
+    eventually("its lease ends, and nobody has a point", async || {
+        let now = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
+        let over = now.attempts.iter().any(|a| a.ended_unix_ms != 0);
+        if over && now.ended_unix_ms == 0 { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+    assert!(fabric.operator.points("islander").await.is_empty());
+    // The guest is not affected.
+    let guest = &mut fabric.cluster.vm("islander").expect("it runs").guest;
+    guest.write(2, MIB).await.expect("it writes");
+    fabric.cluster.network().expect("a network").cut("alpha", false).expect("joined");
     let job = fabric.operator.done(&job.job_id).await;
     assert_has_everything(&mut fabric, &job.point_id, "islander", "beta", before).await;
     fabric.assert_clean("islander").await;
@@ -153,12 +138,7 @@ async fn assert_all_is_well(fabric: &mut QemuFabric, vm: &str, job: &str, before
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_the_point() {
-    let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
-    if fabric.cluster.network().is_none() {
-        // `start_apart` has reported the skip.
-        return;
-    }
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("castaway", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("castaway").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
@@ -187,12 +167,7 @@ async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_whose_last_bytes_were_lost_in_a_migration_in_a_backup_continues_at_the_source() {
-    let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
-    if fabric.cluster.network().is_none() {
-        // `start_apart` has reported the skip.
-        return;
-    }
+    let Some(mut fabric) = QemuFabric::start_apart(SLOW).await else { return };
     fabric.vm("limbo", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("limbo").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");

@@ -4,9 +4,13 @@
 //! each skip is written past that capture, and appended to the file that `OUTRIDER_SKIP_LOG` names,
 //! which `tests/run` sums up at its end. With `OUTRIDER_CI` set, a skip fails the test.
 
+mod namespace;
+
 use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
+
+pub use namespace::in_network_namespace;
 
 /// What a machine for CI may lack, each with its reason.
 const ALLOWED_IN_CI: &[&str] = &[

@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::error::{Error, run};
 use crate::watchdog::Watchdog;
+
+/// This process's link to the switch.
+const UPLINK: &str = "uplink";
 
 /// A network namespace.
 #[derive(Debug)]
@@ -58,28 +60,24 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network with these hosts.
+    /// Creates a network with these hosts. Its addresses are fixed, so the caller needs
+    /// [`outrider_prerequisites::in_network_namespace`].
     ///
     /// # Errors
     /// If namespaces are not permitted here, or `ip` or a similar tool is missing.
     pub fn new(hosts: &[&str]) -> Result<Self, Error> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let number = MADE.fetch_add(1, Ordering::Relaxed);
-        let process = std::process::id();
         // 198.18.0.0/15 is reserved for network tests.
-        let subnet = u8::try_from((process + number) % 250).unwrap_or(0);
-        let address = |host: u8| IpAddr::V4(Ipv4Addr::new(198, 18, subnet, host));
+        let address = |host: u8| IpAddr::V4(Ipv4Addr::new(198, 18, 0, host));
         let switch = Namespace::new()?;
         switch.ip("link add switch type bridge")?;
         switch.ip("link set switch up")?;
         let outside = address(1);
-        let link = format!("or{process:x}x{number:x}");
         run(Command::new("ip")
-            .args(["link", "add", &link, "type", "veth", "peer", "name", "out"])
+            .args(["link", "add", UPLINK, "type", "veth", "peer", "name", "out"])
             .args(["netns", &switch.watchdog.id().to_string()]))?;
         switch.ip("link set out master switch up")?;
-        run(Command::new("ip").args(["address", "add", &format!("{outside}/24"), "dev", &link]))?;
-        run(Command::new("ip").args(["link", "set", &link, "up"]))?;
+        run(Command::new("ip").args(["address", "add", &format!("{outside}/24"), "dev", UPLINK]))?;
+        run(Command::new("ip").args(["link", "set", UPLINK, "up"]))?;
         let mut joined = BTreeMap::new();
         for (place, host) in (2..).zip(hosts) {
             let space = Namespace::new()?;
@@ -155,14 +153,10 @@ mod tests {
 
     #[test]
     fn hosts_reach_each_other_until_one_is_cut_off_and_nothing_stays() {
-        let network = match Network::new(&["a", "b"]) {
-            Ok(network) => network,
-            Err(reason) => {
-                return outrider_prerequisites::unsupported(format!(
-                    "network namespaces ({reason})"
-                ));
-            }
-        };
+        if !outrider_prerequisites::in_network_namespace() {
+            return;
+        }
+        let network = Network::new(&["a", "b"]).expect("a network");
         let b = network.address("b").expect("a host");
         assert!(reaches(&network, "a", b) && reaches(&network, "b", network.outside));
         network.cut("b", true).expect("cut");
@@ -174,12 +168,11 @@ mod tests {
         network.part(&["a", "b"], false).expect("joined");
         assert!(reaches(&network, "a", b));
         let links = || run(Command::new("ip").args(["-brief", "link"])).expect("listed");
-        let ours = format!("or{:x}x", std::process::id());
-        assert!(links().contains(&ours));
+        assert!(links().contains(UPLINK));
         drop(network);
         // The kernel removes a namespace shortly after its last process has exited.
         let began = std::time::Instant::now();
-        while links().contains(&ours) {
+        while links().contains(UPLINK) {
             assert!(began.elapsed().as_secs() < 30, "{}", links());
             std::thread::yield_now();
         }

@@ -3,34 +3,20 @@
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use outrider_prerequisites::{have, program, unsupported};
+use outrider_prerequisites::{have, in_network_namespace, program, unsupported};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 
 pub(super) const PASSWORD: &str = "Pässword-of-2-tests";
-const INSIDE: &str = "OUTRIDER_TEST_IN_NAMESPACE";
 
 /// Runs the calling test again in a network namespace, because LDAP has fixed ports. Returns
 /// `true` there.
 pub(super) fn in_namespace() -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        run(Command::new(program("ip").expect("installed")).args(["link", "set", "lo", "up"]));
-        return true;
-    }
-    if !have(&["samba", "samba-tool", "ip", "unshare", "curl"]) {
-        return false;
-    }
-    let permitted = Command::new("unshare").args(["--net", "true"]).output();
-    if !permitted.is_ok_and(|it| it.status.success()) {
+    if !rustix::process::geteuid().is_root() {
         unsupported("root's rights, for a domain controller in a network namespace");
         return false;
     }
-    run(Command::new("unshare")
-        .arg("--net")
-        .arg(std::env::current_exe().expect("a path"))
-        .args(["--include-ignored", "--exact", std::thread::current().name().expect("a test")])
-        .env(INSIDE, "1"));
-    false
+    have(&["samba", "samba-tool", "curl"]) && in_network_namespace()
 }
 
 pub(super) struct DomainController {
