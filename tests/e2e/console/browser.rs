@@ -145,7 +145,15 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     message(&calls, "This is a test").await;
     picture(&browser, "notifications");
     is_open_to_all(&browser, "notifications");
+
+    // While answers break off, the console says so. A page that could not load then comes by itself.
+    let broken = "new Response(new ReadableStream({ pull: (body) => body.error() }))";
+    browser.script(&format!("realFetch = fetch; fetch = async () => {broken}")).expect("a page");
+    browser.press("Send a test message").await;
+    browser.shows("may have carried out the request").await;
     browser.visit(&format!("restore/{}", fabric.seen(VM).await.id));
+    browser.shows("Check the connection").await;
+    browser.script("fetch = realFetch").expect("a page");
     browser.click("//input[@value='replace']").await;
     let plan = browser.shows("Will be deleted").await;
     assert!(plan.contains(&*fabric.seen(VM).await.disks[0].chain[0].to_string_lossy()), "{plan}");

@@ -1,5 +1,8 @@
 // Calls to the coordinator, and its events. The API is documented in docs/reference/api.md.
 
+import { t } from "./texts.js";
+import "./texts/common.js";
+
 let csrfToken = "";
 let reading = {};
 
@@ -42,17 +45,28 @@ export async function ask(method, path, body) {
   const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": csrfToken };
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
   let answer;
+  let json;
   try {
     answer = await fetch(`/api/v1${path}`, { method, headers, body: content, cache: "no-store" });
+    // An answer that breaks off is no answer.
+    json = parse(await answer.text());
   } catch {
-    throw new Failure(0, { message: "unreachable" });
+    throw new Failure(0, { message: t(method === "GET" ? "noAnswer" : "outcomeUnknown") });
   }
   const since = answer.headers.get("x-outrider-stale-since");
   if (method === "GET") watchers.stale(since ? Number(since) : null);
-  const json = await answer.json().catch(() => ({}));
   if (answer.ok) return json;
   if (answer.status === 401 && path !== "/session") watchers.loggedOut();
   throw new Failure(answer.status, json.error ?? { message: `${answer.status} ${answer.statusText}` });
+}
+
+/** Some answers are empty, and the errors of a proxy are not JSON. */
+function parse(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return {};
+  }
 }
 
 /** The query of these values, without empty ones. @returns {"" | `?${string}`} */

@@ -79,7 +79,7 @@ async function go(filtering = false) {
   due = null;
   const { route, parameters, query } = currentRoute();
   const moved = current?.hash !== location.hash && !filtering;
-  current = { hash: location.hash, route, parameters, query, data: null };
+  current = { hash: location.hash, route, parameters, query, data: null, failed: false };
   for (const link of document.querySelectorAll("nav a")) {
     const open = link.getAttribute("data-path") === route.path.split("/")[0];
     if (open) link.setAttribute("aria-current", "page");
@@ -95,7 +95,7 @@ async function go(filtering = false) {
   await load(!filtering);
 }
 
-async function load(anew = false) {
+async function load(anew = current.failed) {
   const shown = current;
   loadedAt = Date.now();
   let content;
@@ -104,11 +104,14 @@ async function load(anew = false) {
     shown.data = await shown.page.load(shown.parameters, shown.query);
     if (shown !== current) return;
     content = shown.page.render(shown.data, shown.parameters, shown.query);
+    shown.failed = false;
   } catch (error) {
     if (shown !== current || error.status === 401) return;
+    if (error.status === 0) again();
     // A page that was shown stays: old data with a notice is worth more than a notice alone.
     if (shown.data && !anew) return;
-    content = [h("h1", null, t(shown.route.title)), failure(error), h("p", null, h("button", { type: "button", onclick: () => load(true) }, t("tryAgain")))];
+    shown.failed = true;
+    content = [h("h1", null, t(shown.route.title)), failure(error), h("p", null, h("button", { type: "button", onclick: () => go() }, t("tryAgain")))];
   }
   draw(content, anew);
 }
@@ -153,14 +156,14 @@ function redraw() {
 }
 
 async function countAlarms() {
-  const { alarms } = await ask("GET", "/alarms").catch(() => ({ alarms: [] }));
-  showCount("alarms", alarms.filter((alarm) => !alarm.acknowledged).length, t("alarms"));
+  const found = await ask("GET", "/alarms").catch(() => null);
+  if (found) showCount("alarms", found.alarms.filter((alarm) => !alarm.acknowledged).length, t("alarms"));
 }
 
 /** Failed runs that this person has not looked at. */
 async function countFailures() {
-  const { failures } = await ask("GET", "/failures").catch(() => ({ failures: 0 }));
-  showCount("jobs", failures, t("newFailures"));
+  const found = await ask("GET", "/failures").catch(() => null);
+  if (found) showCount("jobs", found.failures, t("newFailures"));
 }
 
 function showCount(name, count, title) {

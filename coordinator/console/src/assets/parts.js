@@ -234,7 +234,7 @@ export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: e
 
 /** A call that failed. */
 export function failure(error) {
-  const what = error.message === "unreachable" ? t("unreachable") : error.message;
+  const what = error.message;
   return h("div", { role: "alert" }, problem({ level: "bad", what, next: error.hint, actions: remedies(`${what} ${error.hint}`), open: true }));
 }
 

@@ -25,6 +25,12 @@ addTexts({
   skip: ["Skip to the content", "Zum Inhalt springen", "跳到正文"],
   logOut: ["Log out", "Abmelden", "退出登录"],
   loading: ["Loading", "Wird geladen", "正在加载"],
+  noAnswer: ["This coordinator did not answer. Check the connection, and try again.", "Dieser Koordinator hat nicht geantwortet. Prüfen Sie die Verbindung und versuchen Sie es erneut.", "此协调器没有响应。请检查连接后重试。"],
+  outcomeUnknown: [
+    "This coordinator did not answer, but it may have carried out the request. Check that before you repeat it.",
+    "Dieser Koordinator hat nicht geantwortet, die Anfrage aber vielleicht ausgeführt. Prüfen Sie das, bevor Sie sie wiederholen.",
+    "此协调器没有响应，但可能已执行该请求。请先确认，再重试。",
+  ],
   unreachable: ["This coordinator does not answer. The page shows what it knew last, and tries again.", "Dieser Koordinator antwortet nicht. Die Seite zeigt den letzten bekannten Stand und versucht es weiter.", "此协调器没有响应。页面显示最后已知的状态，并会继续重试。"],
   stale: ["No coordinator leads right now. This is what was known {time}; changes are not possible.", "Zurzeit führt kein Koordinator. Das ist der Stand von {time}; Änderungen sind nicht möglich.", "目前没有协调器担任领导者。这里显示的是{time}的状态，无法进行更改。"],
   now: ["now", "jetzt", "刚刚"],
