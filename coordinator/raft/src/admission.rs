@@ -24,6 +24,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::{BasicNode, RaftMetrics, Vote};
 use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::blocking;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -472,7 +473,7 @@ fn is_outdated(vote: &Vote<u64>, heard: &HardState) -> bool {
 
 /// Runs work on small files without blocking the runtime's threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("writing a file does not panic")
+    blocking::spawn(work).await.expect("writing a file does not panic")
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::identity::Identity;
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +80,7 @@ async fn alone(member: &Member, address: Option<&String>) -> Result<(), StartErr
 async fn remember(member: &Member) {
     member.admission().memory().note(&member.raft().metrics().borrow());
     let member = member.clone();
-    let saved = tokio::task::spawn_blocking(move || member.admission().save_memory()).await;
+    let saved = blocking::spawn(move || member.admission().save_memory()).await;
     if let Ok(Err(error)) = saved {
         tracing::warn!(%error, "cannot keep what other coordinators acknowledged");
     }

@@ -13,6 +13,7 @@ use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError, Vote,
 };
+use outrider_process::runtime::blocking;
 use tokio::sync::{oneshot, watch};
 
 use crate::latency::LatencyMeter;
@@ -200,7 +201,7 @@ impl RaftLogReader<Types> for LogStore {
     ) -> Result<Vec<Entry>, StorageError> {
         let found = self.index().find(range);
         // A hung disk must not block the threads that report it.
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::spawn(move || {
             found.iter().map(|found| found.read().map_err(failed(ErrorVerb::Read))).collect()
         });
         read.await.map_err(|error| failed(ErrorVerb::Read)(error.into()))?

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use outrider_process::config::ByteSize;
 use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::blocking;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -138,7 +139,7 @@ impl DiskReserve {
         loop {
             let space = self.clone();
             // A file system that hangs must not block the runtime.
-            let _ = tokio::task::spawn_blocking(move || space.measure()).await;
+            let _ = blocking::spawn(move || space.measure()).await;
             let alarm = self.alarm();
             if let Some((what, next)) = alarm.as_ref().filter(|_| !reported) {
                 tracing::warn!("{what}; {next}");

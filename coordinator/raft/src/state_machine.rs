@@ -6,6 +6,7 @@ use openraft::{
     AnyError, BasicNode, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageIOError,
     StoredMembership,
 };
+use outrider_process::runtime::blocking;
 use outrider_state::Outcome;
 use tokio::fs::File;
 
@@ -35,7 +36,7 @@ impl StateMachine {
         work: impl FnOnce(&Snapshots) -> Result<T, E> + Send + 'static,
     ) -> Result<T, StorageError> {
         let snapshots = self.snapshots.clone();
-        let done = tokio::task::spawn_blocking(move || work(&snapshots)).await;
+        let done = blocking::spawn(move || work(&snapshots)).await;
         if !matches!(done, Ok(Ok(_))) {
             self.snapshots.note_failure();
         }

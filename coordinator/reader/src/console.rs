@@ -18,6 +18,7 @@ use outrider_files::names::Pattern;
 use outrider_files::versions::{self, VersionError};
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{FilesError, VolumeSelector, Volumes, changes, transfer};
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc::FileChanges;
 use outrider_repository::{OpenPoint, read_stream};
 use tokio::io::AsyncReadExt;
@@ -109,7 +110,7 @@ async fn send_stream(point: &OpenPoint, mut out: Box<dyn Download>) -> Result<()
     let (mut sender, mut receiver) = tokio::io::duplex(BUFFER);
     let mut head = Some((stream.file_name.clone(), stream.size));
     let runtime = tokio::runtime::Handle::current();
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = blocking::spawn(move || {
         let mut part = vec![0; BUFFER];
         while let length @ 1.. = runtime.block_on(receiver.read(&mut part))? {
             // Until then, a stream that cannot be read is refused with its reason.
@@ -139,7 +140,7 @@ async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {
     });
     let (deadline, (result, received)) =
         (Instant::now() + COMPARISON_TIMEOUT, tokio::sync::oneshot::channel());
-    tokio::task::spawn_blocking(move || {
+    blocking::spawn(move || {
         let [before, after] = disks.map(Volumes::open);
         let changes = changes::compare(&before, &after, &is_unchanged, &|| {
             Instant::now() < deadline && !result.is_closed()

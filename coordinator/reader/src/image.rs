@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskFormat, DiskKind, RawDisk, ReadDisk, open_disk};
+use outrider_process::runtime::blocking;
 use outrider_process::secret::Secret;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{
@@ -190,7 +191,7 @@ impl ImagePoint {
             return self.pages.get(&id).cloned().ok_or(BackendError::Missing { id });
         };
         let (disk, sealer, path) = (self.disk.clone(), self.sealer.clone(), self.path.clone());
-        let sealed = tokio::task::spawn_blocking(move || match read_chunk(&*disk, number)? {
+        let sealed = blocking::spawn(move || match read_chunk(&*disk, number)? {
             chunk if sealer.chunk_id(&chunk) == id => {
                 Ok(sealer.seal(Kind::Data, id, &[], &chunk)?)
             }

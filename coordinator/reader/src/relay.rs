@@ -7,6 +7,7 @@ use outrider_console::guest_files::PointAccess;
 use outrider_coordinator::frontend::{RelayError, RelayReads};
 use outrider_disk::{ByteRange, DiskError};
 use outrider_files::{GuestSource, ReadError};
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc::{DiskRange, RelayReply, RelayRequest, RelayedDisk};
 use outrider_repository::{BackendError, OpenPoint, PointError};
 
@@ -45,7 +46,7 @@ async fn answer_all(
     while let Ok(Some((request, answer))) = tokio::time::timeout(IDLE_TIMEOUT, reads.recv()).await {
         if !answer.is_closed() {
             let disks = Arc::clone(&disks);
-            let reply = tokio::task::spawn_blocking(move || read(&disks, &request)).await;
+            let reply = blocking::spawn(move || read(&disks, &request)).await;
             let _ = answer.send(reply.unwrap_or_else(|error| Err(unreadable(&error))));
         }
     }

@@ -1,6 +1,7 @@
 //! Opens the volumes of a recovery point.
 
 use outrider_files::Volumes;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::PointId;
 use outrider_repository::{OpenPoint, PointError};
 
@@ -31,8 +32,7 @@ pub async fn with_volumes<T: Send + 'static>(
             return Err(error);
         }
     };
-    let (result, point) =
-        tokio::task::spawn_blocking(move || work(Volumes::open(disks), point)).await?;
+    let (result, point) = blocking::spawn(move || work(Volumes::open(disks), point)).await?;
     point.close().await;
     Ok(result)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Algorithm, Argon2, Params, Version};
+use outrider_process::runtime::blocking;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -63,7 +64,7 @@ async fn work<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> R
     let busy = |_| Status::unavailable("too many users log in right now; try again in a moment");
     let _permit =
         tokio::time::timeout(QUEUE_TIMEOUT, HASH_PERMITS.acquire()).await.map_err(busy)?;
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = blocking::spawn(work).await;
     done.map_err(|error| Status::internal(format!("a password was not looked at: {error}")))
 }
 

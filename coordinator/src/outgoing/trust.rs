@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use outrider_process::net::http;
+use outrider_process::runtime::blocking;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
@@ -57,7 +58,7 @@ impl<'p> Trust<'p> {
                 proxy_host.map(|host| verifier(None, true).map(|system| Box::new((host, system))));
             Ok(Verifier { proxy: proxy.transpose()?, ..verifier(file, system)? })
         };
-        let verifier = tokio::task::spawn_blocking(load).await??;
+        let verifier = blocking::spawn(load).await??;
         let mut config = http::trusting(RootCertStore::empty());
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         Ok(config)

@@ -3,6 +3,7 @@
 
 use outrider_hypervisor::{HostInventory, HypervisorError, RetryHint, VmSummary};
 use outrider_process::doctor::{Finding, Verdict};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::windows_names::ClusterName;
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError};
@@ -157,7 +158,7 @@ impl HyperV {
 
     async fn open_definition(&self, vm: VmGuid) -> Result<(), HypervisorError> {
         let (files, definition) = (self.files.clone(), self.files_of_vm(vm).await?);
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = blocking::spawn(move || {
             definition
                 .iter()
                 .filter(|file| file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx")))

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BackendError, GuardianStore, HypervisorError, RetryHint};
+use outrider_process::runtime::blocking;
 use outrider_proto::manifest::Guardian;
 use outrider_wmi::files::CertificateAction;
 
@@ -60,7 +61,7 @@ impl HyperV {
     ) -> Result<Option<Vec<u8>>, GuardianError> {
         let thumbprints = [guardian.signing.clone(), guardian.encryption.clone()];
         let (files, request) = (self.files.clone(), action.clone());
-        let call = tokio::task::spawn_blocking(move || files.certificates(&thumbprints, &request));
+        let call = blocking::spawn(move || files.certificates(&thumbprints, &request));
         let result = match tokio::time::timeout(TIMEOUT, call).await {
             Ok(joined) => joined.unwrap_or_else(|e| Err(io::Error::other(e))),
             Err(elapsed) => Err(elapsed.into()),

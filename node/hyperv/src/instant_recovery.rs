@@ -12,6 +12,7 @@ mod initiator;
 
 use self::initiator::Initiator;
 use outrider_export::hydration::HydrationSource;
+use outrider_process::runtime::blocking;
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -396,13 +397,13 @@ async fn write(folder: &Path, record: &ExportRecord) -> Result<(), HypervisorErr
         let text = serde_json::to_vec_pretty(&record).map_err(export_error)?;
         outrider_process::io::fs::write_atomic(&path, &text).map_err(export_error)
     };
-    tokio::task::spawn_blocking(write).await.map_err(export_error)?
+    blocking::spawn(write).await.map_err(export_error)?
 }
 
 fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
 ) -> impl Future<Output = Result<T, HypervisorError>> {
-    let task = tokio::task::spawn_blocking(work);
+    let task = blocking::spawn(work);
     async { task.await.map_err(export_error)?.map_err(export_error) }
 }
 

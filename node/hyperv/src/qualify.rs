@@ -20,6 +20,7 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HostInventory, InstantRecovery, PlannedVms, RestoreTarget};
 use outrider_process::doctor::{self, Finding};
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_wmi::files::HostFiles;
@@ -205,7 +206,7 @@ fn is_test_vm(name: &str) -> bool {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Answer<T> + Send + 'static,
 ) -> Answer<T> {
-    tokio::task::spawn_blocking(work).await.map_err(Failure::error)?
+    blocking::spawn(work).await.map_err(Failure::error)?
 }
 
 fn remove_folder(folder: &Path) -> Answer {

@@ -34,6 +34,7 @@ use outrider_hypervisor::config::QemuConfig;
 use outrider_hypervisor::{
     BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms, StandbyHost,
 };
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::{FabricId, VmGuid};
 use outrider_qemu::BitmapNames;
@@ -167,7 +168,7 @@ fn restore_roots(config: &QemuConfig) -> Vec<PathBuf> {
 
 /// Runs file operations on another thread, because a volume may not answer.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
+    match blocking::spawn(work).await {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down.

@@ -20,6 +20,7 @@ use outrider_hypervisor::{
     HostInventory, HypervisorError, Inventory, InventoryEvent, ReplicaRole, VmOperation, VmState,
     VmSummary,
 };
+use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::rpc::BlockDevice;
@@ -171,7 +172,7 @@ impl Machine {
         + 'static,
     ) -> Result<T, HypervisorError> {
         let set = self.set(vm)?.clone();
-        let work = tokio::task::spawn_blocking(move || {
+        let work = blocking::spawn(move || {
             let mut open = set.open.lock();
             if !set.is_here() {
                 *open = None;
@@ -209,11 +210,10 @@ impl HostInventory for Machine {
             let (mut known, mut listed) = (None, Instant::now());
             while tokio::time::timeout(OWNER_INTERVAL, events.closed()).await.is_err() {
                 let sets = sets.clone();
-                let here = tokio::task::spawn_blocking(move || {
-                    Vec::from_iter(sets.iter().map(|it| it.is_here()))
-                })
-                .await
-                .ok();
+                let here =
+                    blocking::spawn(move || Vec::from_iter(sets.iter().map(|it| it.is_here())))
+                        .await
+                        .ok();
                 if here != known || listed.elapsed() >= interval {
                     (known, listed) = (here, Instant::now());
                     let _ = events.try_send(InventoryEvent::EventsLost);

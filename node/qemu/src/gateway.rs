@@ -20,6 +20,7 @@ use outrider_export::nbd::NbdClient;
 use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_files::PointDisk;
 use outrider_process::io::fs::{self, DirLock};
+use outrider_process::runtime::blocking;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 
@@ -129,11 +130,10 @@ async fn serve(image: &Path) -> io::Result<OverlayServer> {
     let mut process: Option<Child> = None;
     loop {
         let path = socket.clone();
-        let error =
-            match tokio::task::spawn_blocking(move || NbdClient::connect(&path, "", None)).await? {
-                Ok(client) => return Ok(OverlayServer { socket, process, _client: client }),
-                Err(error) => error,
-            };
+        let error = match blocking::spawn(move || NbdClient::connect(&path, "", None)).await? {
+            Ok(client) => return Ok(OverlayServer { socket, process, _client: client }),
+            Err(error) => error,
+        };
         let late = Instant::now() >= until;
         let Some(started) = &mut process else {
             process = Some(spawn(image, &socket, &log)?);

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use futures::FutureExt;
 use outrider_hypervisor::Checkpoint;
 use outrider_hypervisor::pre_copy::{LiveRanges, PreCopyRound};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{ChunkId, DiskId};
 
 use super::capture::earlier_trees;
@@ -28,7 +29,7 @@ pub(super) async fn run(
     let mut trees = PreCopiedTrees::new();
     let error = loop {
         let round;
-        let next = tokio::task::spawn_blocking(move || (source.next_round(), source));
+        let next = blocking::spawn(move || (source.next_round(), source));
         (round, source) = next.await.map_err(|_| PoolError)?;
         let stored = match round {
             Ok(PreCopyRound::Done(checkpoint)) => return Ok(Some((checkpoint, trees))),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
-use tokio::task::JoinHandle;
 
 use super::{ENTRY_BATCH, GcError};
 use crate::error::StoreError;
@@ -21,7 +20,7 @@ type Entries = Vec<(ChunkId, Location)>;
 pub(super) struct IndexScan<'a> {
     store: &'a Arc<Store>,
     /// The next batch of each half, with the end of that half.
-    reads: VecDeque<(JoinHandle<Result<Entries, StoreError>>, ChunkId)>,
+    reads: VecDeque<(blocking::Task<Result<Entries, StoreError>>, ChunkId)>,
 }
 
 impl<'a> IndexScan<'a> {

@@ -13,6 +13,7 @@ use outrider_files::PointDisk;
 use outrider_node::pipeline::{DiskPlan, TreeRoot, WorkerPool};
 use outrider_node::restore::{RestoreReader, export_disk};
 use outrider_process::identity::Identity;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{
     CheckpointId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
@@ -252,7 +253,7 @@ impl RestoreBench {
         let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let source = Arc::new(opened.store.clone());
         let (sealer, manifest) = (self.sealer.clone(), of_one(disk.clone()));
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = blocking::spawn(move || {
             let began = Instant::now();
             let disks = outrider_files::disks(source, sealer, &manifest, CACHE_BYTES);
             let disk = disks.first().ok_or_else(|| CommandError::new("no disk to read"))?;

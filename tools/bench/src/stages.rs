@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_format::entry::Provenance;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{DomainId, FabricId, JobId, KeyEpoch, LayoutEpoch, PgId, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{self, DomainKeys, Key32, Sealer};
@@ -156,6 +157,6 @@ pub(super) async fn segment_write(
     store.append(batch).await?;
     store.sync().await?;
     let took = began.elapsed();
-    tokio::task::spawn_blocking(move || store.close()).await?;
+    blocking::spawn(move || store.close()).await?;
     Ok(took)
 }

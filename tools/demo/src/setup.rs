@@ -8,6 +8,7 @@ use outrider_disk::{DiskChain, ReadDisk};
 use outrider_harness::fabric::{CSV, FabricFiles};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
 use outrider_process::io::fs;
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 use tokio::task::JoinSet;
 
@@ -59,8 +60,7 @@ pub(super) async fn given_disks(
     files: Vec<PathBuf>,
     progress: Progress,
 ) -> Result<Vec<UserDisk>, CommandError> {
-    tokio::task::spawn_blocking(move || user_disks::check(&files, |line| progress.note(line)))
-        .await?
+    blocking::spawn(move || user_disks::check(&files, |line| progress.note(line))).await?
 }
 
 /// Refuses a folder without enough free space for the demo.
@@ -118,7 +118,7 @@ pub(super) async fn own_plan(
     vms: &[VmRecipe],
     progress: Progress,
 ) -> Result<Vec<VmPlan>, CommandError> {
-    let files = Arc::new(tokio::task::spawn_blocking(SourceFiles::of_this_machine).await?);
+    let files = Arc::new(blocking::spawn(SourceFiles::of_this_machine).await?);
     let mut making = JoinSet::new();
     let mut plans = Vec::new();
     for (name, recipes) in vms {
@@ -227,7 +227,7 @@ pub(super) async fn settle(
 
 /// Fails if a guest would see different content on the two disks.
 pub(super) async fn same_disk(a: PathBuf, b: PathBuf) -> Result<(), CommandError> {
-    tokio::task::spawn_blocking(move || {
+    blocking::spawn(move || {
         let (left, right) = (DiskChain::open(&a)?, DiskChain::open(&b)?);
         match outrider_disk::compare::first_difference(&left, &right)? {
             None => Ok(()),

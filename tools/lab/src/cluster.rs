@@ -113,17 +113,19 @@ impl Cluster {
     /// Changes the state, and then wakes the tasks that wait for a condition. Events are sent in
     /// the order of the changes.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
-        let result = {
-            let mut state = self.lock();
-            let result = change(&mut state);
-            for notice in std::mem::take(&mut state.outbox) {
-                // There may be no subscriber.
-                let _ = self.events.send(Arc::new(notice));
-            }
-            result
-        };
-        self.changed.send_modify(|n| *n += 1);
+        let mut state = self.lock();
+        let result = change(&mut state);
+        self.announce(state);
         result
+    }
+
+    fn announce(&self, mut state: MutexGuard<'_, State>) {
+        for notice in std::mem::take(&mut state.outbox) {
+            // There may be no subscriber.
+            let _ = self.events.send(Arc::new(notice));
+        }
+        drop(state);
+        self.changed.send_modify(|n| *n += 1);
     }
 
     /// Waits until `look` returns a value. It is called again after every change.
@@ -163,6 +165,8 @@ impl Cluster {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, LabError> {
+        // Boxed, so that tokio's task is compiled once for each type of result.
+        let work: Box<dyn FnOnce() -> R + Send> = Box::new(work);
         tokio::task::spawn_blocking(work).await.map_err(|_| LabError::Ending)
     }
 

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE, Engine};
 use outrider_process::io::fs;
+use outrider_process::runtime::blocking;
 use outrider_process::secret::Secret;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
@@ -143,7 +144,7 @@ pub async fn run(
         };
         disks.iter().map(unit).collect::<io::Result<_>>()
     };
-    let units = tokio::task::spawn_blocking(connect_all).await??;
+    let units = blocking::spawn(connect_all).await??;
     let server = serve(listener, IscsiTarget { id, secret, units, first_lun: 1, exclusive: false });
 
     let socket = dir.canonicalize()?.join(CONTROL_SOCKET);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use outrider_disk::ReadDisk;
 use outrider_files::PointDisk;
+use outrider_process::runtime::blocking;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -238,7 +239,7 @@ async fn transmit(
             let _permit = permit;
             let answered = {
                 let exports = exports.clone();
-                tokio::task::spawn_blocking(move || answer(&exports[chosen], asked)).await
+                blocking::spawn(move || answer(&exports[chosen], asked)).await
             };
             // After a panic in the reader, the client gets an error instead of silence.
             let bytes = answered.unwrap_or_else(|_| failed(asked, EIO, "the reader failed"));

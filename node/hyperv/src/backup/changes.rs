@@ -6,6 +6,7 @@ use std::path::Path;
 
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_hypervisor::{HypervisorError, RetryHint};
+use outrider_process::runtime::blocking;
 use outrider_wmi::{Object, Value};
 
 use crate::HyperV;
@@ -107,7 +108,7 @@ impl HyperV {
         tracking_id: &str,
     ) -> Option<RangeSet> {
         let (files, path, id) = (self.files.clone(), disk.to_owned(), tracking_id.to_owned());
-        let asked = tokio::task::spawn_blocking(move || files.changes(&path, &id, size)).await;
+        let asked = blocking::spawn(move || files.changes(&path, &id, size)).await;
         match asked.ok()? {
             Ok(found) => {
                 let ranges =

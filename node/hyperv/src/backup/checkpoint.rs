@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, CheckpointRequest, FrozenDisk, HypervisorError, RetryHint};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_wmi::Object;
 
@@ -249,7 +250,7 @@ pub(crate) fn checkpoint(settings: &Object) -> Option<Checkpoint> {
 /// When it is unknown whether a file exists: a volume that does not answer has not lost it.
 pub(crate) async fn files_of(settings: &Object) -> Result<Vec<PathBuf>, HypervisorError> {
     let settings = settings.clone();
-    let looked = tokio::task::spawn_blocking(move || files_that_exist(&settings)).await;
+    let looked = blocking::spawn(move || files_that_exist(&settings)).await;
     looked.unwrap_or_else(|e| {
         Err(HypervisorError::FileInaccessible { path: PathBuf::new(), reason: e.to_string() })
     })

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use outrider_hypervisor::facts::{DiskFileFormat, StorageVolume, VolumeAccess, allocated_bytes};
 use outrider_hypervisor::paths::{is_same, is_within};
 use outrider_hypervisor::{HypervisorError, VmDisk};
+use outrider_process::runtime::blocking;
 use outrider_proto::windows_names::WindowsPath;
 use outrider_wmi::Object;
 use parking_lot::Mutex;
@@ -102,7 +103,7 @@ impl Cluster {
             let place = csv.map_or(place, |c| c.folder.clone());
             let (file, size) = (disk.path.clone(), disk.size);
             let taken = move || allocated_bytes(Path::new(&file), size);
-            let taken = tokio::task::spawn_blocking(taken).await.unwrap_or(size);
+            let taken = blocking::spawn(taken).await.unwrap_or(size);
             match found.iter_mut().find(|v| is_same(&v.folder, &place)) {
                 Some(volume) => volume.disk_bytes = volume.disk_bytes.saturating_add(taken),
                 None => found.push(StorageVolume {
@@ -126,7 +127,7 @@ fn depth(path: &Path) -> usize {
 /// unavailable.
 async fn free_at(folder: PathBuf) -> Option<u64> {
     let ask = move || outrider_process::io::fs::free_space(existing(&folder)).ok();
-    tokio::task::spawn_blocking(ask).await.ok().flatten()
+    blocking::spawn(ask).await.ok().flatten()
 }
 
 /// The nearest folder that exists.

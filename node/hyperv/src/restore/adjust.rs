@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use outrider_hypervisor::{HypervisorError, NewVm, RestoredCheckpoint};
+use outrider_process::runtime::blocking;
 use outrider_wmi::{Object, Value};
 
 use super::planned::{PlannedVm, is_missing};
@@ -297,7 +298,7 @@ async fn absent<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
         paths.retain(|path| !Path::new(path).exists());
         paths
     };
-    tokio::task::spawn_blocking(look).await.unwrap_or_default()
+    blocking::spawn(look).await.unwrap_or_default()
 }
 
 /// Sets the VM's name and folders; reports folders that do not exist here.

@@ -6,6 +6,7 @@ use outrider_hypervisor::requirements::adapted;
 use outrider_hypervisor::{
     DiskFiles, HostInventory, HypervisorError, NewVm, StateKind, VmFiles, files_among,
 };
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::MissingResource;
 
@@ -73,7 +74,7 @@ impl HyperV {
             }
         }
         let files = files.to_vec();
-        let found = tokio::task::spawn_blocking(move || files_among(&files, &used));
+        let found = blocking::spawn(move || files_among(&files, &used));
         found.await.map_err(|error| unexpected(doing, error.to_string()))
     }
 

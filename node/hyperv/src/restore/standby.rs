@@ -11,6 +11,7 @@ use outrider_hypervisor::{
     DiskAccess, DiskAtRest, HostInventory, HypervisorError, NetworkMapping, NewDisk, NewVm,
     PowerState, StandbyHost, StartPlan, new_child,
 };
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::standby::is_standby_name;
 
@@ -149,12 +150,12 @@ impl StandbyHost for HyperV {
 
     async fn grant_access(&self, vm: VmGuid, folder: &Path) -> std::io::Result<()> {
         let (files, folder) = (self.files.clone(), folder.to_owned());
-        tokio::task::spawn_blocking(move || files.grant(vm.0, &folder)).await?
+        blocking::spawn(move || files.grant(vm.0, &folder)).await?
     }
 
     async fn revoke_access(&self, folder: &Path) -> std::io::Result<()> {
         let (files, folder) = (self.files.clone(), folder.to_owned());
-        tokio::task::spawn_blocking(move || files.reset_acl(&folder)).await?
+        blocking::spawn(move || files.reset_acl(&folder)).await?
     }
 
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HypervisorError, NewVm, TrialDepth};
+use outrider_process::runtime::blocking;
 
 use super::adjust::set_disks;
 use super::planned::PlannedVm;
@@ -94,6 +95,6 @@ async fn placeholders(new: &NewVm) -> Result<Vec<(String, PathBuf)>, HypervisorE
         let made = DiskWriter::create(&path, &empty).and_then(DiskWriter::close);
         made.map(|()| (slot, path)).map_err(|error| failed(error.to_string()))
     };
-    let all = tokio::task::spawn_blocking(|| disks.into_iter().enumerate().map(create).collect());
+    let all = blocking::spawn(|| disks.into_iter().enumerate().map(create).collect());
     all.await.map_err(|error| failed(error.to_string()))?
 }

@@ -9,6 +9,7 @@ use outrider_hypervisor::{
     BootCheck, BootReport, BootTest, DefinedVm, HypervisorError, NewDisk, NewVm, RestoreTarget,
     VmDisk, VmFiles, VmToReplace,
 };
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc::RestoreEffects;
@@ -65,8 +66,7 @@ impl RestoreTarget for Qemu {
     async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
         let (path, new, sockets) =
             (new.definition.clone(), new.clone(), self.fleet.folder().to_owned());
-        let effects =
-            tokio::task::spawn_blocking(move || requirements::effects(&new, &sockets)).await;
+        let effects = blocking::spawn(move || requirements::effects(&new, &sockets)).await;
         Ok(effects.map_err(|error| HypervisorError::FileInaccessible {
             path,
             reason: error.to_string(),

@@ -9,6 +9,7 @@ use outrider_disk::RangeSet;
 use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::history::ImageHistory;
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::CheckpointId;
 
 use crate::checkpoint::exports;
@@ -166,7 +167,7 @@ impl Checkpoints {
         let id = format!("outrider-{name}");
         machine.qmp.execute(commands::block_export_add(&id, &name, node, Some(metadata))).await?;
         let socket = exports::socket(machine);
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::spawn(move || {
             let mut nbd = NbdClient::connect(&socket, &name, Some(&context))?;
             let changed = extents(&mut nbd, wanted)?;
             nbd.disconnect()?;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use outrider_export::hydration::HydrationSource;
 use outrider_hypervisor::HypervisorError;
+use outrider_process::runtime::blocking;
 use outrider_proto::seal::is_zero;
 use serde::Deserialize;
 
@@ -138,7 +139,7 @@ impl ExportedImage {
         let check = async {
             let map = qemu_img(["map", "-U", "--output=json", &chain.file_name()]).await?;
             let map: Vec<MapExtent> = serde_json::from_slice(&map)?;
-            tokio::task::spawn_blocking(move || gaps_are_zero(&map, &*source)).await?
+            blocking::spawn(move || gaps_are_zero(&map, &*source)).await?
         };
         let is_complete = check.await.map_err(failed("check", &self.path))?;
         sync(&self.path).await?;

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use outrider_hypervisor::history::ImageFile;
+use outrider_process::runtime::blocking;
 
 use crate::definition::options::{address_of_json, file_of_json};
 use crate::inventory::machine::Machine;
@@ -76,7 +77,7 @@ pub fn modified_ns(path: &Path) -> u64 {
 pub(crate) async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    tokio::time::timeout(STAT_TIMEOUT, tokio::task::spawn_blocking(call)).await.ok()?.ok()
+    tokio::time::timeout(STAT_TIMEOUT, blocking::spawn(call)).await.ok()?.ok()
 }
 
 fn nanos(time: std::io::Result<SystemTime>) -> u64 {

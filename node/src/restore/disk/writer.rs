@@ -46,7 +46,7 @@ pub(super) fn start(
     if blocking::is_single_threaded() {
         tokio::spawn(writing)
     } else {
-        blocking::spawn(|| futures::executor::block_on(writing))
+        tokio::task::spawn_blocking(|| futures::executor::block_on(writing))
     }
 }
 

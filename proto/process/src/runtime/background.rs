@@ -5,14 +5,20 @@ use std::sync::OnceLock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
+use super::blocking::{Output, Task, Work};
+
 /// Like [`tokio::task::spawn_blocking`], at a lower priority. The threads are separate, because a
 /// thread cannot raise its priority again, and the processes that it starts inherit it.
-pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    Task::new(start, work)
+}
+
+fn start(work: Work) -> JoinHandle<Output> {
     static THREADS: OnceLock<Option<Runtime>> = OnceLock::new();
-    let start = || {
+    let build = || {
         Builder::new_current_thread().thread_name("background").on_thread_start(lower).build().ok()
     };
-    match THREADS.get_or_init(start) {
+    match THREADS.get_or_init(build) {
         Some(threads) => threads.spawn_blocking(work),
         None => tokio::task::spawn_blocking(work),
     }

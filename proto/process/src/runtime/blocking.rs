@@ -1,9 +1,13 @@
 //! Runs work that blocks: on other threads, or as tasks of a simulation, whose order of events must
 //! follow from its seed.
 
+use std::any::Any;
 use std::cell::Cell;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 thread_local! {
     static IS_SINGLE_THREADED: Cell<bool> = const { Cell::new(false) };
@@ -19,16 +23,41 @@ pub fn is_single_threaded() -> bool {
     IS_SINGLE_THREADED.get()
 }
 
-/// Replaces [`tokio::task::spawn_blocking`] in code that the simulator runs.
-pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    // Boxed, so that tokio's task is compiled once for each type of result.
-    start(Box::new(work))
+/// Replaces [`tokio::task::spawn_blocking`].
+pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    Task::new(start, work)
 }
 
-fn start<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
+fn start(work: Work) -> JoinHandle<Output> {
     if is_single_threaded() {
         tokio::spawn(async { work() })
     } else {
         tokio::task::spawn_blocking(work)
+    }
+}
+
+pub(super) type Output = Box<dyn Any + Send>;
+pub(super) type Work = Box<dyn FnOnce() -> Output + Send>;
+
+/// The result of work that has started, and that goes on if this is dropped. Tokio sees neither
+/// its type nor that of the work, so its task is compiled once instead of hundreds of times.
+#[derive(Debug)]
+pub struct Task<T>(JoinHandle<Output>, PhantomData<fn() -> T>);
+
+impl<T: Send + 'static> Task<T> {
+    pub(super) fn new(
+        start: fn(Work) -> JoinHandle<Output>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Self {
+        Self(start(Box::new(|| Box::new(work()))), PhantomData)
+    }
+}
+
+impl<T: 'static> Future for Task<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let polled = Pin::new(&mut self.0).poll(context);
+        polled.map_ok(|output| *output.downcast().expect("the type that the work returns"))
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use outrider_disk::{DiskError, export};
 use outrider_process::io::partial::PartialFile;
+use outrider_process::runtime::blocking;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -53,7 +54,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let stop = Arc::new(AtomicBool::new(false));
     let (asked, target) = (Arc::clone(&stop), partial.path());
-    let mut writing = tokio::task::spawn_blocking(move || {
+    let mut writing = blocking::spawn(move || {
         let bar = output::bar();
         let written = export::to_raw_with_progress(opened.disk(), &target, &mut |done, total| {
             bar.set_length(total);

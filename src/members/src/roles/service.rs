@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use outrider_install::{SERVICE_NAME, ServerRole};
+use outrider_process::runtime::blocking;
 use outrider_process::telemetry::event_log;
 use outrider_process::telemetry::host_events::{FAILED, Kind};
 use outrider_terminal::{CommandError, CommandResult};
@@ -76,8 +77,7 @@ define_windows_service!(entry, main);
 pub(crate) async fn dispatch(launch: Launch) -> CommandResult {
     let name = launch.name();
     let _ = START.set((launch, tokio::runtime::Handle::current()));
-    let served =
-        tokio::task::spawn_blocking(move || service_dispatcher::start(name, entry)).await?;
+    let served = blocking::spawn(move || service_dispatcher::start(name, entry)).await?;
     served.map_err(|error| match &error {
         windows_service::Error::Winapi(io) if io.raw_os_error() == Some(NOT_A_SERVICE) => {
             CommandError::usage("only the service manager can run this")

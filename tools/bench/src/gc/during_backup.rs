@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::facts::Facts;
 use futures::StreamExt;
 use outrider_process::identity::Identity;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
@@ -83,7 +84,7 @@ async fn back_up(
     let opened = tier.open(agent, sealer.domain(), Operations::BACKUP)?;
     let workers = std::thread::available_parallelism()?.get();
     let sealing = futures::stream::repeat(Arc::clone(sealer))
-        .map(|sealer| tokio::task::spawn_blocking(move || chunk(&sealer)));
+        .map(|sealer| blocking::spawn(move || chunk(&sealer)));
     let (mut records, mut ids, mut rate) = (sealing.buffered(2 * workers), Vec::new(), 0.0);
     for time in [WARM_UP, MEASURING_TIME] {
         let (began, earlier) = (Instant::now(), ids.len());

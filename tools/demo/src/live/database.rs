@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use outrider_harness::config::{table, text};
+use outrider_process::runtime::blocking;
 use outrider_terminal::CommandError;
 
 use super::guests;
@@ -99,7 +100,7 @@ async fn start_server(
     }
     let mut server = DatabaseServer(shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
     let mut output = server.0.stdout.take().expect("it is piped");
-    let ready = tokio::task::spawn_blocking(move || output.read_exact(&mut [0])).await?;
+    let ready = blocking::spawn(move || output.read_exact(&mut [0])).await?;
     ready.map(|()| server).map_err(|_| CommandError::new("it has exited"))
 }
 

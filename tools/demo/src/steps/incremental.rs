@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use outrider_disk::{RawDisk, ReadDisk};
+use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 
 use super::{JobFigures, StepFigures, sum};
@@ -83,7 +84,7 @@ async fn changed_chunks(demo: &LabDemo, vm: usize) -> Result<u64, CommandError> 
             "the lab no longer has its copies of the last two checkpoints",
         ));
     }
-    tokio::task::spawn_blocking(move || pairs.into_iter().map(differing).sum()).await?
+    blocking::spawn(move || pairs.into_iter().map(differing).sum()).await?
 }
 
 fn differing((a, b): (PathBuf, PathBuf)) -> Result<u64, CommandError> {

@@ -131,6 +131,9 @@ impl State {
     }
 }
 
+/// Boxed, so that the task of a job is compiled once.
+type JobWork = Box<dyn FnOnce(&Arc<Cluster>) -> Result<Vec<String>, JobError> + Send>;
+
 impl Cluster {
     /// Runs a job after the usual delay, and removes the job object when its retention time is
     /// over.
@@ -139,6 +142,10 @@ impl Cluster {
         id: Uuid,
         work: impl FnOnce(&Arc<Self>) -> Result<Vec<String>, JobError> + Send + 'static,
     ) -> StartedJob {
+        self.start_job(id, Box::new(work))
+    }
+
+    fn start_job(self: &Arc<Self>, id: Uuid, work: JobWork) -> StartedJob {
         let (sender, done) = oneshot::channel();
         let cluster = self.clone();
         self.tasks.spawn(async move {
