@@ -18,7 +18,7 @@ use crate::walk::{WalkStep, walk};
 const SAMPLES: u64 = 512;
 /// Long enough to contain an encrypted block if only every sixteenth is.
 const SAMPLE_BYTES: u64 = 64 << 10;
-/// Likewise for the new files, with one block each.
+/// Number of blocks that are read from the new files.
 const NEW_SAMPLES: u64 = 64;
 /// Each sample waits for storage.
 const THREADS: usize = 4;

@@ -126,6 +126,12 @@ pub enum BackendError {
 }
 
 impl BackendError {
+    /// Whether the call failed because storage, or a part of it, does not answer.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Unavailable { .. } | Self::Unsure { .. })
+    }
+
     /// Whether the backend answers, but did not return a record.
     #[must_use]
     pub fn lacks_record(&self) -> bool {

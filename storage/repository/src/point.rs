@@ -200,7 +200,7 @@ impl MeteredBackend {
         get: impl Future<Output = Result<Vec<Record>, BackendError>>,
     ) -> Result<Vec<Record>, BackendError> {
         let records = get.await.inspect_err(|error| {
-            if matches!(error, BackendError::Unavailable { .. } | BackendError::Unsure { .. }) {
+            if error.is_outage() {
                 self.has_met_outage.store(true, Ordering::Relaxed);
             }
         })?;

@@ -122,8 +122,7 @@ impl OffsiteError {
                 | Self::Stalled { .. }
                 | Self::NotConnected { .. }
                 | Self::Contended { .. }
-                | Self::Source(BackendError::Unavailable { .. } | BackendError::Unsure { .. })
-        )
+        ) || matches!(self, Self::Source(error) if error.is_outage())
     }
 
     /// Whether the target has no space left.
