@@ -3,8 +3,6 @@
 
 # A missing tool makes a test fail here; elsewhere the test reports that it was skipped.
 export OUTRIDER_CI=1
-# A first build is faster without line tables and incremental caches. Panics still name their line.
-export CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 
 # Runs a command, and says how long it took.
