@@ -172,7 +172,7 @@ async fn a_revert_works_without_the_agent() {
         vm.back_up_incrementally("nothing").await;
         let TrackedVm { content, random, .. } = vm;
         fabric.agents[0].kill();
-        fabric.hosts[0].virsh(&commands.replace("VM", "web"));
+        fabric.hosts[0].virsh(&commands.replace(" VM", " web"));
         assert_eq!(fabric.hosts[0].virsh("domstate web"), state);
         fabric.hosts[0].virsh("snapshot-delete web s");
         fabric.agents[0].restart();

@@ -50,9 +50,10 @@ impl<'a> TrackedVm<'a> {
         &self.fabric.hosts[self.host]
     }
 
-    /// Runs a command of virsh in which `VM` stands for this domain.
+    /// Runs a command of virsh in which the word `VM` stands for this domain. The random name of a
+    /// folder can contain these letters too.
     pub(super) fn virsh(&self, command: &str) -> String {
-        self.daemon().virsh(&command.replace("VM", self.name))
+        self.daemon().virsh(&command.replace(" VM", &format!(" {}", self.name)))
     }
 
     pub(super) fn is_running(&self) -> bool {
