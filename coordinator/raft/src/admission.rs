@@ -424,7 +424,7 @@ impl Admission {
             return Ok(());
         }
         let dir = self.dir.clone();
-        blocking(move || kept.save(&dir)).await?;
+        blocking::run(move || kept.save(&dir)).await?;
         self.lock().standing = standing;
         Ok(())
     }
@@ -438,7 +438,7 @@ impl Admission {
             return Ok(false);
         }
         let (dir, path) = (self.dir.clone(), StoredParticipation::path(&self.dir));
-        blocking(move || {
+        blocking::run(move || {
             std::fs::remove_file(&path).map_err(FsError::io("remove", &path))?;
             fs::sync_dir(&dir)
         })
@@ -472,10 +472,6 @@ fn is_outdated(vote: &Vote<u64>, heard: &HardState) -> bool {
 }
 
 /// Runs work on small files without blocking the runtime's threads.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    blocking::spawn(work).await.expect("writing a file does not panic")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

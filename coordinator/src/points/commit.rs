@@ -168,14 +168,7 @@ pub(crate) async fn fold(
 /// Checks signatures outside of the runtime's threads.
 pub(crate) async fn judge<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let _turn = VERIFY_PERMITS.acquire().await.expect("this semaphore is never closed");
-    match blocking::spawn(work).await {
-        Ok(judged) => judged,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and this call with it.
-            Err(_) => std::future::pending().await,
-        },
-    }
+    blocking::run(work).await
 }
 
 fn settled(state: &State, job: JobId, epoch: LeaseEpoch) -> Option<rpc::CommitReply> {

@@ -34,7 +34,8 @@ use outrider_hypervisor::config::QemuConfig;
 use outrider_hypervisor::{
     BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms, StandbyHost,
 };
-use outrider_process::runtime::blocking;
+// For all file operations, because a volume may not answer.
+use outrider_process::runtime::blocking::run as blocking;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::{FabricId, VmGuid};
 use outrider_qemu::BitmapNames;
@@ -163,15 +164,5 @@ fn restore_roots(config: &QemuConfig) -> Vec<PathBuf> {
     match config.images.as_slice() {
         [] => vec![Path::new(STATE_DIR).join("images")],
         configured => configured.to_vec(),
-    }
-}
-
-/// Runs file operations on another thread, because a volume may not answer.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match blocking::spawn(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down.
-        Err(_) => std::future::pending().await,
     }
 }

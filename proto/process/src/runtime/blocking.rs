@@ -28,6 +28,20 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Ta
     Task::new(start, work)
 }
 
+/// Waits for [`spawn`], and passes a panic on.
+pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    joined(spawn(work).await).await
+}
+
+/// The result of a task that is cancelled only when the runtime shuts down, and its caller with it.
+pub async fn joined<T>(result: Result<T, JoinError>) -> T {
+    match result.map_err(JoinError::try_into_panic) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 fn start(work: Work) -> JoinHandle<Output> {
     if is_single_threaded() {
         tokio::spawn(async { work() })

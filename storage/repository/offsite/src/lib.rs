@@ -64,16 +64,4 @@ pub use stream::StreamReport;
 pub use survey::Survey;
 pub use verify::VerifyReport;
 
-/// Runs file I/O or hashing outside the runtime's workers.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    joined(outrider_process::runtime::blocking::spawn(work).await).await
-}
-
-/// The result of a task that is cancelled only when the runtime shuts down.
-async fn joined<T>(result: Result<T, tokio::task::JoinError>) -> T {
-    match result.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(value) => value,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => std::future::pending().await,
-    }
-}
+use outrider_process::runtime::blocking::{joined, run as blocking};
