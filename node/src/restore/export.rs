@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
+use outrider_disk::merge::set_parent;
 use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 use outrider_process::io::partial::PartialFile;
 use outrider_proto::ids::CheckpointId;
@@ -185,10 +186,13 @@ pub async fn export_tree(
     dir: &Path,
 ) -> Result<Vec<TreeFile>, RestoreError> {
     let files = disk_files::with_checkpoints(manifest, image_extension);
-    let paths = disk_files::paths(&files, dir);
+    let folder = dir.join(DISKS_FOLDER);
     let made = |source| DiskError::Io { path: dir.to_owned(), op: "make the folder", source };
-    std::fs::create_dir_all(dir.join(DISKS_FOLDER)).map_err(made)?;
-    for (at, (file, path)) in files.iter().zip(&paths).enumerate() {
+    std::fs::create_dir_all(&folder).map_err(made)?;
+    let mut exported = ExportedFiles::default();
+    let paths = files.iter().map(|file| exported.add(&folder, file.name.clone()));
+    let paths = paths.collect::<Result<Vec<_>, _>>()?;
+    for (file, path) in files.iter().zip(&paths) {
         let parent = file.over.map(|over| paths[over].clone());
         let below = file.over.and_then(|over| files[over].disk.layers.last()).map(|l| l.root);
         let create = {
@@ -198,11 +202,15 @@ pub async fn export_tree(
                 None => new_image(&path, &like, true),
             }
         };
-        let written =
-            disk::write(reader, &file.disk, below, manifest.chunk_size, path, create).await;
-        if let Err(e) = written {
-            remove_files(paths[..at].to_vec()).await;
-            return Err(e);
+        disk::write(reader, &file.disk, below, manifest.chunk_size, path, create).await?;
+    }
+    let paths = exported.finish(&folder).await?;
+    // Until now, each child names the temporary path of its parent.
+    for (file, child) in files.iter().zip(paths.clone()) {
+        let Some(parent) = file.over.map(|over| paths[over].clone()) else { continue };
+        if let Err(error) = blocking(move || set_parent(child, parent)).await? {
+            remove_files(paths).await;
+            return Err(error.into());
         }
     }
     let of = |(file, path): (&disk_files::DiskFile, PathBuf)| TreeFile {

@@ -5,7 +5,9 @@
 use std::path::PathBuf;
 
 use outrider_disk::vhdx::VhdxLayer;
-use outrider_disk::{DiskChain, DiskFormat, DiskKind, DiskWriter, NewDisk, ReadLayer, compare};
+use outrider_disk::{
+    DiskChain, DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, ReadLayer, compare,
+};
 use outrider_lab::{
     CheckpointOnMigration, CheckpointState, Comparison, DiskSource, GateSpec, MigrationKind,
     VmState, WaitFor,
@@ -98,6 +100,13 @@ async fn judge(world: &World, job: Job, names: &[(&str, Option<&str>)], current:
         let expected = follows.and(parent).map(|p| p.path.canonicalize().expect("it is there"));
         let found = chain.files().get(1).map(|p| p.canonicalize().expect("it is there"));
         assert_eq!(found, expected, "{file:?}");
+        // Other readers do not look beside the child if a recorded path is wrong.
+        if let (Some(parent), DiskFormat::Vhdx) = (expected, chain.info().format) {
+            let layer = VhdxLayer::open(&file.path).expect("a VHDX");
+            for path in layer.parent().expect("a locator").candidates(&file.path) {
+                assert_eq!(path.canonicalize().expect("it is there"), parent);
+            }
+        }
     }
     // Each checkpoint alone, restored as a flat disk.
     for checkpoint in &tree.checkpoints {

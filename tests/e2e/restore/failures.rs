@@ -403,22 +403,24 @@ async fn a_killed_export_leaves_no_disk_and_can_be_repeated() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
-    let folder = fabric.dir().join("out");
-    let export = ["export", "--vm", VM, "--format", "raw", "--to", text(&folder)];
-    let killed = std::process::Command::new("sh")
-        .args(["-c", r#"ulimit -c 0; ulimit -f 64; exec "$0" "$@""#])
-        .arg(outrider_tests::binary::outrider())
-        .args(export)
-        .envs(fabric.operator.environment())
-        .status();
-    assert!(!killed.expect("it runs").success());
-    let are_files = || {
-        let entries = std::fs::read_dir(&folder).expect("a folder").flatten();
-        Vec::from_iter(entries.map(|it| it.path().is_file()))
-    };
-    assert!(!are_files().contains(&true));
-    done(&fabric, &export);
-    refused(&fabric, &export, "exists");
     refused(&fabric, &["export", "--vm", VM, "--to", "-"], "restore --to -");
-    assert_eq!(are_files(), [true]);
+    for (how, below) in [("--format=raw", ""), ("--with-checkpoints", "Virtual Hard Disks")] {
+        let folder = fabric.dir().join(format!("out{how}"));
+        let export = ["export", "--vm", VM, how, "--to", text(&folder)];
+        let killed = std::process::Command::new("sh")
+            .args(["-c", r#"ulimit -c 0; ulimit -f 64; exec "$0" "$@""#])
+            .arg(outrider_tests::binary::outrider())
+            .args(export)
+            .envs(fabric.operator.environment())
+            .status();
+        assert!(!killed.expect("it runs").success());
+        let are_files = || {
+            let entries = std::fs::read_dir(folder.join(below)).expect("a folder").flatten();
+            Vec::from_iter(entries.map(|it| it.path().is_file()))
+        };
+        assert!(!are_files().contains(&true));
+        done(&fabric, &export);
+        refused(&fabric, &export, "exists");
+        assert_eq!(are_files(), [true]);
+    }
 }
