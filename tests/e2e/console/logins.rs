@@ -114,6 +114,10 @@ async fn a_person_sets_up_an_app_in_the_browser_and_is_asked_for_its_code() {
     browser.press("Turn on").await;
     browser.shows("The second factor is on.").await;
 
+    browser.script("realFetch = fetch; fetch = () => Promise.reject()").expect("a page");
+    browser.press("Log out").await;
+    browser.shows("You may still be logged in.").await;
+    browser.script("fetch = realFetch").expect("a page");
     browser.press("Log out").await;
     browser.fill("name", "ann").await;
     browser.fill("password", &password).await;

@@ -51,7 +51,8 @@ export async function ask(method, path, body) {
     // An answer that breaks off is no answer.
     json = parse(await answer.text());
   } catch {
-    throw new Failure(0, { message: t(method === "GET" ? "noAnswer" : "outcomeUnknown") });
+    const onlyReads = method === "GET" || (method === "POST" && /\/(plan|preview)$/.test(path)) || Object(body).dry_run;
+    throw new Failure(0, { message: t(onlyReads ? "noAnswer" : "outcomeUnknown") });
   }
   const since = answer.headers.get("x-outrider-stale-since");
   if (method === "GET") watchers.stale(since ? Number(since) : null);

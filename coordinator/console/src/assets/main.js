@@ -1,10 +1,10 @@
 // The frame around the pages: who is logged in, which page is shown, and live changes.
 
-import { ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
+import { Failure, ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
 import { fill, h, morph } from "./dom.js";
 import { relative } from "./format.js";
 import { comeBack, login } from "./pages/login.js";
-import { failure, may, me } from "./parts.js";
+import { failure, may, me, say } from "./parts.js";
 import { ROUTES, currentRoute, frame, pageOf } from "./routes.js";
 import { resetTables } from "./table.js";
 import { language, t } from "./texts.js";
@@ -68,8 +68,10 @@ function skip(event) {
 }
 
 async function logOut() {
-  await ask("DELETE", "/session").catch(() => {});
-  begin(null);
+  const error = await ask("DELETE", "/session").then(() => null, (error) => error);
+  // The login page would hide a session that still works.
+  if (error && error.status !== 401) say(new Failure(error.status, { message: t("notLoggedOut"), hint: error.status ? error.message : t("noAnswer") }));
+  else begin(null);
 }
 
 /** Shows the page that the address names. With `filtering` it is the same page, and what a person is doing there is not interrupted. */

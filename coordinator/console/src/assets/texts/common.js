@@ -25,6 +25,7 @@ addTexts({
   skip: ["Skip to the content", "Zum Inhalt springen", "跳到正文"],
   logOut: ["Log out", "Abmelden", "退出登录"],
   loading: ["Loading", "Wird geladen", "正在加载"],
+  notLoggedOut: ["You may still be logged in.", "Sie sind möglicherweise noch angemeldet.", "您可能仍处于登录状态。"],
   noAnswer: ["This coordinator did not answer. Check the connection, and try again.", "Dieser Koordinator hat nicht geantwortet. Prüfen Sie die Verbindung und versuchen Sie es erneut.", "此协调器没有响应。请检查连接后重试。"],
   outcomeUnknown: [
     "This coordinator did not answer, but it may have carried out the request. Check that before you repeat it.",
