@@ -227,7 +227,7 @@ impl LimitedLink {
         let LimitPeriod { rate: Rate::Paused, until } = self.period() else { return false };
         let until = match until {
             Some(at) => {
-                let at = at.to_zoned(self.calendar.zone.clone());
+                let at = at.to_zoned_datetime(self.calendar.zone.clone());
                 format!("until {}", at.strftime("%a %Y-%m-%d %H:%M"))
             }
             None => "without an end".to_owned(),

@@ -112,7 +112,7 @@ pub fn time(t: GuestTime) -> String {
     let Ok(stamp) = jiff::Timestamp::new(t.seconds, nanos) else {
         return format!("@{}", t.seconds);
     };
-    let zoned = stamp.to_zoned(jiff::tz::TimeZone::UTC);
+    let zoned = stamp.to_zoned_datetime(jiff::tz::TimeZone::UTC);
     let zone = if t.local { "" } else { "Z" };
     format!("{}{zone}", zoned.strftime("%Y-%m-%dT%H:%M:%S"))
 }

@@ -78,8 +78,9 @@ fn name(month: u32) -> String {
 }
 
 fn start_ms(month: u32) -> u64 {
-    let start =
-        format!("{}-01", name(month)).parse().and_then(|day: Date| day.to_zoned(TimeZone::UTC));
+    let start = format!("{}-01", name(month))
+        .parse()
+        .and_then(|day: Date| day.to_zoned_datetime(TimeZone::UTC));
     start.map_or(0, |start| start.timestamp().as_millisecond().unsigned_abs())
 }
 

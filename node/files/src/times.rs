@@ -13,12 +13,12 @@ pub(crate) fn moment(time: GuestTime) -> Option<Timestamp> {
     if !time.local {
         return Some(stamp);
     }
-    let civil = stamp.to_zoned(TimeZone::UTC).datetime();
-    Some(civil.to_zoned(TimeZone::system()).ok()?.timestamp())
+    let civil = stamp.to_zoned_datetime(TimeZone::UTC).datetime();
+    Some(civil.to_zoned_datetime(TimeZone::system()).ok()?.timestamp())
 }
 
 pub(crate) fn system_time(time: GuestTime) -> Option<SystemTime> {
-    Some(moment(time)?.into())
+    moment(time)?.try_into().ok()
 }
 
 /// Whether a local file's time equals that of the guest's file. File systems round times

@@ -124,7 +124,7 @@ pub fn time(unix_ms: u64) -> String {
         .map_or_else(
             || "-".to_owned(),
             |t| {
-                t.to_zoned(jiff::tz::TimeZone::system())
+                t.to_zoned_datetime(jiff::tz::TimeZone::system())
                     .strftime("%Y-%m-%d %H:%M:%S %Z")
                     .to_string()
             },
@@ -134,7 +134,7 @@ pub fn time(unix_ms: u64) -> String {
 /// A point in time to the millisecond, in a form that options take.
 pub fn exact_time(unix_ms: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default();
-    time.to_zoned(jiff::tz::TimeZone::system()).strftime("%FT%T%.3f%:z").to_string()
+    time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%FT%T%.3f%:z").to_string()
 }
 
 /// The time, Unix milliseconds.

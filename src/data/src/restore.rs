@@ -142,7 +142,7 @@ pub fn past(text: &str) -> Result<u64, String> {
     }
     // Also reads a date, as its first moment.
     if let Ok(time) = text.parse::<DateTime>() {
-        let time = time.to_zoned(TimeZone::system()).map_err(|e| e.to_string())?;
+        let time = time.to_zoned_datetime(TimeZone::system()).map_err(|e| e.to_string())?;
         return millis(time.timestamp().as_millisecond());
     }
     let ago = outrider_terminal::duration(text).map_err(|_| {

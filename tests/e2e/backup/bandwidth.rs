@@ -10,7 +10,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 /// Settings that pause all transfers of a host for the next days.
 fn paused() -> String {
-    let later = jiff::Zoned::now().checked_add(jiff::Span::new().days(3)).expect("a date");
+    let later = jiff::ZonedDateTime::now().checked_add(jiff::Span::new().days(3)).expect("a date");
     let day = later.strftime("%A");
     format!("[bandwidth]\nlimit = 0\nwindows = [{{ hours = \"{day}\", limit = \"none\" }}]\n")
 }

@@ -164,7 +164,7 @@ async fn a_calendar_is_planned_ahead_kept_by_old_clients_and_runs_at_its_minute(
 
     // The minute after the next one, because the next one may be over before the group exists.
     let soon = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(65);
-    let soon = soon.to_zoned(jiff::tz::TimeZone::UTC).strftime("%H:%M").to_string();
+    let soon = soon.to_zoned_datetime(jiff::tz::TimeZone::UTC).strftime("%H:%M").to_string();
     let rule = format!("full daily at {soon}");
     let zone = ["--zone", "UTC"];
     run(

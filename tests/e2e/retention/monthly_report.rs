@@ -23,7 +23,7 @@ async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
     let point = back_up(&fabric).await;
     let taken =
         jiff::Timestamp::from_millisecond(point.taken_unix_ms.cast_signed()).expect("a time");
-    let month = taken.to_zoned(TimeZone::UTC).strftime("%Y-%m").to_string();
+    let month = taken.to_zoned_datetime(TimeZone::UTC).strftime("%Y-%m").to_string();
     restored(&fabric, copy_to(&point, "beta", "trial")).await;
     done(&fabric, &["group", "create", "<b>&", "--match", "trial"]);
     let receiver = format!(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::workload::HistoryShape;
 use outrider_settings::retention::RetentionRule;
@@ -78,7 +78,7 @@ pub enum Period {
 impl Period {
     /// A value that is equal for all times in one period. The offset distinguishes the two hours
     /// that a clock shows twice.
-    fn of(self, at: &Zoned) -> (i16, i16, i16, i32) {
+    fn of(self, at: &ZonedDateTime) -> (i16, i16, i16, i32) {
         match self {
             Self::Hour => (at.year(), at.day_of_year(), at.hour().into(), at.offset().seconds()),
             Self::Day => (at.year(), at.day_of_year(), 0, 0),
@@ -208,7 +208,7 @@ fn keep_periods(
     let period_of = |point: &RetentionCandidate| {
         let moment = i64::try_from(point.taken_ms).unwrap_or(i64::MAX);
         let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
-        period.of(&moment.to_zoned(zone.clone()))
+        period.of(&moment.to_zoned_datetime(zone.clone()))
     };
     // For each period, whether a good point of it is kept.
     let mut seen = BTreeMap::new();
@@ -246,7 +246,7 @@ mod tests {
 
     use super::*;
 
-    fn point(at: &Zoned) -> RetentionCandidate {
+    fn point(at: &ZonedDateTime) -> RetentionCandidate {
         RetentionCandidate {
             id: PointId::random(),
             taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
@@ -264,7 +264,8 @@ mod tests {
 
     /// Two points a day, at 6:00 and 18:00, from the first of January 2024 on.
     fn twice_a_day(days: i64, zone: &TimeZone) -> Vec<RetentionCandidate> {
-        let first = date(2024, 1, 1).at(6, 0, 0, 0).to_zoned(zone.clone()).expect("a time");
+        let first =
+            date(2024, 1, 1).at(6, 0, 0, 0).to_zoned_datetime(zone.clone()).expect("a time");
         (0..days * 2)
             .map(|n| {
                 let day = first.checked_add(jiff::Span::new().days(n / 2)).expect("in range");
@@ -355,7 +356,10 @@ mod tests {
         let Ok(berlin) = TimeZone::get("Europe/Berlin") else { return };
         // 27 October 2024: the clock shows 2:30 at 0:30 and at 1:30 UTC.
         let at = |hour, minute| {
-            date(2024, 10, 27).at(hour, minute, 0, 0).to_zoned(TimeZone::UTC).expect("a time")
+            date(2024, 10, 27)
+                .at(hour, minute, 0, 0)
+                .to_zoned_datetime(TimeZone::UTC)
+                .expect("a time")
         };
         let mut points = vec![point(&at(0, 10)), point(&at(0, 30)), point(&at(1, 30))];
         points.extend((2..8).map(|hour| point(&at(hour, 0))));

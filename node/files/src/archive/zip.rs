@@ -52,7 +52,7 @@ fn options(stat: &Stat, usual_mode: u32) -> FullFileOptions<'static, 'static> {
         .large_file(stat.size >= MIN_ZIP64_LEN);
     let Some(modified) = stat.modified.and_then(moment) else { return options.into_full_options() };
     // Old programs read a local time without a zone, newer ones the exact time.
-    let local = modified.to_zoned(TimeZone::system()).datetime();
+    let local = modified.to_zoned_datetime(TimeZone::system()).datetime();
     let small = |n: i8| u8::try_from(n).unwrap_or(0);
     let modified_at = DateTime::from_date_and_time(
         u16::try_from(local.year()).unwrap_or(0),

@@ -241,12 +241,13 @@ impl RecoveryKit {
 
 /// The day that contains a point in time (UTC).
 fn date(time: SystemTime) -> Date {
-    jiff::Timestamp::try_from(time).map_or(Date::MIN, |t| t.to_zoned(TimeZone::UTC).date())
+    jiff::Timestamp::try_from(time).map_or(Date::MIN, |t| t.to_zoned_datetime(TimeZone::UTC).date())
 }
 
 /// The start of a day (UTC).
 fn start(day: Date) -> SystemTime {
-    day.to_zoned(TimeZone::UTC).map_or(SystemTime::UNIX_EPOCH, |t| t.timestamp().into())
+    let start = day.to_zoned_datetime(TimeZone::UTC).and_then(|t| t.timestamp().try_into());
+    start.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
 /// Today (UTC).

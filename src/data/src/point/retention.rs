@@ -174,7 +174,10 @@ fn moment(text: &str) -> Result<u64, String> {
         return millis(time.as_millisecond());
     }
     if let Ok(date) = text.parse::<jiff::civil::Date>() {
-        let end = date.at(23, 59, 59, 0).to_zoned(TimeZone::system()).map_err(|e| e.to_string())?;
+        let end = date
+            .at(23, 59, 59, 0)
+            .to_zoned_datetime(TimeZone::system())
+            .map_err(|e| e.to_string())?;
         return millis(end.timestamp().as_millisecond());
     }
     let wait = duration(text).map_err(|_| {

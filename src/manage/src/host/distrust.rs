@@ -63,7 +63,7 @@ fn past(text: &str) -> Result<u64, &'static str> {
         Some(
             text.parse::<jiff::civil::DateTime>()
                 .ok()?
-                .to_zoned(TimeZone::system())
+                .to_zoned_datetime(TimeZone::system())
                 .ok()?
                 .timestamp(),
         )
