@@ -11,7 +11,7 @@ use outrider_process::io::fs::{FsError, write_atomic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::store::encode;
+use crate::store::{decode, encode};
 
 /// Length of the header: magic, payload length, checksum.
 pub(super) const HEADER_LEN: usize = 24;
@@ -89,5 +89,5 @@ pub(super) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let payload =
         unwrap(SINGLE_FRAME, &bytes).filter(|payload| HEADER_LEN + payload.len() == bytes.len());
     let payload = payload.ok_or(io::ErrorKind::InvalidData)?;
-    serde_json::from_slice(payload).map(Some).map_err(io::Error::from)
+    decode(payload).map(Some).map_err(io::Error::from)
 }

@@ -15,6 +15,7 @@ use crate::admission::{AdmissionVerdict, MemberKnowledge, Participation, forgott
 use crate::member::{Member, StartError};
 use crate::network;
 use crate::network::VERSION;
+use crate::store::decode;
 
 /// Interval between two rounds of questions, and between two checks of what was applied.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -215,7 +216,7 @@ async fn ask(identity: &Identity, address: &str) -> Option<MemberKnowledge> {
     let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
     question.set_timeout(RESPONSE_TIMEOUT);
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.standing(question)).await {
-        Ok(Ok(answer)) => serde_json::from_slice(&answer.into_inner().body).ok(),
+        Ok(Ok(answer)) => decode(&answer.into_inner().body).ok(),
         Ok(Err(status)) => {
             tracing::debug!(address, %status, "a member did not report its state");
             None

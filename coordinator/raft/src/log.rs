@@ -24,6 +24,7 @@ use openraft::{RaftLogId, Vote};
 use outrider_format::ReadAt;
 use serde::{Deserialize, Serialize};
 
+use crate::store::decode;
 use crate::{Entry, LogId, frame};
 
 /// A change of the log. Records are in the order in which openraft requested them.
@@ -155,7 +156,7 @@ impl OpenEntry {
         let mut bytes = vec![0; self.entry.len];
         self.file.read_exact_at(&mut bytes, self.entry.offset)?;
         let payload = frame::unwrap((self.entry.file, self.entry.offset), &bytes);
-        match payload.map(serde_json::from_slice) {
+        match payload.map(decode) {
             Some(Ok(Record::Entry(entry))) => Ok(entry),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,

@@ -30,7 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::Types;
 pub(super) use crate::round_trip::MAX_TIMEOUT;
 use crate::round_trip::RoundTrip;
-use crate::store::encode;
+use crate::store::{decode, encode};
 
 /// Version of the JSON encoding.
 pub(super) const VERSION: u32 = 1;
@@ -210,8 +210,8 @@ impl PeerConnection {
         if !matches!(call, RaftCall::Snapshot) {
             trip().answered(asked.elapsed());
         }
-        let result: Result<A, RaftError<u64, E>> = serde_json::from_slice(&body)
-            .map_err(|error| NetworkError::new(&AnyError::new(&error)))?;
+        let result: Result<A, RaftError<u64, E>> =
+            decode(&body).map_err(|error| NetworkError::new(&AnyError::new(&error)))?;
         result.map_err(|error| RemoteError::new(self.target, error).into())
     }
 }

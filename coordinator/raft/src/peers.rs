@@ -20,6 +20,7 @@ use crate::LogId;
 use crate::health::{HealthReport, Impairment};
 use crate::member::Member;
 use crate::network::{RaftNetworkPool, VERSION};
+use crate::store::decode;
 
 /// Interval between two rounds of questions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -373,7 +374,7 @@ pub(super) async fn ask(
         tonic::Request::new(padded(rpc::RaftMessage { version: VERSION, body: Vec::new() }));
     question.set_timeout(RESPONSE_TIMEOUT);
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.observe(question)).await {
-        Ok(Ok(answer)) => Ok(serde_json::from_slice(&answer.into_inner().body).ok()),
+        Ok(Ok(answer)) => Ok(decode(&answer.into_inner().body).ok()),
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
         Ok(Err(status)) => Err(status),
         Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),

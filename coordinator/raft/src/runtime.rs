@@ -4,6 +4,7 @@
 //! [`crate::network`] limits each request by the measured round trip instead. openraft's own limit
 //! is longer and only a fallback.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
@@ -33,7 +34,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Of::spawn(future)
+        // Boxed, so that tokio's task is compiled once for each type of result.
+        Of::spawn(Box::pin(future) as Pin<Box<dyn Future<Output = T::Output> + Send>>)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::admission::AdmissionRefusal;
 use crate::generation::FormerGeneration;
 use crate::network::VERSION;
-use crate::store::encode;
+use crate::store::{decode, encode};
 use crate::{Member, Types, caller, network};
 
 /// openraft queues requests without a bound while it waits for the disk. They are refused once a
@@ -132,7 +132,7 @@ fn open(request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
-    serde_json::from_slice(body)
+    decode(body)
         .map_err(|error| Status::invalid_argument(format!("Raft message is malformed: {error}")))
 }
 

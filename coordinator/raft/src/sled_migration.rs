@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::admission::ReturnBounds;
 use crate::replica::AppliedState;
-use crate::store::{FORMAT, encode};
+use crate::store::{FORMAT, decode, encode};
 use crate::{Entry, LogId};
 
 /// Folder of the old database in the data folder.
@@ -161,7 +161,7 @@ impl SledDatabase {
 const UNREADABLE: SledError = SledError::Damaged("a record does not read back");
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SledError> {
-    serde_json::from_slice(bytes).map_err(|_| UNREADABLE)
+    decode(bytes).map_err(|_| UNREADABLE)
 }
 
 fn sync_tree(dir: &Path) -> Result<(), FsError> {

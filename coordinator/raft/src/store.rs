@@ -9,6 +9,7 @@ use openraft::{RaftLogId, SnapshotMeta, Vote};
 use outrider_process::io::disk::{Disk, SystemDisk};
 use outrider_process::io::fs::{self, FsError};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::admission::{Admission, StoredParticipation};
 use crate::log::replay::{LogCorruption, ReplayError, ReplayedLog, replay};
@@ -517,6 +518,10 @@ fn remove_unfinished(data_dir: &Path) -> Result<(), RaftStoreError> {
 
 fn exists(path: &Path) -> Result<bool, FsError> {
     path.try_exists().map_err(FsError::io("look for", path))
+}
+
+pub(super) fn decode<T: DeserializeOwned>(mut json: &[u8]) -> serde_json::Result<T> {
+    outrider_state::parsing::parse_state(&mut json)
 }
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {

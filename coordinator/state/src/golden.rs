@@ -15,6 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::parsing::parse_state;
+
 const ADD: &str = "OUTRIDER_GOLDEN=add cargo test --workspace --lib golden";
 
 /// Compares a stored type with its golden files.
@@ -40,7 +42,7 @@ pub fn check<T: Serialize + DeserializeOwned + Debug>(name: &str) {
     let (mut lines, mut new) = (String::new(), Vec::new());
     for sample in sampler::samples::<T>() {
         let text = serde_json::to_string(&sample).expect("stored types serialize");
-        let back: T = serde_json::from_str(&text).expect("what is written can be read");
+        let back: T = parse_state(&mut text.as_bytes()).expect("what is written can be read");
         assert_eq!(format!("{back:?}"), format!("{sample:?}"), "a field is read but not written");
         let mut value: Value = serde_json::from_str(&text).expect("JSON");
         keep_uncovered_parts(&mut value, &covered);
@@ -102,14 +104,15 @@ fn files(root: &Path, name: &str) -> Vec<PathBuf> {
 
 /// What a stored text loses when it is read as `T` and written again.
 fn losses<T: Serialize + DeserializeOwned>(stored: &str) -> Vec<String> {
-    if let Err(error) = serde_json::from_str::<T>(stored) {
+    if let Err(error) = parse_state::<T>(&mut stored.as_bytes()) {
         return vec![format!("cannot be read: {error}")];
     }
     let mut found = Vec::new();
     for kind in RESTORE_KINDS {
         let mut stored = serde_json::from_str(stored).expect("JSON");
         keep_restore_kind(&mut stored, kind);
-        let read: T = serde_json::from_str(&stored.to_string()).expect("each kind is optional");
+        let read: T =
+            parse_state(&mut stored.to_string().as_bytes()).expect("each kind is optional");
         compare(
             &stored,
             &serde_json::to_value(read).expect("stored types serialize"),

@@ -25,7 +25,7 @@ impl State {
     }
 }
 
-/// Like [`State::read_json`], for a value that contains a state.
+/// Like [`State::read_json`], for a value that contains a state or commands.
 pub fn parse_state<T: DeserializeOwned>(json: &mut dyn Read) -> serde_json::Result<T> {
     // The parser reads single bytes.
     serde_json::from_reader(BufReader::with_capacity(BUFFER_LEN, json))

@@ -8,7 +8,7 @@ use outrider_process::io::disk::{Disk, DiskFile};
 use serde::{Deserialize, Serialize};
 
 use super::HardState;
-use crate::store::encode;
+use crate::store::{decode, encode};
 use crate::{LogId, frame};
 
 const FILE_NAME: &str = "mark";
@@ -47,7 +47,7 @@ impl DurableMark {
         };
         let slot = |offset: u64| {
             let bytes = bytes.get(usize::try_from(offset).ok()?..)?;
-            serde_json::from_slice::<Self>(frame::unwrap((FILE_NUMBER, offset), bytes)?).ok()
+            decode::<Self>(frame::unwrap((FILE_NUMBER, offset), bytes)?).ok()
         };
         Ok([slot(0), slot(SLOT_LEN)].into_iter().flatten().max_by_key(|mark| mark.generation))
     }

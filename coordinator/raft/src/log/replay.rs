@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::mark::DurableMark;
 use super::{LogIndex, Record, numbers, path};
 use crate::frame;
-use crate::store::FORMAT;
+use crate::store::{FORMAT, decode};
 
 /// Data that was durable and is now missing or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -110,8 +110,7 @@ impl ReplayedLog {
         let mut at = 0;
         while let Some(payload) = frame::unwrap((number, at), &bytes[offset(at)..]) {
             // The checksum is right, so an unreadable record was written by a later release.
-            let record = serde_json::from_slice(payload)
-                .map_err(|_| ReplayError::Newer(self.format(payload)))?;
+            let record = decode(payload).map_err(|_| ReplayError::Newer(self.format(payload)))?;
             match &record {
                 Record::Begin(begin) if at == 0 => {
                     if begin.format > FORMAT {
@@ -158,7 +157,7 @@ impl ReplayedLog {
         enum AnyRecord {
             Begin { format: u32 },
         }
-        serde_json::from_slice(payload).map_or(FORMAT + 1, |AnyRecord::Begin { format }| format)
+        decode(payload).map_or(FORMAT + 1, |AnyRecord::Begin { format }| format)
     }
 }
 
