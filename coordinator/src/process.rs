@@ -13,6 +13,7 @@ mod storage_path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use outrider_process::identity::Identity;
 use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::identity::renewal::keep_fresh_by;
@@ -54,7 +55,18 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// [`CoordinatorError`]. Each one needs an operator: a restart alone does not help.
-pub async fn run(
+#[inline(never)]
+pub fn run(
+    config: Config,
+    frontend: Option<Box<dyn Frontend>>,
+    ready: oneshot::Sender<Ready>,
+    token: CancellationToken,
+) -> BoxFuture<'static, Result<(), CoordinatorError>> {
+    // Boxed, so that it is compiled here and not in the unoptimised crate of its command.
+    Box::pin(run_with_restarts(config, frontend, ready, token))
+}
+
+async fn run_with_restarts(
     config: Config,
     frontend: Option<Box<dyn Frontend>>,
     ready: oneshot::Sender<Ready>,

@@ -32,6 +32,7 @@ mod watcher;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use outrider_hypervisor::Backend;
 use outrider_hypervisor::orphans::VmArtifacts;
 use outrider_process::identity::Identity;
@@ -167,7 +168,18 @@ impl Agent {
 ///
 /// # Errors
 /// [`NodeError`]: only errors that waiting does not cure.
-pub async fn run(
+#[inline(never)]
+pub fn run(
+    config: Config,
+    backends: &dyn Backends,
+    ready: oneshot::Sender<BoundAddresses>,
+    token: CancellationToken,
+) -> BoxFuture<'_, Result<(), NodeError>> {
+    // Boxed, so that it is compiled here and not in the unoptimised crate of its command.
+    Box::pin(run_agent(config, backends, ready, token))
+}
+
+async fn run_agent(
     mut config: Config,
     backends: &dyn Backends,
     ready: oneshot::Sender<BoundAddresses>,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use outrider_process::identity::Identity;
 use outrider_process::identity::renewal::keep_fresh;
 use outrider_process::io::disk::SystemDisk;
@@ -39,7 +40,17 @@ const MAX_REOPEN_INTERVAL: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// [`StorageError`].
-pub async fn run(
+#[inline(never)]
+pub fn run(
+    config: Config,
+    ready: oneshot::Sender<Ready>,
+    token: CancellationToken,
+) -> BoxFuture<'static, Result<(), StorageError>> {
+    // Boxed, so that it is compiled here and not in the unoptimised crate of its command.
+    Box::pin(run_with_restarts(config, ready, token))
+}
+
+async fn run_with_restarts(
     mut config: Config,
     ready: oneshot::Sender<Ready>,
     token: CancellationToken,

@@ -369,6 +369,26 @@ fn no_package_depends_on_what_the_architecture_forbids() {
 }
 
 #[test]
+fn unoptimised_code_reaches_no_optimised_crate_and_no_package() {
+    let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
+    let level = |profile: &str, name: &str| {
+        manifest["profile"][profile]["package"].get(name).and_then(|own| own.get("opt-level"))
+    };
+    let is_unoptimised = |name: &str| level("release", name) == Some(&0.into());
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    for package in &metadata.packages {
+        let name = package.name.as_str();
+        if is_unoptimised(name) {
+            assert_eq!(level("dist", name), Some(&"s".into()), "{name} in `profile.dist`");
+        } else {
+            for used in package.dependencies.iter().filter(|d| d.kind == DependencyKind::Normal) {
+                assert!(!is_unoptimised(&used.name), "{name} would reuse code of {}", used.name);
+            }
+        }
+    }
+}
+
+#[test]
 fn nothing_brings_a_second_tls_stack_or_a_c_plus_plus_library() {
     let metadata = MetadataCommand::new().exec().expect("cargo metadata");
     for banned in ["openssl", "openssl-sys", "native-tls", "aws-lc-sys", "rocksdb", "protobuf-src"]
