@@ -47,6 +47,10 @@ pub(super) fn with_checkpoints(
     extension: impl Fn(&DiskManifest) -> &'static str,
 ) -> Vec<DiskFile> {
     let tree = &manifest.tree;
+    // A point without checkpoints has no lists of layers.
+    if tree.layers.is_empty() && tree.former.is_empty() {
+        return flat(manifest, extension);
+    }
     let now = manifest.disks.iter().zip(&tree.layers).map(|(disk, layers)| (disk, layers, true));
     let former = tree.former.iter().map(|f| (&f.disk, &f.layers, false));
     let mut files: Vec<DiskFile> = Vec::new();
