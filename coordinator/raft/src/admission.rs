@@ -471,7 +471,6 @@ fn is_outdated(vote: &Vote<u64>, heard: &HardState) -> bool {
     heard.vote.is_some_and(|heard| vote.partial_cmp(&heard).is_none_or(Ordering::is_lt))
 }
 
-/// Runs work on small files without blocking the runtime's threads.
 #[cfg(test)]
 mod tests {
     use super::*;
