@@ -112,6 +112,12 @@ impl JobTable {
         self.closed.iter().cloned().collect()
     }
 
+    /// The report that the files of this lease are closed, if there was one.
+    pub(super) fn closed_report(&self, lease: &rpc::JobLease) -> Option<rpc::SourcesClosed> {
+        let mut closed = self.closed.iter();
+        closed.find(|it| it.job_id == lease.job_id && it.lease_epoch == lease.lease_epoch).cloned()
+    }
+
     /// Progress of the jobs whose progress changed since the last call.
     pub(super) fn progress(&mut self) -> Vec<rpc::JobProgress> {
         let changed = self.running.iter_mut().filter(|(_, r)| {

@@ -188,7 +188,13 @@ async fn attach(
                 }
                 Some(agent_down::What::Lease(lease)) => {
                     accept_layout(agent, lease.layout.as_ref(), &mut newest_layout);
-                    if jobs.leased(lease.with_plain_work()) {
+                    if let Some(closed) = jobs.closed_report(&lease) {
+                        // The offer crossed the report, or the leader's state was put back. Other
+                        // hosts rely on the files staying closed, so the job needs a new lease.
+                        if send(&stream_in, What::Closed(closed)).await.is_err() {
+                            return gone();
+                        }
+                    } else if jobs.leased(lease.with_plain_work()) {
                         // A new lease permits no changes until a heartbeat is answered, so send one
                         // now.
                         next_beat = Instant::now();

@@ -2,6 +2,7 @@
 //! agent neither commits nor changes anything.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use outrider_format::segment::SegmentKind;
@@ -34,6 +35,18 @@ async fn gate(fabric: &Fabric, vm: &str, host: &str, budget: u64) -> u64 {
 
 async fn blocked(fabric: &Fabric, gate: u64) {
     fabric.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("the job reads");
+}
+
+/// Waits until the agent with these metrics has lost a lease.
+async fn lease_lost(metrics: SocketAddr) {
+    eventually("the agent lets its lease go", async || {
+        let text = tokio::task::block_in_place(|| get(metrics, "/metrics"));
+        match metric(&text, "outrider_node_leases_lost_total") {
+            Some(lost) if lost > 0.0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,19 +209,35 @@ async fn an_agent_that_slept_past_its_lease_stops_by_its_own_clock() {
     tokio::time::sleep(Duration::from_millis(2 * fabric.plan.lease_ms[2])).await;
     let last = last_call(&fabric).await;
     fabric.agent("alpha").resume();
-    eventually("the agent lets its lease go", async || {
-        let text = tokio::task::block_in_place(|| get(metrics, "/metrics"));
-        match metric(&text, "outrider_node_leases_lost_total") {
-            Some(lost) if lost > 0.0 => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    lease_lost(metrics).await;
     assert_untouched(&fabric, "alpha", last).await;
     fabric.coordinators[0].resume();
     fabric.operator.done(&job.job_id).await;
     fabric.assert_clean(vm).await;
     fabric.assert_next_incremental_is_exact(vm, 4).await;
+}
+
+/// A new leader offers every lease that it knows of. But once the agent reports its files as closed,
+/// another host may merge them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_that_expired_without_a_leader_is_not_started_again() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let vm = "abandoned";
+    fabric.vm(vm, "alpha", 8 * MIB).await;
+    let at = gate(&fabric, vm, "alpha", MIB).await;
+    let job = fabric.operator.backup(vm, BackupKind::Full).await;
+    blocked(&fabric, at).await;
+    fabric.coordinators[0].kill();
+    lease_lost(fabric.agent("alpha").observability().await).await;
+    fabric.lab.release_gate(at).await.expect("open");
+    fabric.coordinators[0].restart();
+    let job = fabric.operator.done(&job.job_id).await;
+
+    let log = fabric.agent("alpha").logged();
+    let later = log.splitn(3, "attached to the leader").nth(2).expect("a second session");
+    assert!(later.contains("attempt=2") && !later.contains("attempt=1"), "{later}");
+    fabric.assert_restores_exactly(&fabric.operator.point(vm, &job.point_id).await, "beta").await;
+    fabric.assert_clean(vm).await;
 }
 
 /// The hypervisor refuses to name a checkpoint that no longer exists on the host. That does not
