@@ -87,9 +87,9 @@ async fn a_storage_node_that_loses_power_between_put_and_commit_costs_no_byte() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_go_on_when_the_leader_is_killed() {
-    let mut fabric =
-        Fabric::start(Plan { coordinators: 3, lease_ms: [6000, 500, 4000], ..Plan::default() })
-            .await;
+    // The default lease, which must outlast an election.
+    let plan = Plan { coordinators: 3, lease_ms: [30_000, 10_000, 20_000], ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
     fabric.vm(VM, "alpha", 64 * MIB).await;
 
     let at = gate(&fabric, 12 * MIB).await;
