@@ -239,7 +239,9 @@ fn is_own(metadata: &tracing::Metadata<'_>) -> bool {
 
 fn log_filter(config: &LogConfig) -> Result<EnvFilter, TelemetryError> {
     let directives = std::env::var("OUTRIDER_LOG").unwrap_or_else(|_| config.filter.clone());
-    EnvFilter::try_new(&directives)
+    // openraft logs every retry, many times a second while a coordinator is down. Coordinators
+    // log leadership, unreachable peers and fatal errors themselves.
+    EnvFilter::try_new(format!("openraft=off,{directives}"))
         .map_err(|source| TelemetryError::Filter { filter: directives, source })
 }
 
@@ -306,6 +308,29 @@ mod tests {
         let line: serde_json::Value = serde_json::from_str(text.trim()).expect("one JSON line");
         assert_eq!(line["message"], "shown");
         assert_eq!(line["host"], "호스트");
+    }
+
+    #[test]
+    fn openraft_is_logged_only_if_the_filter_names_it() {
+        for (filter, is_logged) in [
+            ("info", false),
+            ("warn,outrider_raft=debug", false),
+            ("info,openraft=warn", true),
+            ("info,openraft::replication=warn", true),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let path = dir.path().join("log");
+            let (filter, file) = (filter.to_owned(), Some(path.clone()));
+            let log = LogConfig { filter, file, ..LogConfig::default() };
+            let (dispatch, _guard) = build(&config(log.clone())).expect("started");
+            tracing::dispatcher::with_default(&dispatch, || {
+                tracing::error!(target: "openraft::replication", "a retry");
+                tracing::warn!(target: "outrider_raft::peers", "a peer is down");
+            });
+            let text = std::fs::read_to_string(&path).expect("written");
+            assert!(text.contains("a peer is down"), "{log:?}: {text}");
+            assert_eq!(text.contains("a retry"), is_logged, "{log:?}: {text}");
+        }
     }
 
     #[test]
