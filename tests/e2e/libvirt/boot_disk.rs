@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use outrider_qemulab::machine::KERNEL_OPTIONS;
 use outrider_qemulab::{Installation, initramfs, modules};
 
 const UEFI_LOADER: &str = "/usr/lib/systemd/boot/efi/systemd-bootx64.efi";
@@ -34,7 +35,7 @@ pub(super) fn create(path: &Path, installation: &Installation, disks: usize) {
     );
     write("linux", &std::fs::read(&installation.kernel).expect("a kernel"));
     write("EFI/BOOT/BOOTX64.EFI", &std::fs::read(UEFI_LOADER).expect("a loader"));
-    let options = format!("console=ttyS0 loglevel=5 no_timer_check outrider.disks={disks}");
+    let options = format!("{KERNEL_OPTIONS} loglevel=5 outrider.disks={disks}");
     write(
         "loader/entries/guest.conf",
         format!("linux /linux\ninitrd /initrd\noptions {options}\n").as_bytes(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use outrider_prerequisites::{have, program};
 use outrider_qemulab::initramfs::Archive;
+use outrider_qemulab::machine::{CPU, KERNEL_OPTIONS};
 use outrider_qemulab::process::Process;
 use outrider_qemulab::{Error, Installation};
 
@@ -135,13 +136,13 @@ impl Machine {
         let mut pair = |option: &str, value: String| line.extend([option.into(), value.into()]);
         pair("-machine", "q35".to_owned());
         pair("-accel", accel);
-        pair("-cpu", "max".to_owned());
+        pair("-cpu", CPU.to_owned());
         pair("-smp", "1".to_owned());
         pair("-m", "1024".to_owned());
         pair("-display", "none".to_owned());
         pair("-kernel", tools.installation.kernel.display().to_string());
         pair("-initrd", memory.display().to_string());
-        pair("-append", "console=ttyS0 loglevel=4 panic=-1 no_timer_check".to_owned());
+        pair("-append", format!("{KERNEL_OPTIONS} loglevel=4 panic=-1"));
         pair("-serial", format!("file:{}", console.display()));
         pair("-device", "virtio-rng-pci".to_owned());
         for (number, disk) in disks.iter().enumerate() {

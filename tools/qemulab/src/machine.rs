@@ -7,6 +7,13 @@ use uuid::Uuid;
 
 use crate::image::Format;
 
+/// QEMU's processor for guests, without the features that are slow to emulate.
+pub const CPU: &str = "max,erms=off,fsrm=off,la57=off,smap=off";
+/// Options of the kernel of a guest that holds only test data. On a busy host, an emulated timer may
+/// fail its check. The rest saves time: with random addresses, QEMU translates each process anew.
+pub const KERNEL_OPTIONS: &str =
+    "console=ttyS0 no_timer_check mitigations=off cryptomgr.notests norandmaps init_on_alloc=0";
+
 /// The form in which disks appear on the command line. All of them are in common use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Shape {
@@ -117,7 +124,7 @@ impl Machine {
         line.pair("-uuid", self.guid);
         line.pair("-machine", "q35");
         line.pair("-accel", boot.accel);
-        line.pair("-cpu", "max");
+        line.pair("-cpu", CPU);
         // Before QEMU 9, an emulated guest can lose writes to its memory in a live migration if
         // the size is a multiple of 64 pages.
         line.pair("-m", format!("{}k", self.memory * 1024 + 8));
@@ -127,12 +134,11 @@ impl Machine {
         }
         line.pair("-kernel", boot.kernel.display());
         line.pair("-initrd", boot.initramfs.display());
-        // On a busy host, an emulated timer may fail the kernel's check of it.
         let idle = self.idle;
         line.pair(
             "-append",
             format!(
-                "console=ttyS0 loglevel=5 panic=0 no_timer_check outrider.disks={} outrider.idle={idle}",
+                "{KERNEL_OPTIONS} loglevel=5 panic=0 outrider.disks={} outrider.idle={idle}",
                 self.disks.len()
             ),
         );

@@ -2,6 +2,7 @@
 
 use outrider_prerequisites::{have, program};
 use outrider_proto::rpc::BackupKind;
+use outrider_qemulab::machine::KERNEL_OPTIONS;
 use outrider_tests::Plan;
 use outrider_tests::command::refused;
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
@@ -15,7 +16,6 @@ use crate::machine::{NAME, ended};
 /// The partitions are not aligned to chunks, and the third disk holds no volume.
 const DISKS: &str = "truncate -s 128M vda; truncate -s 32M vdb vdc
 printf '%s\\n' 'label: gpt' 'start=2050, size=98304, type=uefi, attrs=LegacyBIOSBootable' 'start=100361, size=150000, type=lvm' | sfdisk -q vda
-echo 'default linux initrd=initrd console=ttyS0 no_timer_check' >syslinux.cfg
 mkfs.fat -C boot 49152; mcopy -i boot linux initrd syslinux.cfg ::; syslinux --install boot
 dd if=boot of=vda seek=2050 conv=notrunc; dd if=/usr/lib/SYSLINUX/gptmbr.bin of=vda conv=notrunc";
 
@@ -51,6 +51,7 @@ async fn a_machine_boots_as_a_new_vm() {
         it.program("bin/lvm", &lvm)
     });
     std::fs::write(fabric.dir().join("initrd"), initrd.expect("an initramfs")).expect("written");
+    sh(fabric, &format!("echo default linux initrd=initrd {KERNEL_OPTIONS} >syslinux.cfg"));
     sh(fabric, &format!("cp {:?} linux\n{DISKS}", tools.installation.kernel));
     let plan = GuestPlan { name: NAME, images: &["vda", "vdb", "vdc"], setup: SETUP, settings: "" };
     let guest = Guest::boot(&tools, fabric, plan).await;
