@@ -6,6 +6,7 @@ use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
+use outrider_tests::http::{get, metric};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -98,9 +99,18 @@ async fn jobs_go_on_when_the_leader_is_killed() {
     let leader = who_leads(&fabric).await;
     let place = usize::try_from(leader).expect("small") - 1;
     fabric.coordinators[place].kill();
-    eventually("another member leads", async || {
+    let successor = eventually("another member leads", async || {
         let now = fabric.operator.status().await.map_err(|e| e.to_string())?;
-        if now.leader_id != leader { Ok(()) } else { Err(format!("{now:?}")) }
+        let is_elected = ![0, leader].contains(&now.leader_id);
+        if is_elected { Ok(now.leader_id as usize - 1) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+    let metrics = fabric.coordinators[successor].observability().await;
+    eventually("the new leader renews the lease", async || {
+        match metric(&get(metrics, "/metrics"), "outrider_coordinator_renewals_total") {
+            Some(1.0..) => Ok(()),
+            other => Err(format!("{other:?} renewals")),
+        }
     })
     .await;
     fabric.lab.release_gate(at).await.expect("open");
