@@ -41,7 +41,7 @@ pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     };
-    let mut out: Vec<u8> = (0..len.div_ceil(8)).flat_map(|_| next()).collect();
+    let mut out = Vec::from_iter((0..len.div_ceil(8)).map(|_| next())).into_flattened();
     out.truncate(len);
     out
 }
@@ -145,8 +145,8 @@ fn assert_is(fabric: &Fabric, point: &rpc::Point, truth: &Path, excluded: &Range
     }
     let found = std::fs::read(&raw).expect("a raw copy");
     assert_eq!(found.len(), expected.len());
-    let differs = found.iter().zip(&expected).position(|(a, b)| a != b);
-    assert_eq!(differs, None, "the first byte of {} that differs", point.point_id);
+    let differs = || found.iter().zip(&expected).position(|(a, b)| a != b);
+    assert!(found == expected, "byte {:?} of {} differs", differs(), point.point_id);
     let stats = point.stats.expect("figures");
     assert_eq!(stats.excluded_bytes, excluded.total_len(), "{:?}", point.reasons);
     std::fs::remove_dir_all(folder).expect("removed");

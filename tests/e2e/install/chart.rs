@@ -3,6 +3,7 @@
 
 mod api;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -71,22 +72,20 @@ fn every_object_is_valid_kubernetes_for_every_way_to_expose() {
     let Some(tools) = tools() else { return };
     let folder = root().join("charts/outrider/ci");
     let dir = tempfile::tempdir().expect("a directory");
-    let mut checked = 0;
+    // The validator loads all schemas again for each object, and most objects repeat.
+    let (mut objects, mut checked) = (BTreeSet::new(), 0);
     for entry in std::fs::read_dir(folder).expect("readable") {
         let values = entry.expect("readable").path();
         let (yaml, _) = render(&tools, &values, &[]);
         // Kubernetes has no schemas for the objects of the Prometheus operator.
-        let core: Vec<&str> =
-            yaml.split("\n---").filter(|part| !part.contains("monitoring.coreos.com")).collect();
-        let file = dir.path().join("core.yaml");
-        std::fs::write(&file, core.join("\n---")).expect("written");
-        output(
-            Command::new(tools.join("venv/bin/kubernetes-validate"))
-                .args(["--strict", "--quiet"])
-                .arg(&file),
-        );
+        let core = yaml.split("\n---").filter(|part| !part.contains("monitoring.coreos.com"));
+        objects.extend(core.map(|part| part.trim_start_matches("---").to_owned()));
         checked += 1;
     }
+    let file = dir.path().join("core.yaml");
+    std::fs::write(&file, Vec::from_iter(objects).join("\n---")).expect("written");
+    let mut validate = Command::new(tools.join("venv/bin/kubernetes-validate"));
+    output(validate.args(["--strict", "--quiet"]).arg(&file));
     assert!(checked >= 5, "a file of values for each way to expose");
 }
 
