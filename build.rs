@@ -8,6 +8,8 @@ use std::process::Command;
 
 /// Many instances of generic functions compile to the same code. GNU ld does not know this option.
 const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
+/// Tests start the program thousands of times, and relocating an unoptimised build is slow.
+const FIXED_ADDRESSES: &str = "-no-pie";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -20,8 +22,10 @@ fn main() {
         None => version,
     };
     println!("cargo::rustc-env=OUTRIDER_VERSION={shown}");
-    if release && links_with(FOLD_IDENTICAL_CODE) == Some(true) {
-        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
+    let is_glibc = variable("CARGO_CFG_TARGET_ENV").as_deref() == Some("gnu");
+    let option = if release { FOLD_IDENTICAL_CODE } else { FIXED_ADDRESSES };
+    if (release || is_glibc) && links_with(option) == Some(true) {
+        println!("cargo::rustc-link-arg-bins={option}");
     }
 }
 
