@@ -123,10 +123,10 @@ async fn write_frames(mut socket: OwnedWriteHalf, mut frames: mpsc::Receiver<Vec
 }
 
 async fn reply(outgoing: &mpsc::Sender<Vec<u8>>, id: u64, body: Answer) {
-    let frame = wire::encode(&Reply { id, body }).or_else(|e| {
+    let frame = Reply { id, body }.encode().or_else(|e| {
         let reason = e.to_string();
         let body = Answer::Failed(Refusal::Invalid { what: "the answer".into(), reason });
-        wire::encode(&Reply { id, body })
+        Reply { id, body }.encode()
     });
     if let Ok(frame) = frame {
         // This fails only if the client is gone.

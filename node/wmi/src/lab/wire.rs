@@ -154,6 +154,17 @@ pub struct Reply {
     pub body: Answer,
 }
 
+impl Reply {
+    /// As [`encode`], but compiled in this crate, which test builds optimise. A screenshot has one
+    /// [`Value`] for each byte.
+    ///
+    /// # Errors
+    /// If the reply is longer than [`MAX_FRAME`].
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        encode(self)
+    }
+}
+
 /// The kinds of answers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Answer {

@@ -54,11 +54,17 @@ pub(crate) fn is_a(name: &str, base: &str) -> bool {
 
 /// The classes of a namespace that are `base` or derive from it, by name.
 pub(crate) fn derived(namespace: &str, base: &str) -> Vec<&'static Class> {
-    let is_wanted = |c: &&Class| {
-        c.namespace.eq_ignore_ascii_case(namespace)
-            && c.bases.iter().chain([&c.name]).any(|b| b.eq_ignore_ascii_case(base))
-    };
-    let mut found: Vec<&Class> = CLASSES.values().filter(is_wanted).collect();
+    static BY_BASE: LazyLock<HashMap<String, Vec<&Class>>> = LazyLock::new(|| {
+        let mut index = HashMap::<_, Vec<_>>::new();
+        for class in CLASSES.values() {
+            for base in class.bases.iter().chain([&class.name]) {
+                index.entry(base.to_ascii_lowercase()).or_default().push(class);
+            }
+        }
+        index
+    });
+    let mut found = BY_BASE.get(&base.to_ascii_lowercase()).cloned().unwrap_or_default();
+    found.retain(|c| c.namespace.eq_ignore_ascii_case(namespace));
     found.sort_by_key(|c| c.name);
     found
 }

@@ -46,9 +46,8 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
 fn thumbnail(call: &Call) -> Outcome {
     let size = |name| call.args.u64(name).unwrap_or_default() as usize;
     let half = size("WidthPixels") * size("HeightPixels") / 2;
-    let pixels =
-        [0xf800_u16, 0x001f].into_iter().flat_map(|color| std::iter::repeat_n(color, half));
-    let bytes = pixels.flat_map(u16::to_le_bytes).map(|byte| Value::UInt(byte.into()));
+    let pixels = [0xf800_u16, 0x001f].map(|color| color.to_le_bytes().repeat(half)).concat();
+    let bytes = pixels.iter().map(|&byte| Value::UInt(byte.into()));
     Outcome::code(0).with("ImageData", Value::Array(bytes.collect()))
 }
 
