@@ -98,19 +98,18 @@ async fn jobs_go_on_when_the_leader_is_killed() {
     blocked(&fabric, at).await;
     let leader = who_leads(&fabric).await;
     let place = usize::try_from(leader).expect("small") - 1;
+    let survivors = [
+        fabric.coordinators[(place + 1) % 3].observability().await,
+        fabric.coordinators[(place + 2) % 3].observability().await,
+    ];
+    let renewals = || -> f64 {
+        let sent_by = |at| metric(&get(at, "/metrics"), "outrider_coordinator_renewals_total");
+        survivors.into_iter().filter_map(sent_by).sum()
+    };
+    let before = renewals();
     fabric.coordinators[place].kill();
-    let successor = eventually("another member leads", async || {
-        let now = fabric.operator.status().await.map_err(|e| e.to_string())?;
-        let is_elected = ![0, leader].contains(&now.leader_id);
-        if is_elected { Ok(now.leader_id as usize - 1) } else { Err(format!("{now:?}")) }
-    })
-    .await;
-    let metrics = fabric.coordinators[successor].observability().await;
-    eventually("the new leader renews the lease", async || {
-        match metric(&get(metrics, "/metrics"), "outrider_coordinator_renewals_total") {
-            Some(1.0..) => Ok(()),
-            other => Err(format!("{other:?} renewals")),
-        }
+    eventually("a new leader renews the lease", async || {
+        if renewals() > before { Ok(()) } else { Err(format!("still {before} renewals")) }
     })
     .await;
     fabric.lab.release_gate(at).await.expect("open");
