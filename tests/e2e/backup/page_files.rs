@@ -34,15 +34,8 @@ pub(crate) fn run(tool: &str, args: &[&str]) {
 
 /// Bytes that are not compressible.
 pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut next = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    };
-    let mut out = Vec::from_iter((0..len.div_ceil(8)).map(|_| next())).into_flattened();
-    out.truncate(len);
+    let mut out = vec![0; len];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut out);
     out
 }
 

@@ -35,15 +35,8 @@ pub(crate) fn text(path: &Path) -> &str {
 
 /// Incompressible bytes.
 pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut next = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    };
-    let mut out: Vec<u8> = (0..len.div_ceil(8)).flat_map(|_| next()).collect();
-    out.truncate(len);
+    let mut out = vec![0; len];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut out);
     out
 }
 

@@ -4,12 +4,7 @@ use outrider_repository::{read_stream, read_stream_into};
 
 use super::*;
 use crate::fakes::{MemoryStore, sealer};
-
-fn noise(len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-    bytes
-}
+use crate::pipeline::tests::noise;
 
 /// Stores `content` in pieces, and reads it back.
 async fn round_trip(store: &MemoryStore, content: &[u8], piece: usize) -> Layer {
@@ -29,9 +24,12 @@ async fn round_trip(store: &MemoryStore, content: &[u8], piece: usize) -> Layer 
 
 #[tokio::test]
 async fn a_stream_has_one_tree_however_it_arrives() {
-    for content in
-        [noise(1), noise(BLOCK_BYTES), noise(2 * BLOCK_BYTES + 1), vec![0; 2 * BLOCK_BYTES]]
-    {
+    for content in [
+        noise(0, 1),
+        noise(0, BLOCK_BYTES),
+        noise(0, 2 * BLOCK_BYTES + 1),
+        vec![0; 2 * BLOCK_BYTES],
+    ] {
         let store = MemoryStore::new();
         assert_eq!(
             round_trip(&store, &content, 4099).await,
@@ -42,7 +40,7 @@ async fn a_stream_has_one_tree_however_it_arrives() {
 
 #[tokio::test]
 async fn lost_records_are_sent_again_and_an_insertion_costs_little() {
-    let (store, mut content) = (MemoryStore::new(), noise((MAX_BLOCKS + 2) * BLOCK_BYTES));
+    let (store, mut content) = (MemoryStore::new(), noise(0, (MAX_BLOCKS + 2) * BLOCK_BYTES));
     [usize::MAX, 7, 0, 100].into_iter().for_each(|count| store.lose_at_next_barrier(count));
     assert_eq!(round_trip(&store, &content, 1 << 18).await.root_level, 2);
     let before = store.puts().0;
@@ -53,7 +51,7 @@ async fn lost_records_are_sent_again_and_an_insertion_costs_little() {
 
 #[tokio::test]
 async fn fixed_pieces_come_back_into_a_file_with_their_repetitions_and_after_losses() {
-    let content = [noise(70_000), vec![7; 3000], vec![0; 60_000], noise(1500)].concat();
+    let content = [noise(0, 70_000), vec![7; 3000], vec![0; 60_000], noise(0, 1500)].concat();
     let pieces = Vec::from_iter(content.chunks(1000).map(|it| Ok(Bytes::copy_from_slice(it))));
     let (sealer, pool, stats) = (sealer(), WorkerPool::new(2, 1 << 20), JobCounters::default());
     let store = MemoryStore::new();
