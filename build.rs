@@ -1,7 +1,7 @@
-//! Release builds fold identical functions, and add commit and date to `outrider --version`.
+//! Chooses the linker's options, and adds commit and date to a release build's `--version`.
 //!
-//! Other builds add nothing, since each commit would link them again. `OUTRIDER_COMMIT` replaces what git says, for builds without a
-//! checkout, such as that of the container image.
+//! Other builds name no commit, since each commit would link them again. `OUTRIDER_COMMIT` replaces
+//! what git says, for builds without a checkout, such as that of the container image.
 
 use std::path::Path;
 use std::process::Command;
