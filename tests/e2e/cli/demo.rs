@@ -46,6 +46,11 @@ fn the_demo_runs_all_steps_on_given_disks_and_restores_them_unchanged() {
     let reported = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{reported}\n{}", String::from_utf8_lossy(&output.stdout));
 
+    // Another program's profile is not known here.
+    if std::env::var_os("OUTRIDER_BIN").is_none() {
+        assert_eq!(reported.contains("not optimised"), cfg!(debug_assertions), "{reported}");
+    }
+
     let result: serde_json::Value =
         serde_json::from_slice(&output.stdout).expect("one JSON object on standard output");
     assert_eq!(result["ok"], true, "{result}");

@@ -130,6 +130,8 @@ pub async fn run(options: Options, json: bool) -> CommandResult {
     options.check()?;
     let began = Instant::now();
     let progress = Progress::new(json);
+    progress.warn_if_unoptimised();
+
     let mut report = DemoReport::default();
     let mut folder = None;
     let result = Box::pin(run_demo(&options, progress, &mut report, &mut folder)).await;
@@ -154,6 +156,7 @@ pub async fn run(options: Options, json: bool) -> CommandResult {
         report.print_json(failure.as_ref(), seconds, kept.as_deref());
     } else if !report.vms.is_empty() {
         report.print();
+        progress.warn_if_unoptimised();
     }
     match failure {
         None if options.live => Ok(ExitCode::SUCCESS),

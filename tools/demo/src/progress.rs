@@ -24,6 +24,16 @@ impl Progress {
         }
     }
 
+    /// Warns that the figures of a debug build say nothing about an installed program.
+    pub(super) fn warn_if_unoptimised(&self) {
+        if cfg!(debug_assertions) {
+            self.line(
+                "\nThis build is not optimised, so its rates and times are not the product's.\n\
+                 To measure them, use `cargo run --release -p outrider -- demo`.",
+            );
+        }
+    }
+
     /// Prints the start of a step.
     pub(super) fn step(&self, title: &str) {
         self.line(format!("\n[{:6.1} s] {title}", self.since.elapsed().as_secs_f64()));
