@@ -14,7 +14,7 @@ COPY . .
 ARG OUTRIDER_COMMIT=
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --bin outrider \
+    cargo build --profile dist --locked -p outrider \
  && install -D -m 755 target/dist/outrider /out/outrider \
  && install -d -m 750 -o 10001 -g 10001 /out/data
 
