@@ -112,7 +112,7 @@ fn build() -> PathBuf {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     // Cargo locks the target folder, so builds do not run at the same time.
-    build.args(["build", "--quiet", "-p", "outrider", "--bin", "outrider", "--target-dir"]);
+    build.args(["build", "--quiet", "--bin", "outrider", "--target-dir"]);
     build.arg(target).current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
     if !cfg!(debug_assertions) {
         build.arg("--release");

@@ -7,6 +7,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 /// The Outrider packages that each package may depend on (except in its tests).
 const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-proto", &[]),
+    ("outrider-tiers", &[]),
     ("outrider-process", &["outrider-proto"]),
     ("outrider-settings", &["outrider-proto"]),
     ("outrider-api", &["outrider-proto", "outrider-settings"]),
@@ -410,23 +411,9 @@ fn without_default_features_the_program_has_nothing_of_tools_or_tests() {
     let tools: BTreeSet<&str> =
         metadata.packages.iter().filter(is_tool).map(|p| p.name.as_str()).collect();
     let linked = |features: &[&str]| -> Vec<String> {
-        let mut tree = std::process::Command::new(env!("CARGO"));
-        tree.args([
-            "tree",
-            "--locked",
-            "--package",
-            "outrider",
-            "--edges",
-            "normal",
-            "--prefix",
-            "none",
-        ]);
-        // Features as `cargo install` selects them, whatever the developer has configured.
-        tree.env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION");
-        let output = tree.args(features).output().expect("cargo runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let text = String::from_utf8_lossy(&output.stdout);
-        let names = text.lines().filter_map(|line| line.split(' ').next());
+        let crates =
+            crates_with_features(&[&["--package=outrider", "--edges=normal"], features].concat());
+        let names = crates.iter().filter_map(|line| line.split(' ').next());
         names.filter(|name| tools.contains(name)).map(str::to_owned).collect()
     };
     assert_eq!(linked(&["--no-default-features"]), [""; 0]);
@@ -434,6 +421,39 @@ fn without_default_features_the_program_has_nothing_of_tools_or_tests() {
     for tool in ["outrider-demo", "outrider-lab", "outrider-bench"] {
         assert!(by_default.iter().any(|name| name == tool), "`cargo install` lacks {tool}");
     }
+}
+
+#[test]
+fn the_tests_compile_no_crate_of_the_demo_again() {
+    let demo_crates = crates_with_features(&["--edges=no-dev"]);
+    let test_crates = crates_with_features(&["--workspace"]);
+
+    let rebuilt_crates: Vec<_> = demo_crates.difference(&test_crates).collect();
+    assert!(
+        rebuilt_crates.is_empty(),
+        "a dev-dependency adds features to {rebuilt_crates:#?}: repeat it in tests/Cargo.toml"
+    );
+}
+
+#[test]
+fn an_installed_program_has_no_features_for_tests() {
+    for line in crates_with_features(&["--package=outrider", "--edges=normal"]) {
+        let mut words = line.split([' ', ',']);
+        assert!(!words.any(|word| ["fakes", "testing", "test-util"].contains(&word)), "{line}");
+    }
+}
+
+/// A line for each crate that these options of `cargo tree` select: its name, version and features.
+fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
+    let mut tree = std::process::Command::new(env!("CARGO"));
+    tree.args(["tree", "--locked", "--color=never", "--prefix=none", "--format={p} {f}"]);
+    // Features as Cargo selects them by default, whatever the developer has configured.
+    tree.env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION");
+    let output = tree.args(selection).output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 /// The README's `cargo run` and `cargo install --git` name none.
