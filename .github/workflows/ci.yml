@@ -1,40 +1,17 @@
+# .ci/run and each part of .ci/full that a release needs, as parallel jobs.
 name: CI
 on:
   workflow_call:
-    inputs:
-      part:
-        description: A part of .ci/full to run instead of .ci/run
-        type: string
   pull_request:
   push:
-    branches: [main]
+    # A tag gets these jobs from release.yml.
+    branches: ["**"]
 permissions:
   contents: read
 jobs:
   run:
-    runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.part && 360 || 90 }}
-    container:
-      # .ci/tools installs packages of Debian 12, and tests make namespaces and mounts.
-      image: rust:1.95-bookworm
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-          fetch-depth: 0
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
-      - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
-      # A release relies on no earlier pass.
-      - if: ${{ !inputs.part && github.ref_type != 'tag' }}
-        uses: actions/cache@v4
-        with:
-          path: ~/.cache/outrider-tools/passes
-          key: passes-${{ github.run_id }}
-          restore-keys: passes-
-      - run: if [ -n "$PART" ]; then .ci/full "$PART"; else .ci/run; fi
-        env:
-          PART: ${{ inputs.part }}
+    uses: ./.github/workflows/check.yml
+  required:
+    uses: ./.github/workflows/full.yml
+    with:
+      only-required: true

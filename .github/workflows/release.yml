@@ -9,6 +9,7 @@ jobs:
   check:
     uses: ./.github/workflows/ci.yml
   build:
+    needs: check
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container: rust:1.95-bookworm
@@ -21,6 +22,11 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: pass-*
+          merge-multiple: true
+          path: ~/.cache/outrider-tools/passes
       - run: packaging/release "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
@@ -28,7 +34,7 @@ jobs:
           path: target/releases/${{ github.ref_name }}
           if-no-files-found: error
   draft:
-    needs: [check, build]
+    needs: build
     runs-on: ubuntu-24.04
     permissions:
       contents: write
