@@ -26,13 +26,29 @@ use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage_client::transport::{
     ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
 };
-use outrider_storage_client::{BarrierError, ClientError, ClientRole, JobAccess, TransportError};
+use outrider_storage_client::{
+    BarrierError, ClientError, ClientRole, JobAccess, JobStore, TransportError,
+};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use cluster::{Cluster, corrupt, domain, issue, put_all, record, sealer, until};
 
 const BACKUP: Operations = Operations::BACKUP;
+
+/// Passes a barrier as an agent does: it puts again those of these records that are reported as lost.
+/// On a busy machine, even healthy nodes can time out while they connect to each other.
+async fn make_durable(store: &JobStore, numbers: std::ops::Range<u32>) {
+    let deadline = tokio::time::Instant::now() + cluster::DEADLINE;
+    while let Err(error) = store.barrier().await {
+        assert!(tokio::time::Instant::now() < deadline, "never durable: {error}");
+        let BarrierError::Lost { ids, .. } = error else { panic!("{error}") };
+
+        for lost_record in numbers.clone().map(record).filter(|record| ids.contains(&record.id())) {
+            store.put(lost_record).await.expect("taken");
+        }
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chunks_travel_once_and_every_replica_signs_for_them() {
@@ -107,19 +123,7 @@ async fn a_dead_replica_gives_no_receipt_and_catches_up_when_it_is_back() {
     put_all(&store, 0..30).await;
     cluster.stop_node("s2").await;
     put_all(&store, 30..60).await;
-    loop {
-        match store.barrier().await {
-            Ok(()) => break,
-            Err(BarrierError::Lost { ids, .. }) => {
-                for n in 0..60 {
-                    if ids.contains(&record(n).id()) {
-                        store.put(record(n)).await.expect("taken");
-                    }
-                }
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
+    make_durable(&store, 0..60).await;
     let point = PointId::random();
     let root = Root {
         point,
@@ -158,7 +162,7 @@ async fn a_corrupt_copy_is_fetched_from_another_replica() {
     let client = cluster.client(&agent, ClientRole::Agent);
     let store = cluster.job(&client, "hv1", BACKUP);
     let ids = put_all(&store, 0..20).await;
-    store.barrier().await.expect("durable on all three");
+    make_durable(&store, 0..20).await;
     let s2 = &cluster.nodes["s2"].store;
     corrupt(s2.dir(), &record(7));
     assert!(s2.get(ids[7]).await.expect("asked").is_none());
@@ -437,7 +441,7 @@ async fn a_node_that_returns_lists_only_the_ranges_in_which_it_lacks_something()
     let client = cluster.client(&agent, ClientRole::Agent);
     let store = cluster.job(&client, "hv1", BACKUP);
     put_all(&store, 0..5000).await;
-    store.barrier().await.expect("durable");
+    make_durable(&store, 0..5000).await;
     until("two copies", || cluster.nodes.values().all(|n| n.store.status().chunks == 5000)).await;
     cluster.stop_node("s2").await;
     put_all(&store, 5000..5001).await;

@@ -20,7 +20,7 @@ async fn an_empty_replica_and_a_new_node_are_filled_in_the_order_of_the_disk() {
         let client = cluster.client(&cluster.agent("hv1"), ClientRole::Agent);
         let store = cluster.job(&client, "hv1", BACKUP);
         put_all(&store, 0..RECORDS).await;
-        store.barrier().await.expect("durable");
+        make_durable(&store, 0..RECORDS).await;
         assert_eq!(cluster.nodes["s1"].store.status().commits, 1, "one group commit for all");
 
         cluster.start_node("s2").await;
