@@ -5,6 +5,7 @@
 //! reads no clock. `docs/internals/formats/records.md` and `docs/internals/protocol.md` describe the encodings byte by byte;
 //! `tests/golden/` pins them.
 
+pub mod answer;
 pub mod digest;
 pub mod error_code;
 pub mod frame;
