@@ -24,7 +24,7 @@ use crate::points::imports::ImportChange;
 use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub const LEVEL: u32 = 11;
+pub const LEVEL: u32 = 12;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
