@@ -5,11 +5,12 @@
 use outrider_harness::object_store::{ObjectServer, ServerKind};
 use outrider_lab::Comparison;
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::Fabric;
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan};
 
+use super::guides::plan_with_the_guides_hosts;
 use super::reader::Reader;
 use crate::retention::unusual_change::encrypt;
 
@@ -23,12 +24,11 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
     let (url, key) = (server.url(), server.credentials_file());
     let desk = tempfile::tempdir().expect("a folder");
     let at = |name: &str| text(&desk.path().join(name)).to_owned();
-    let mut old = Fabric::start(Plan::default()).await;
+    let mut old = Fabric::start(plan_with_the_guides_hosts()).await;
     std::fs::copy(old.recovery_kit().await, at("kit.txt")).expect("printed");
     let mut reader = Reader(vec![
         ("s3://s3.example.com/backups", url.clone()),
         ("key.toml", text(&key).to_owned()),
-        ("hv2", "beta".to_owned()),
         ("fabric/kek", at("kek")),
         (
             "/etc/outrider/coordinator/coordinator.toml",
@@ -36,7 +36,7 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
         ),
     ]);
     reader.0.extend(["kit.txt", "new-kit.txt", "drill", "urgent"].map(|name| (name, at(name))));
-    old.vm("web", "alpha", 40 * MIB).await;
+    old.vm("web", "hv1", 40 * MIB).await;
     done(&old, &["group", "create", "nightly", "--every", "0s", "--vm", "web"]);
     reader.follow(&old, PAGE, "Prepare");
     let first = old.operator.points("web").await.remove(0);
@@ -66,7 +66,7 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
     std::fs::remove_dir_all(old.storage_dir(0)).expect("removed");
     assert!(server.destroy_objects("").expect("the server answers") > 0);
 
-    let new = Fabric::start(Plan::default()).await;
+    let new = Fabric::start(plan_with_the_guides_hosts()).await;
     reader.follow(&new, PAGE, "If the fabric is lost or its kit was stolen");
     let imported = done(&new, &["point", "list"])["points"].as_array().map(Vec::len);
     assert_eq!(imported, Some(2), "all from before the intrusion");

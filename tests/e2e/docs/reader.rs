@@ -1,5 +1,6 @@
 //! Runs the commands of a page as its reader would.
 
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -20,8 +21,19 @@ impl Reader {
     /// Runs the `sh` blocks between a heading and the next one, in the fabric's folder. Every
     /// command must succeed.
     pub(crate) fn follow(&self, fabric: &Fabric, page: &str, heading: &str) {
-        let commands = self.commands(page, heading);
-        let script = format!("outrider() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}");
+        self.follow_blocks(fabric, page, heading, 0..usize::MAX);
+    }
+
+    /// Runs only some of these blocks, for a section whose later steps need an earlier one's result.
+    pub(crate) fn follow_blocks(
+        &self,
+        fabric: &Fabric,
+        page: &str,
+        heading: &str,
+        blocks: Range<usize>,
+    ) {
+        let commands = self.commands_of_blocks(page, heading, blocks);
+        let script = format!("exec 2>&1\noutrider() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}");
         let mut shell = Command::new("bash");
         shell
             .args(["-eux", "-o", "pipefail", "-c", &script])
@@ -31,19 +43,26 @@ impl Reader {
             .env("OUTRIDER_IDENTITY", fabric.identity(Role::Operator, "op"))
             .stdin(Stdio::null());
         let output = tokio::task::block_in_place(|| shell.output()).expect("bash runs");
-        let printed = [output.stdout, output.stderr].concat();
-        let printed = String::from_utf8_lossy(&printed);
-        assert!(output.status.success(), "{page}, {heading}:\n{printed}");
+
+        // The pages take their examples of output from here.
+        println!("==== {page}, {heading}\n{}", String::from_utf8_lossy(&output.stdout));
+        assert!(output.status.success(), "{page}, {heading}: see the transcript above");
     }
 
     /// The same commands as a script, for a reader on another machine.
     pub(crate) fn commands(&self, page: &str, heading: &str) -> String {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
-        let text = std::fs::read_to_string(path).expect(page);
+        self.commands_of_blocks(page, heading, 0..usize::MAX)
+    }
+
+    fn commands_of_blocks(&self, page: &str, heading: &str, wanted: Range<usize>) -> String {
+        let text = read_page(page);
         let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
         let section = rest.split("\n##").next().unwrap_or_default();
         let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+
         let lines: Vec<String> = blocks
+            .take(wanted.end)
+            .skip(wanted.start)
             .flat_map(str::lines)
             .map(|line| line.split(' ').map(|word| self.replace(word)).collect::<Vec<_>>())
             .map(|words| words.join(" "))
@@ -51,4 +70,16 @@ impl Reader {
         assert!(!lines.is_empty(), "{heading} has no commands");
         lines.join("\n")
     }
+}
+
+/// The text of a page, by its path below `docs`.
+pub(super) fn read_page(page: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
+    std::fs::read_to_string(path).expect(page)
+}
+
+/// A local time such as `22:00` that is hours away, so that a daily schedule starts no job in a test.
+pub(super) fn distant_time_of_day() -> String {
+    let hour = (jiff::ZonedDateTime::now().hour() + 12) % 24;
+    format!("{hour:02}:00")
 }

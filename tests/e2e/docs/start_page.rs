@@ -11,8 +11,8 @@ use outrider_tests::idle_vm::IdleVm;
 
 /// The code blocks of a page that a reader runs.
 fn commands(page: &str) -> String {
-    let blocks = page.split("\n```sh\n").skip(1);
-    blocks.filter_map(|block| block.split("\n```").next()).collect::<Vec<_>>().join("\n")
+    let blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    blocks.collect::<Vec<_>>().join("\n")
 }
 
 /// The logs of all machines, shown after a failure.
@@ -70,7 +70,7 @@ fn the_commands_of_the_start_page_work() {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let path = std::env::join_paths([tools].into_iter().chain(std::env::split_paths(&path)));
     let output = Command::new("bash")
-        .args(["-eux", "-o", "pipefail", "-c", &script])
+        .args(["-eux", "-o", "pipefail", "-c", &format!("exec 2>&1\n{script}")])
         .current_dir(dir.path())
         .env("PATH", path.expect("a path"))
         .env("MACHINES", &machines)
@@ -84,7 +84,8 @@ fn the_commands_of_the_start_page_work() {
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
-    assert!(output.status.success(), "{said}\n{}", logs(&machines));
+    println!("{said}");
+    assert!(output.status.success(), "{}", logs(&machines));
     let restored = host.join("var/lib/outrider/restored");
     assert!(disks(&restored).iter().any(|disk| disk.exists()), "{said}");
 }
