@@ -5,6 +5,7 @@ pub(crate) mod commands;
 pub(crate) mod consistency;
 pub(crate) mod dependencies;
 pub(crate) mod guides;
+pub(crate) mod hyperv_page;
 pub(crate) mod metrics;
 pub(crate) mod ransomware_page;
 pub(crate) mod reader;
