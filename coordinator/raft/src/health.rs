@@ -5,6 +5,7 @@
 
 mod clients;
 mod diagnosis;
+mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,8 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use self::clients::ClientReports;
 pub use self::clients::{ClientReport, CutOffClients};
+use self::diagnosis::Evidence;
 pub use self::diagnosis::Impairment;
-use self::diagnosis::{Evidence, MIN_SLOW_MS};
+pub(crate) use self::diagnosis::MIN_SLOW_MS;
+pub(crate) use self::timeouts::MAX_ALLOWANCE;
+use self::timeouts::QuorumDisks;
 use crate::election::TICK;
 use crate::latency::LatencyMeter;
 use crate::member::{Member, ProposeError};
@@ -29,9 +33,6 @@ const SHORT_STEPS: u32 = 5;
 const SHORT_STEP: Duration = Duration::from_millis(2);
 /// How long to wait for the write that shows that the disk works.
 const WRITE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// An entry may wait for a mark and its own flush, on the leader and then on a follower.
-pub(super) const FLUSHES_PER_COMMIT: u32 = 4;
-const MAX_LATENCY_ALLOWANCE: Duration = Duration::from_secs(30);
 /// A round trip of this length is well beyond that of the most distant supported site.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// The number of checks that must find a fault before the leader gives way.
@@ -47,6 +48,12 @@ pub struct HealthReport {
     pub has_leader: bool,
     /// Time for a durable write to the log.
     pub flush_ms: u64,
+    /// Older releases do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flushes: Option<FlushHistory>,
+    /// Set while its disk keeps a leader or a candidate from sending.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_wait: Option<DiskWait>,
     /// How late the timers of the process fire, in sum between two checks.
     pub lag_ms: u64,
     /// Members that do not answer this one.
@@ -57,6 +64,48 @@ pub struct HealthReport {
     pub cut_off: BTreeMap<u64, CutOffClients>,
     /// Whether it reaches any storage node, and for how many milliseconds that has been so.
     pub storage_path: Option<(bool, u64)>,
+}
+
+/// How even the flushes of a member are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlushHistory {
+    /// The fastest of the last three.
+    pub steady_ms: u64,
+    /// The slowest of the last minutes.
+    pub slowest_ms: u64,
+    /// The third slowest of the last minutes.
+    pub recurring_ms: u64,
+}
+
+/// Why a leader or a candidate is silent although it runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskWait {
+    /// The term in which it leads or stands.
+    pub term: u64,
+    /// The age of the running flush.
+    pub flush_ms: u64,
+}
+
+impl HealthReport {
+    fn history(&self) -> FlushHistory {
+        let flush_ms = self.flush_ms;
+        let even =
+            FlushHistory { steady_ms: flush_ms, slowest_ms: flush_ms, recurring_ms: flush_ms };
+        self.flushes.unwrap_or(even)
+    }
+}
+
+impl FlushHistory {
+    fn of(meter: &LatencyMeter, now: Instant) -> Self {
+        let [slowest_ms, _, recurring_ms] = meter.slowest(now).map(millis);
+        Self { steady_ms: millis(meter.steady()), slowest_ms, recurring_ms }
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The memory of the checks. No other lock is taken while it is held.
@@ -70,20 +119,24 @@ pub(super) struct HealthState {
     storage_path: Option<(bool, Instant)>,
     /// The paths, as of the last check.
     paths: HealthReport,
-    latency_allowance: Duration,
+    pub(super) disks: QuorumDisks,
     evidence: BTreeMap<u64, Evidence>,
 }
 
 impl Member {
     pub(super) fn health_report(&self) -> HealthReport {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let now = Instant::now();
-        let (hears_leader, flush) = (self.hears_leader(), self.log().flushes().latency(now));
+        let hears_leader = self.hears_leader();
+        let flushes = self.log().flushes();
+        let disk_wait = self.disk_wait();
+
         let health = self.health();
         let is_recent = |at| now - at < self.times().election_max;
         HealthReport {
             has_leader: hears_leader || health.last_leadership_check.is_some_and(is_recent),
-            flush_ms: millis(flush),
+            flush_ms: millis(flushes.latency(now)),
+            flushes: Some(FlushHistory::of(&flushes, now)),
+            disk_wait,
             lag_ms: millis(health.pauses.latency(now).saturating_sub(CHECK_INTERVAL)),
             storage_path: health.storage_path.map(|(works, since)| (works, millis(now - since))),
             ..health.paths.clone()
@@ -97,7 +150,13 @@ impl Member {
     /// The time that the disks and the load of the fastest quorum add to a commit. Time limits
     /// grow by it, because no other leader would be faster.
     pub fn latency_allowance(&self) -> Duration {
-        self.health().latency_allowance
+        let disks = self.health().disks;
+        if self.leads().is_none() {
+            return disks.typical_allowance();
+        }
+
+        let [own_slowest, ..] = self.log().flushes().slowest(Instant::now());
+        disks.leader_allowance(own_slowest, self.log().write_streak())
     }
 
     /// Records whether this member has a connection to a storage node.
@@ -137,7 +196,7 @@ impl Member {
         }
     }
 
-    /// Waits for `limit` plus the [allowance](Self::latency_allowance), which may grow meanwhile.
+    /// Waits for `limit` plus the [allowance](Self::latency_allowance), which may change meanwhile.
     pub(super) async fn within<T>(
         &self,
         limit: Duration,
@@ -146,7 +205,7 @@ impl Member {
         let (began, mut work) = (Instant::now(), Box::pin(work));
         loop {
             let left = (limit + self.latency_allowance()).checked_sub(began.elapsed())?;
-            if let Ok(done) = tokio::time::timeout(left, &mut work).await {
+            if let Ok(done) = tokio::time::timeout(left.min(CHECK_INTERVAL), &mut work).await {
                 return Some(done);
             }
         }
@@ -226,8 +285,7 @@ impl HealthState {
         self.paths.unreachable = ids(|view| !view.reachable);
         self.paths.slow = ids(|view| view.reachable && view.round_trip >= SLOW_ROUND_TRIP);
         self.paths.cut_off = self.clients.summary(Instant::now());
-        self.latency_allowance =
-            MAX_LATENCY_ALLOWANCE.min(diagnosis::quorum_flush(views) * FLUSHES_PER_COMMIT);
+        self.disks = QuorumDisks::of(views);
         let others = views.iter().filter(|view| view.id != own && view.reachable);
         let facts = others.filter_map(|view| view.facts.as_ref().filter(|it| it.id == view.id));
         let leaders = facts.filter(|it| it.role == "leader" && it.membership.voters.contains(&own));

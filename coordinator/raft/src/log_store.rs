@@ -16,7 +16,7 @@ use openraft::{
 use outrider_process::runtime::blocking;
 use tokio::sync::{oneshot, watch};
 
-use crate::latency::LatencyMeter;
+use crate::latency::{LatencyMeter, WriteStreak};
 use crate::log::writer::LogWriter;
 use crate::log::{LogIndex, Record};
 use crate::snapshots::LogCoverage;
@@ -34,7 +34,17 @@ pub struct LogStore {
     writing: Arc<WriterThread>,
     coverage: watch::Receiver<LogCoverage>,
     flushes: watch::Sender<LatencyMeter>,
-    last_vote: Arc<parking_lot::Mutex<Option<Instant>>>,
+    streak: Arc<parking_lot::Mutex<WriteStreak>>,
+    last_vote: Arc<parking_lot::Mutex<Option<LastVote>>>,
+}
+
+/// The vote that this process has last begun to write.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastVote {
+    pub(super) vote: Vote<u64>,
+    pub(super) at: Instant,
+    /// The number of votes for candidates since the last one for a leader.
+    pub(super) elections: u32,
 }
 
 /// The writing thread. It ends when the last reference to it is dropped, or when it is closed.
@@ -67,7 +77,14 @@ impl LogStore {
             .spawn(move || write(writer, &queue, &meter))?;
         let thread = Mutex::new(Some((requests, thread)));
         let writing = Arc::new(WriterThread { thread });
-        Ok(Self { index, writing, coverage, flushes, last_vote: Arc::default() })
+        Ok(Self {
+            index,
+            writing,
+            coverage,
+            flushes,
+            streak: Arc::default(),
+            last_vote: Arc::default(),
+        })
     }
 
     /// Writes the last mark and releases the files. Writing fails from now on, because connections
@@ -85,8 +102,12 @@ impl LogStore {
         *self.flushes.borrow()
     }
 
-    /// When this member last began to write a vote.
-    pub(super) fn last_vote(&self) -> Option<Instant> {
+    /// For how long Raft has done little but wait for writes.
+    pub(super) fn write_streak(&self) -> Duration {
+        self.streak.lock().length(Instant::now())
+    }
+
+    pub(super) fn last_vote(&self) -> Option<LastVote> {
         *self.last_vote.lock()
     }
 
@@ -115,9 +136,13 @@ impl LogStore {
 
     async fn write(&self, records: Vec<Record>) -> Result<(), StorageError> {
         let (done, written) = oneshot::channel();
+        self.streak.lock().begin_write(Instant::now());
         self.writing.send(WriteRequest::Write(records, done));
+        let answer = written.await;
+        self.streak.lock().end_write(Instant::now());
+
         let closed = || io::Error::other("the log is closed");
-        written.await.unwrap_or_else(|_| Err(closed())).map_err(failed(ErrorVerb::Write))
+        answer.unwrap_or_else(|_| Err(closed())).map_err(failed(ErrorVerb::Write))
     }
 }
 
@@ -221,7 +246,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
-        *self.last_vote.lock() = Some(Instant::now());
+        let earlier_elections = self.last_vote().map_or(0, |last| last.elections);
+        let elections = if vote.committed { 0 } else { earlier_elections.saturating_add(1) };
+        *self.last_vote.lock() = Some(LastVote { vote: *vote, at: Instant::now(), elections });
+
         self.write(vec![Record::Vote(*vote)]).await
     }
 

@@ -15,7 +15,7 @@ use outrider_state::{Change, Command, Outcome, levels};
 use tokio::sync::{Mutex, watch};
 
 use crate::admission::{Admission, Participation};
-use crate::election::Candidacy;
+use crate::election::{Candidacy, TICK};
 use crate::health::HealthState;
 use crate::joining::{MembershipStatus, SharedStatus};
 use crate::log_store::LogStore;
@@ -293,6 +293,10 @@ impl Member {
         PauseGuard(self)
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::SeqCst)
+    }
+
     fn set_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::SeqCst);
         self.raft.runtime_config().heartbeat(!paused);
@@ -519,6 +523,13 @@ impl Member {
                 {
                     rounds += 1;
                 }
+                Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))
+                    if self.clock.monotonic().saturating_sub(asked) < self.latency_allowance() =>
+                {
+                    tokio::time::sleep(TICK).await;
+                    // Each round is a heartbeat, which would hold up a handover.
+                    self.may_lead()?;
+                }
                 Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                     return Err(ProposeError::NotLeader { leader: None });
                 }
@@ -531,7 +542,7 @@ impl Member {
 
     fn may_lead(&self) -> Result<(), ProposeError> {
         match self.shown.get() {
-            MembershipStatus::Inside if self.paused.load(Ordering::SeqCst) => {
+            MembershipStatus::Inside if self.is_paused() => {
                 Err(ProposeError::NotLeader { leader: None })
             }
             // Raft would say the same, but not while it waits for the disk.

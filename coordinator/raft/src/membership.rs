@@ -321,7 +321,7 @@ impl Member {
             let has = now.replication.as_ref().and_then(|all| all.get(&id).copied()).flatten();
             now.current_term != term || has.map(|id| id.index) == now.last_log_index
         });
-        tokio::time::timeout(CHANGE_TIMEOUT, complete).await.ok()?.ok()?;
+        self.within(CHANGE_TIMEOUT, complete).await?.ok()?;
         // The last request may still be on its way to a distant member.
         tokio::time::sleep(self.handover_pause()).await;
         let mut client = self.network().client(address).ok()?;
@@ -334,7 +334,7 @@ impl Member {
         let led = metrics.wait_for(|now| {
             now.current_term != term && now.current_leader.is_some_and(|leader| leader != self.id())
         });
-        tokio::time::timeout(CHANGE_TIMEOUT, led).await.ok()?.ok()?.current_leader
+        self.within(CHANGE_TIMEOUT, led).await?.ok()?.current_leader
     }
 
     /// Completes what an interrupted command left: an incomplete change of the voters, and members
@@ -406,7 +406,7 @@ impl Member {
 
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), MembershipError> {
         let changed = self.raft().change_membership(change, false);
-        let Ok(changed) = tokio::time::timeout(CHANGE_TIMEOUT * 2, changed).await else {
+        let Some(changed) = self.within(CHANGE_TIMEOUT * 2, changed).await else {
             return Err(ProposeError::NoMajority.into());
         };
         match changed {

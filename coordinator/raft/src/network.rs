@@ -28,7 +28,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Types;
-pub(super) use crate::round_trip::MAX_TIMEOUT;
+use crate::health::MAX_ALLOWANCE;
 use crate::round_trip::RoundTrip;
 use crate::store::{decode, encode};
 
@@ -37,6 +37,9 @@ pub(super) const VERSION: u32 = 1;
 /// Largest message, bytes. A snapshot part is 512 KiB, and JSON makes it up to four times as large.
 /// Entries are small.
 pub(super) const MAX_MESSAGE_LEN: usize = 64 << 20;
+/// A vote is answered once it is on the disk, and openraft asks only once in a term. To give up
+/// earlier would lose the election, while the pings find a member that has died.
+pub(super) const VOTE_TIMEOUT: Duration = MAX_ALLOWANCE;
 /// Interval of HTTP/2 pings. They detect a member that disappeared while no request is running.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The connection is closed when a ping stays unanswered for this long.
@@ -174,7 +177,8 @@ impl PeerConnection {
             };
         let trip = || round_trip.lock().unwrap_or_else(PoisonError::into_inner);
         let wait = match call {
-            RaftCall::Append | RaftCall::Vote => trip().wait(option.hard_ttl()),
+            RaftCall::Append => trip().wait(option.hard_ttl()),
+            RaftCall::Vote => VOTE_TIMEOUT,
             // The parts of a snapshot take longer on a slow line.
             RaftCall::Snapshot => option.hard_ttl(),
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// Shortest wait. A busy machine is not a lost one.
 const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait.
-pub(super) const MAX_TIMEOUT: Duration = Duration::from_millis(2500);
+const MAX_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Number of unanswered requests after which a new connection is tried. This happens well before
 /// the other member, which hears nothing either, stands for election.

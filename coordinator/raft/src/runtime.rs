@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
-use crate::network::MAX_TIMEOUT;
+use crate::network::VOTE_TIMEOUT;
 
 type Of = TokioRuntime;
 
@@ -50,7 +50,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Of::timeout(duration.max(MAX_TIMEOUT), future)
+        Of::timeout(duration.max(VOTE_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

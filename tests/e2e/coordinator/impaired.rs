@@ -9,10 +9,11 @@ use outrider_harness::sick_disk::{SickDisk, Sickness};
 use outrider_process::identity::Identity;
 use outrider_process::net::leader::{Delivery, LeaderClient};
 use outrider_proto::role::Role;
+use outrider_proto::rpc;
 use outrider_proto::status::{in_doubt, not_leader};
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::process::Process;
-use outrider_tests::wait::DEADLINE;
+use outrider_tests::wait::{DEADLINE, within};
 use outrider_tests::{Fabric, Plan, eventually};
 use tonic::{Code, Status};
 
@@ -142,6 +143,59 @@ async fn a_slow_disk_ends_leadership_only_if_the_others_are_faster() {
     disks[0].set(Sickness { flush: Duration::from_secs(4), ..Sickness::SLOW }).expect("set");
     disks[1..].iter().for_each(|disk| disk.set(Sickness::default()).expect("set"));
     await_alarm(&fabric, "member-disk-slow", "data_dir").await;
+}
+
+/// Three coordinators with controlled disks, of which the first leads.
+async fn start_with_disks() -> (Fabric, Vec<SickDisk>) {
+    let mut fabric = start(3).await;
+    let mut disks = Vec::new();
+    for place in 0..3 {
+        disks.push(controlled_disk(&mut fabric, place).await);
+    }
+    await_recovery(&fabric).await;
+    elect_first(&fabric).await;
+    fabric.settled().await;
+    (fabric, disks)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute; .ci/full runs it"]
+async fn stalls_that_pass_from_disk_to_disk_cause_no_election() {
+    const STALL: Duration = Duration::from_millis(4500);
+    let (fabric, disks) = start_with_disks().await;
+    fabric.operator.group("all", &["db"], rpc::Policy::default()).await;
+    let reigns = || {
+        let logs = fabric.coordinators.iter().map(|process| process.logged());
+        logs.map(|log| log.matches("this member leads").count()).sum::<usize>()
+    };
+    let reigns_before = reigns();
+
+    for stalled in [&disks[..1], &disks[1..], &disks[..1], &disks[..]] {
+        stalled.iter().for_each(|disk| disk.set(Sickness::HUNG).expect("set"));
+        let end_stall = async {
+            tokio::time::sleep(STALL).await;
+            stalled.iter().for_each(|disk| disk.set(Sickness::default()).expect("set"));
+        };
+        tokio::join!(fabric.operator.edit_group("all", rpc::Policy::default()), end_stall);
+        back_up(&fabric);
+    }
+    assert_eq!(reigns(), reigns_before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute; .ci/full runs it"]
+async fn a_leader_is_elected_although_every_vote_takes_seconds_to_flush() {
+    let (mut fabric, disks) = start_with_disks().await;
+    let crawling = Sickness { flush: Duration::from_secs(3), ..Sickness::default() };
+    disks.iter().for_each(|disk| disk.set(crawling).expect("set"));
+    fabric.coordinators[0].kill();
+
+    within(3 * DEADLINE, "another coordinator leads", async || {
+        let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
+        assert_ne!(status.leader_id, 1);
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

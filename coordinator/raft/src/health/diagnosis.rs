@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::HealthReport;
+use super::timeouts::QuorumDisks;
+use super::{HealthReport, millis};
 use crate::peers::PeerView;
 
 /// A member is slow if it takes this long, and [`SLOW_FACTOR`] times as long as a quorum of others.
-pub(super) const MIN_SLOW_MS: u64 = 150;
+pub(crate) const MIN_SLOW_MS: u64 = 150;
 const SLOW_FACTOR: u64 = 10;
 /// A disk that takes this long hangs, whatever the others do.
 const HUNG_MS: u64 = 30_000;
@@ -69,13 +70,13 @@ impl PeerView {
 }
 
 /// The reports of the members that can be part of a quorum.
-fn voters(views: &[PeerView]) -> impl Iterator<Item = (u64, &HealthReport)> + Clone {
+pub(super) fn voters(views: &[PeerView]) -> impl Iterator<Item = (u64, &HealthReport)> + Clone {
     let voting = views.iter().filter(|view| view.votes);
     let voting = voting.filter(|view| view.facts.as_ref().is_some_and(|facts| facts.takes_part));
     voting.filter_map(|view| Some((view.id, view.health()?)))
 }
 
-fn quorum(views: &[PeerView]) -> usize {
+pub(super) fn quorum(views: &[PeerView]) -> usize {
     views.iter().filter(|view| view.votes).count() / 2 + 1
 }
 
@@ -91,17 +92,27 @@ pub(super) fn outlier(views: &[PeerView], id: u64) -> Option<Impairment> {
     let view = views.iter().find(|view| view.id == id)?;
     let own = view.health()?;
     let others = voters(views).filter(|(other, _)| *other != id);
-    let is_slow = |time: fn(&HealthReport) -> u64| {
-        let faster = others.clone().filter(|(_, other)| time(other) <= time(own) / SLOW_FACTOR);
-        time(own) >= MIN_SLOW_MS && faster.count() >= quorum(views)
+    let is_slow = |own_ms: u64, time: fn(&HealthReport) -> u64| {
+        let faster = others.clone().filter(|(_, other)| time(other) <= own_ms / SLOW_FACTOR);
+        own_ms >= MIN_SLOW_MS && faster.count() >= quorum(views)
     };
     // Starvation makes the disk and the network seem slow, too.
-    if is_slow(|it| it.lag_ms) {
+    if is_slow(own.lag_ms, |other| other.lag_ms) {
         return Some(Impairment::Starved { lag_ms: own.lag_ms });
     }
-    if is_slow(|it| it.flush_ms) {
+
+    // On a shared array, each member has the slowest flush now and then. So a disk is worse than the
+    // others only if it hangs, if all its flushes are slow, or if it alone stalls again and again.
+    let history = own.history();
+    let is_hung = own.flush_ms >= millis(QuorumDisks::of(views).stall_limit());
+    let lasting_ms = if is_hung { own.flush_ms } else { history.steady_ms };
+    let recurring_ms = own.flush_ms.min(history.recurring_ms);
+    if is_slow(lasting_ms, |other| other.flush_ms)
+        || is_slow(recurring_ms, |other| other.history().slowest_ms)
+    {
         return Some(Impairment::Disk { flush_ms: own.flush_ms });
     }
+
     let storage_path_is = |it: &HealthReport, expected| {
         it.storage_path.is_some_and(|(works, ms)| works == expected && ms >= STORAGE_PATH_MS)
     };
