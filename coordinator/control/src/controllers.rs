@@ -217,7 +217,8 @@ impl Controllers {
     fn log_jobs(&mut self, cx: &Context<'_>) -> Vec<Action> {
         let mut jobs = self.offsite.storage_jobs(cx);
         jobs.extend(self.gc.observe_job(&self.sessions, cx));
-        jobs.extend(self.verification.observe_jobs(&self.sessions, cx));
+        let is_settled = self.is_settled(cx);
+        jobs.extend(self.verification.observe_jobs(&self.sessions, is_settled, cx));
         job_log::record(jobs, self.progress.take_unsaved(cx.now), cx)
     }
 

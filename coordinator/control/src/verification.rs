@@ -125,9 +125,13 @@ impl VerificationController {
     pub(crate) fn observe_jobs(
         &mut self,
         sessions: &SessionController,
+        is_settled: bool,
         cx: &Context<'_>,
     ) -> Vec<StorageJob> {
-        self.verifications.iter_mut().filter_map(|one| one.observe_job(sessions, cx)).collect()
+        self.verifications
+            .iter_mut()
+            .filter_map(|one| one.observe_job(sessions, is_settled, cx))
+            .collect()
     }
 
     pub(crate) fn knows(&self, id: &str) -> bool {
@@ -141,9 +145,10 @@ impl VerificationController {
         order: rpc::VerifyOrder,
         node: &str,
         sessions: &SessionController,
+        is_settled: bool,
         cx: &Context<'_>,
     ) -> Vec<rpc::NodeVerify> {
-        let progress = progress_on(node, &order.id, sessions, cx.state);
+        let progress = progress_on(node, &order.id, sessions, is_settled, cx.state);
         let last_polled = cx.now.monotonic;
         if let Some(running) = self.verifications.iter_mut().find(|v| v.order.id == order.id) {
             running.last_polled = last_polled;
@@ -175,10 +180,11 @@ impl Verification {
     fn observe_job(
         &mut self,
         sessions: &SessionController,
+        is_settled: bool,
         cx: &Context<'_>,
     ) -> Option<StorageJob> {
         let point = self.job.as_ref()?.point.map(|id| id.to_string());
-        let nodes = progress_on(&self.node, &self.order.id, sessions, cx.state);
+        let nodes = progress_on(&self.node, &self.order.id, sessions, is_settled, cx.state);
         if nodes.iter().any(|node| ["waiting", "reading", "mending"].contains(&node.state.as_str()))
         {
             return self.job.clone();
@@ -252,33 +258,41 @@ pub(crate) fn catalogue(state: &State) -> rpc::Catalogue {
     rpc::Catalogue { points: bytes.collect() }
 }
 
-/// The progress on one storage node, or on all if `node` is empty.
+/// The progress on one storage node, or on all if `node` is empty. `is_settled`: the storage nodes
+/// have had the time to attach to this leader, so that one which has not is offline.
 fn progress_on(
     node: &str,
     id: &str,
     sessions: &SessionController,
+    is_settled: bool,
     state: &State,
 ) -> Vec<rpc::NodeVerify> {
     let nodes = state.storage.layout.nodes.iter().filter(|name| node.is_empty() || *name == node);
-    nodes.map(|name| progress(id, name, sessions, state)).collect()
+    nodes.map(|name| progress(id, name, sessions, is_settled, state)).collect()
 }
 
-fn progress(id: &str, node: &str, sessions: &SessionController, state: &State) -> rpc::NodeVerify {
+fn progress(
+    id: &str,
+    node: &str,
+    sessions: &SessionController,
+    is_settled: bool,
+    state: &State,
+) -> rpc::NodeVerify {
     let session = sessions.storage_node(node).filter(|_| sessions.is_working(node));
     let status = session.and_then(|session| session.status.as_ref());
     let scrub = status.and_then(|status| status.scrub.as_ref());
     let progress = scrub.and_then(|scrub| scrub.asked.iter().find(|one| one.id == id));
     let damage = status.and_then(|status| status.harm.as_ref());
     // The verdict is read from the state, which learns of the damage after this report.
-    let is_settled = |damage: &rpc::Harm| {
+    let has_verdict = |damage: &rpc::Harm| {
         let mut points = damage.points.iter().filter_map(|point| point.point_id.parse().ok());
         let is_recorded = points.all(|point| state.missing(&point) > 0);
         damage.mending == 0 && (is_recorded || state.members.level < levels::DAMAGE)
     };
     let state = match (session, status, progress, damage) {
-        (None, ..) => "offline",
+        (None, ..) if is_settled => "offline",
         (_, Some(status), ..) if status.scrub.is_none() => "too old",
-        (.., Some(progress), Some(damage)) if progress.ended && is_settled(damage) => "done",
+        (.., Some(progress), Some(damage)) if progress.ended && has_verdict(damage) => "done",
         (.., Some(progress), _) if progress.ended => "mending",
         (.., Some(_), _) => "reading",
         _ => "waiting",

@@ -204,7 +204,8 @@ impl Controllers {
         node: &str,
         cx: &Context<'_>,
     ) -> Vec<rpc::NodeVerify> {
-        self.verification.verify(order, node, &self.sessions, cx)
+        let is_settled = self.is_settled(cx);
+        self.verification.verify(order, node, &self.sessions, is_settled, cx)
     }
 
     /// Has a storage node test a target, in one of these repositories if any are named. Returns the id

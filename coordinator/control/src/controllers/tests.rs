@@ -237,3 +237,14 @@ fn an_attempt_that_ends_before_its_first_progress_report_has_a_step_and_its_coun
     assert!(of_another_host.steps.is_empty());
     assert_eq!((&*of_its_host.steps[0].phase, of_its_host.samples[0].read_bytes), ("finishing", 7));
 }
+
+#[test]
+fn a_new_leader_lets_storage_nodes_attach_before_a_verification_calls_them_offline() {
+    let mut leader = TestLeader::new();
+    let order = rpc::VerifyOrder { id: "v1".into(), manifest: Vec::new() };
+    for (time, expected) in [(SECOND, "waiting"), (20 * SECOND, "offline")] {
+        leader.pass(time);
+        let nodes = leader.decide(|controllers, cx| controllers.verify(order.clone(), "", cx));
+        assert_eq!(nodes[0].state, expected);
+    }
+}
