@@ -10,7 +10,9 @@ use outrider_proto::record::Record;
 use outrider_proto::status::status;
 use outrider_proto::tree::{PageError, Substitutes, TreeWalk};
 use outrider_proto::{error_code, rpc};
-use outrider_storage_client::{ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient};
+use outrider_storage_client::{
+    ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient, TransportError,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -107,8 +109,8 @@ pub(crate) async fn count(
         // The wait for unreachable nodes does not count.
         deadline = deadline.or_else(|| time_limit.map(|limit| Instant::now() + limit));
         let records = match store.get(&ids).await {
-            Err(ClientError::Missing { id, .. }) => {
-                (count.fewest, count.missing) = (Some(0), Some(id));
+            Err(ClientError::Missing { id, last, .. }) => {
+                count.add_unread(id, last);
                 break;
             }
             read => read?,
@@ -125,6 +127,22 @@ pub(crate) async fn count(
 }
 
 impl ReplicaCount {
+    /// Records a page that no node has delivered. A node whose read has failed may still hold it.
+    fn add_unread(&mut self, id: ChunkId, failure: Option<TransportError>) {
+        self.fewest = Some(0);
+        self.missing = Some(id);
+        if let Some(
+            TransportError::Unreachable { node, .. }
+            | TransportError::WrongPeer { node, .. }
+            | TransportError::Lost { node, .. }
+            | TransportError::Refused { node, .. }
+            | TransportError::Protocol { node, .. },
+        ) = failure
+        {
+            self.unreachable.insert(node);
+        }
+    }
+
     async fn add(
         &mut self,
         store: &JobStore,
@@ -147,5 +165,21 @@ impl ReplicaCount {
         self.fewest = self.fewest.into_iter().chain(copies.iter().copied()).min();
         self.missing = self.missing.or(copies.iter().position(|n| *n == 0).map(|at| ids[at]));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_fails_to_deliver_a_page_has_not_answered_that_it_lacks_it() {
+        let mut count = ReplicaCount::default();
+        count.add_unread(ChunkId([1; 32]), None);
+        assert!(count.missing.is_some() && count.unreachable.is_empty());
+
+        let lost = TransportError::Lost { node: "s1".into(), why: "timed out".into() };
+        count.add_unread(ChunkId([1; 32]), Some(lost));
+        assert!(count.unreachable.contains("s1"));
     }
 }

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use super::bare;
 use super::points::{NotAPoint, RootKeys, from_root};
 use crate::identity::keys::{KeyRing, KeysError};
-use crate::state_backups::nodes::{RootDifferences, StorageConnections, nameless};
+use crate::state_backups::nodes::{ReadError, RootDifferences, StorageConnections, nameless};
 use crate::state_backups::seal::StateBackupSealer;
 
 /// How long connections may take to close.
@@ -69,6 +69,18 @@ pub enum RecoveryError {
         nodes: String,
         /// What is wrong with each state backup that was found.
         tried: Vec<String>,
+    },
+    /// A storage node stopped answering while a state backup was read, which may be intact.
+    #[error(
+        "the state backup of {when} was not read to its end: try again; if this repeats, stop \
+         the storage node that fails"
+    )]
+    Interrupted {
+        /// The time of the state backup.
+        when: String,
+        /// The failure of the connection.
+        #[source]
+        source: TransportError,
     },
     /// The keys in the state backup cannot be used.
     #[error("the keys in the state backup cannot be used")]
@@ -186,6 +198,7 @@ impl Search<'_> {
             let holdings = nodes.holdings(&sealer).await;
             let mut remarks = Vec::new();
             let histories = histories(&nodes, &holdings, &sealer, &mut remarks).await;
+            let histories = histories.inspect_err(|_| nodes.close())?;
             let named = histories.iter().flat_map(|history| history.state.storage.nodes.values());
             let others: Vec<StorageNode> =
                 named.filter(|node| tried.insert(node.name.clone())).cloned().collect();
@@ -333,7 +346,7 @@ async fn histories(
     holdings: &Holdings,
     sealer: &StateBackupSealer,
     remarks: &mut Vec<String>,
-) -> Vec<History> {
+) -> Result<Vec<History>, RecoveryError> {
     for (name, node, why) in &holdings.unreadable {
         remarks.push(format!(
             "the state backup of {} on {node} cannot be opened: {why}",
@@ -350,10 +363,9 @@ async fn histories(
             let state = match nodes.read(sealer, name, head).await {
                 Ok(state) => state,
                 Err(why) => {
-                    let (when, why) = (moment(name), with_causes(&why));
-                    remarks.push(format!(
-                        "the state backup of {when} is damaged, an older one is taken: {why}"
-                    ));
+                    let interrupted =
+                        |source| RecoveryError::Interrupted { when: moment(name), source };
+                    remarks.push(pass_over(name, why).map_err(interrupted)?);
                     continue;
                 }
             };
@@ -373,7 +385,20 @@ async fn histories(
     }
     // The sort is stable, so the newest of equal ranks stays first.
     found.sort_by_key(|one| Reverse(rank(&one.state)));
-    found
+    Ok(found)
+}
+
+/// The remark about a damaged state backup. One that merely did not arrive is no reason to go back to
+/// an older one, which would lose the changes in between.
+fn pass_over(name: &StateBackupName, why: ReadError) -> Result<String, TransportError> {
+    let when = moment(name);
+    match why {
+        ReadError::Transport(source) if source.refusal().is_none() => Err(source),
+        damage => Ok(format!(
+            "the state backup of {when} is damaged, an older one is taken: {}",
+            with_causes(&damage)
+        )),
+    }
 }
 
 /// The layout of a history, without the nodes that follow coordinators with other keys: these
@@ -430,4 +455,19 @@ fn list(nodes: &StorageConnections) -> String {
 
 fn moment(name: &StateBackupName) -> String {
     outrider_state::retention::moment(name.at_unix_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_damage_is_a_reason_to_recover_an_older_state_backup() {
+        let name = StateBackupName { generation: 0, term: 1, index: 9, at_unix_ms: 0 };
+        assert!(pass_over(&name, ReadError::Damaged { number: 1, parts: 2 }).is_ok());
+
+        let lost = TransportError::Lost { node: "s1".into(), why: "timed out".into() };
+        let interrupted = pass_over(&name, ReadError::Transport(lost));
+        assert!(matches!(interrupted, Err(TransportError::Lost { .. })));
+    }
 }
