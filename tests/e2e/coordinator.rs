@@ -6,3 +6,4 @@ pub(crate) mod partial_recovery;
 pub(crate) mod recovery;
 pub(crate) mod sites;
 pub(crate) mod stale_state;
+mod waiting;

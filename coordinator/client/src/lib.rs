@@ -2,6 +2,7 @@
 
 mod grpc;
 mod http;
+mod outage;
 mod password;
 pub mod standbys;
 
@@ -11,6 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub use http::ApiError;
+use outage::LeaderContact;
+pub use outage::{OUTAGE_TIMEOUT, OutageEvent};
 use outrider_process::identity::renewal::renew;
 use outrider_process::identity::{Identity, unix_now};
 use outrider_process::net::leader::{Delivery, LeaderClient};
@@ -19,7 +22,7 @@ use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::{rpc, status};
 pub use password::new_password;
 use tonic::transport::Channel;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// Maximum size of a reply. A list of thousands of VMs exceeds gRPC's default of 4 MiB.
 const MAX_REPLY_BYTES: usize = 64 << 20;
@@ -47,13 +50,22 @@ pub struct Operator {
     timeout: Duration,
     /// Whether a renewal of the certificate was already attempted.
     renewed: AtomicBool,
+    contact: LeaderContact,
 }
 
 impl Operator {
     /// Connects lazily: nothing is sent before the first call.
     pub fn new(members: Vec<String>, identity: Arc<Identity>, timeout: Duration) -> Self {
         let leader = LeaderClient::new(members.clone(), Arc::clone(&identity));
-        Self { leader, members, identity, timeout, renewed: AtomicBool::new(false) }
+        let contact = LeaderContact::default();
+        Self { leader, members, identity, timeout, renewed: AtomicBool::new(false), contact }
+    }
+
+    /// Calls `on_outage` when [`Self::outlast`] begins to wait for a leader, and when one is back.
+    #[must_use]
+    pub fn reporting_outages(mut self, on_outage: fn(OutageEvent)) -> Self {
+        self.contact.on_outage = Some(on_outage);
+        self
     }
 
     /// Keeps the coordinators' addresses beside the identity, for later commands.
@@ -93,8 +105,28 @@ impl Operator {
             named.set_source(Arc::new(std::io::Error::other(cause)));
             named
         })?;
+        self.contact.confirm();
         self.renew_if_due().await;
         Ok(answer.into_inner())
+    }
+
+    /// Repeats a call while no leader answers, for `limit` at most. Every loop that waits for work
+    /// asks through this. Unless an earlier call was answered, the first failure ends it.
+    pub async fn outlast<T, Call: Future<Output = Result<T, Status>>>(
+        &self,
+        limit: Duration,
+        ask: impl Fn() -> Call,
+    ) -> Result<T, Status> {
+        let is_outage = |failure: &Status| {
+            self.leader.learn(failure) || failure.code() == Code::DeadlineExceeded
+        };
+        self.contact.outlast(limit, is_outage, ask).await
+    }
+
+    /// Whether [`Self::outlast`] is waiting for a leader, or has given up. What became of the work
+    /// is then unknown.
+    pub fn has_lost_leader(&self) -> bool {
+        self.contact.is_lost()
     }
 
     /// Renews the operator's own certificate during the last third of its lifetime.
@@ -150,7 +182,7 @@ impl Operator {
         Ok(self.back_up(request).await?.jobs)
     }
 
-    /// Follows jobs until all named ones have ended, across changes of leader. Without names it
+    /// Follows jobs until all named ones have ended, across outages of the leader. Without names it
     /// runs until `seen` returns [`Follow::Stop`]. It calls `seen` at least once for every job, and
     /// may repeat a state. Returns the last state of each job, in the order of their first
     /// appearance.
@@ -165,8 +197,18 @@ impl Operator {
             job_ids.iter().map(|id| id.to_ascii_lowercase()).collect();
         let mut backoff =
             Backoff::new(Duration::from_millis(100), Duration::from_secs(2), Backoff::any_seed());
+
+        // A watch may also begin during an election.
+        let open = || async {
+            let opened = self.watch_jobs(job_ids).await;
+            if opened.as_ref().is_err_and(|failure| status::detail(failure).is_some()) {
+                self.contact.note_answer();
+            }
+            opened
+        };
+
         loop {
-            let mut stream = self.watch_jobs(job_ids).await?;
+            let mut stream = self.outlast(OUTAGE_TIMEOUT, open).await?;
             let failure = loop {
                 match stream.message().await {
                     Ok(Some(job)) => {
@@ -197,6 +239,7 @@ impl Operator {
             if !self.leader.learn(&failure) {
                 return Err(failure);
             }
+            self.contact.lose();
             tokio::time::sleep(backoff.next_wait()).await;
         }
     }

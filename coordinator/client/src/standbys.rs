@@ -5,7 +5,7 @@ use std::time::Duration;
 use outrider_proto::rpc;
 use tonic::Status;
 
-use super::Operator;
+use super::{OUTAGE_TIMEOUT, Operator};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,7 +28,7 @@ impl Operator {
             .for_each(|it| step_of(it, id).into_iter().for_each(|step| on_step(it, step)));
         while standbys.iter().any(|it| step_of(it, id).is_some()) {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let all = self.standbys("").await?.standbys;
+            let all = self.outlast(OUTAGE_TIMEOUT, || self.standbys("")).await?.standbys;
             standbys.retain_mut(|known| {
                 let Some(progress) = known.progress.clone().filter(|it| it.id == id) else {
                     return true;

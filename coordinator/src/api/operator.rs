@@ -168,7 +168,8 @@ impl OperatorService {
         // Any member answers. A member that cannot confirm that it leads marks the answer as
         // possibly stale.
         let stale = match self.leader.member().confirm_leadership().await {
-            Ok(_) => false,
+            // Most alarms come from the controllers, so without them all would look well.
+            Ok(_) => !self.leader.await_term().await,
             // Its state is empty or outdated.
             Err(error @ ProposeError::Outside(_)) => {
                 return Err(super::proposal(&self.leader, error));

@@ -20,6 +20,8 @@ use super::Leader;
 const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an import waits until its keys are on the storage nodes.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
+/// A new leader first commits a few entries, and then starts its controllers.
+const TERM_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the leader adds to the state when operators look at jobs.
 #[derive(Debug)]
@@ -116,6 +118,12 @@ impl Leader {
             status.groups = groups.await.unwrap_or_default();
         }
         status
+    }
+
+    /// Whether the controllers run. Waits a moment for those of a leader that was just elected.
+    pub(crate) async fn await_term(&self) -> bool {
+        self.wait_until(TERM_START_TIMEOUT, || self.has_term()).await;
+        self.has_term()
     }
 
     /// Waits for the first comparison of clocks, which a new leader makes within seconds.

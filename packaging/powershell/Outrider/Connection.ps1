@@ -75,7 +75,7 @@ function Invoke-OutriderApi {
 }
 
 # Returns the parsed answer. A refusal is thrown with its remedy, and with its code as the error id.
-function Invoke-Api([string] $Method, [string] $Path, [hashtable] $Body, [hashtable] $Query) {
+function Invoke-Api([string] $Method, [string] $Path, [hashtable] $Body, [hashtable] $Query, [switch] $FromLeader) {
     if (-not $script:Connection) { throw 'Not connected; run Connect-Outrider first.' }
     $uri = $script:Connection.Base + $Path
     if ($Query) {
@@ -115,6 +115,7 @@ function Invoke-Api([string] $Method, [string] $Path, [hashtable] $Body, [hashta
         $stale = $response.Headers['x-outrider-stale-since']
     }
     finally { $response.Dispose() }
+    if ($stale -and $FromLeader) { throw (New-Failure 'OUT-C-0002' 'No coordinator leads.' $uri) }
     if ($stale) { Write-Warning "No coordinator leads; this answer may be out of date since $(ConvertFrom-UnixTime $stale)." }
     $answer = if ($isJson) { ConvertFrom-Json $text } else { $text }
     if ($status -lt 300) { return $answer }
@@ -122,6 +123,29 @@ function Invoke-Api([string] $Method, [string] $Path, [hashtable] $Body, [hashta
     $refusal = @{ code = "Http$status"; message = ''; hint = '' }
     foreach ($field in $answer.error.PSObject.Properties) { if ($field.Value) { $refusal[$field.Name] = $field.Value } }
     throw (New-Failure $refusal.code "$($refusal.message) $($refusal.hint)".Trim() $uri)
+}
+
+# As long as the command line waits for a leader.
+$script:OutageTimeout = [timespan]::FromMinutes(10)
+
+# Asks about work that goes on in the fabric, and outlasts an election or a restart. Lookup is the command that shows the work.
+function Get-WorkState([string] $Path, [string] $Lookup, [timespan] $TimeLeft = [timespan]::MaxValue) {
+    $outage = [Diagnostics.Stopwatch]::StartNew()
+    $isAnnounced = $false
+    while ($true) {
+        try { return Invoke-Api GET $Path -FromLeader }
+        catch {
+            $isOutage = $_.FullyQualifiedErrorId -match '^(Unreachable|OUT-C-000[12]|Http50[234])' -or $_.Exception.GetBaseException() -is [IO.IOException]
+            if (-not $isOutage) { throw }
+            $cause = $_.Exception.Message
+        }
+        if ($outage.Elapsed -ge $script:OutageTimeout -or $outage.Elapsed -ge $TimeLeft) {
+            throw (New-Failure 'OutcomeUnknown' "The outcome is unknown. $cause When a coordinator leads again, look it up with $Lookup." $Path)
+        }
+        if (-not $isAnnounced) { Write-Warning 'Waiting: no leading coordinator answers.' }
+        $isAnnounced = $true
+        Start-Sleep -Milliseconds $script:PollIntervalMs
+    }
 }
 
 function New-Failure([string] $Id, [string] $Message, $Target) {

@@ -71,7 +71,7 @@ function Wait-OutriderJob {
     process {
         try {
             while ($true) {
-                $current = (Invoke-Api GET (Get-JobPath $Job)).job
+                $current = (Get-WorkState (Get-JobPath $Job) 'Get-OutriderJob' ($Timeout - $clock.Elapsed)).job
                 if ($current.ended_unix_ms -or $clock.Elapsed -ge $Timeout) { break }
                 Start-Sleep -Milliseconds $script:PollIntervalMs
             }

@@ -78,7 +78,7 @@ function Invoke-OutriderStandby {
         foreach ($standby in $begun.standbys) {
             while ($standby -and $standby.progress -and $standby.progress.id -eq $id) {
                 Start-Sleep -Milliseconds 500
-                $standby = Get-OutriderStandby | Where-Object vm -EQ $standby.vm
+                $standby = (Get-WorkState '/standbys' 'Get-OutriderStandby').standbys | Where-Object vm -EQ $standby.vm | Add-OutriderType Standby
             }
             if (-not $standby) { continue }
             $result = $standby.last_update, $standby.last_test, $standby.last_operation | Where-Object { $_ -and $_.id -eq $id }

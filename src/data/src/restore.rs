@@ -21,7 +21,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
 use super::job;
-use super::wait::WaitArgs;
+use super::wait::{AwaitedWork, WaitArgs};
 use super::which::PointArgs;
 use super::without_coordinators::OfflineAccess;
 use crate::export::local::{ExportScope, export_from};
@@ -311,8 +311,9 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
     let request = choose_point(&operator, request).await?;
     let ids = [operator.restore(request).await?.job_id];
     let runs = |job: &rpc::Job| job.is_running_from_point() || has_ended(job);
+    let watched = operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On });
     let jobs =
-        operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On }).await?;
+        watched.await.map_err(|failure| AwaitedWork::of_jobs(&operator, &ids).explain(failure))?;
     let Some(job) = jobs.first().filter(|job| !has_ended(job) || has_succeeded(job)) else {
         return Err(jobs
             .first()

@@ -13,6 +13,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use uuid::Uuid;
 
 use crate::connect::Connection;
+use crate::wait::AwaitedWork;
 use crate::which::newest_point;
 
 /// Polling interval while the verification runs.
@@ -60,9 +61,10 @@ pub(crate) async fn read_all(
 ) -> Result<rpc::VerifyStorageReply, CommandError> {
     let request = rpc::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
     let shows = !json && std::io::stderr().is_terminal();
+    let work = AwaitedWork::new(operator, "the verification", "outrider job list");
     let mut reported = String::new();
     let reply = loop {
-        let reply = operator.verify_storage(request.clone()).await?;
+        let reply = work.poll(|| operator.verify_storage(request.clone())).await?;
         if reply.nodes.iter().all(is_over) {
             break reply;
         }

@@ -12,6 +12,8 @@ use outrider_process::identity::Identity;
 use outrider_terminal::CommandError;
 use serde::Deserialize;
 
+use crate::wait::announce_outage;
+
 /// Where the coordinators are and who we are.
 #[derive(Debug, Clone, Args)]
 pub struct Connection {
@@ -115,7 +117,8 @@ impl Connection {
             ));
         };
         let identity = Identity::load(&identity)?;
-        Ok(Operator::new(members, Arc::new(identity), self.connect_timeout).remembering())
+        let operator = Operator::new(members, Arc::new(identity), self.connect_timeout);
+        Ok(operator.remembering().reporting_outages(announce_outage))
     }
 
     fn file(&self) -> Result<OperatorFile, CommandError> {

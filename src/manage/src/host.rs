@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::connect::Connection;
 use super::show;
+use super::wait::AwaitedWork;
 
 /// Polling interval while a host is being cleaned.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -272,6 +273,7 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
         return describe(&reply, json, "stays");
     }
     let until = Instant::now() + args.timeout;
+    let work = AwaitedWork::new(&operator, "the cleanup of the host", "outrider host list");
     let mut shown_waits = Vec::new();
     while !reply.waits.is_empty() {
         if reply.waits != shown_waits {
@@ -287,7 +289,8 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
             return Err(not_clean(&args.host, &reply.waits));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        reply = operator.retire_host(request(false)).await?;
+        let time_left = until.saturating_duration_since(Instant::now());
+        reply = work.poll_within(time_left, || operator.retire_host(request(false))).await?;
     }
     describe(&reply, json, "is clean; it gets no work any more")
 }

@@ -1,6 +1,7 @@
 //! `outrider status`
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use outrider_api::status::StatusAnswer;
@@ -14,6 +15,9 @@ use super::connect::Connection;
 
 /// Maximum number of unprotected VMs that are listed.
 const SHOWN: usize = 20;
+/// Longer than the time that a new leader gives storage nodes to connect.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -26,7 +30,13 @@ pub(super) struct Options {
 
 pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
     let operator = options.connection.open()?;
-    let status = operator.status().await?;
+    let mut status = operator.status().await?;
+    let began = Instant::now();
+    while options.check && is_undecided(&status) && began.elapsed() < VERDICT_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        status = operator.status().await?;
+    }
+
     let alarms = alarms(&operator, &status);
     let exit = if options.check && !alarms.is_empty() {
         ExitCode::from(Exit::Alarms as u8)
@@ -45,6 +55,16 @@ pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
         show(&status, &alarms);
     }
     Ok(exit)
+}
+
+/// Whether there is no alarm only because a new leader still waits for a storage node of the layout.
+fn is_undecided(status: &rpc::StatusReply) -> bool {
+    let mut layout_nodes = status.layout.iter().flat_map(|layout| &layout.nodes);
+    let known_nodes = status.storage.iter().filter_map(|storage| storage.node.as_ref());
+    let is_connected =
+        |name: &str| known_nodes.clone().any(|node| node.name == name && node.online);
+
+    !status.stale && status.alarms.is_empty() && layout_nodes.any(|node| !is_connected(&node.name))
 }
 
 /// The coordinator's alarms, and those that only this command can detect.

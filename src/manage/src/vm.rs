@@ -18,6 +18,7 @@ use serde::Serialize;
 use super::connect::Connection;
 use super::show;
 use super::targets::losses::{self, PlannedChange};
+use super::wait::AwaitedWork;
 
 /// How long a host has to remove change tracking, and how often the command looks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -270,17 +271,18 @@ async fn release(name: &str, connection: &Connection, json: bool) -> CommandResu
     let mut vm = operator.release_vm(rpc::ReleaseVmRequest { vm: name.to_owned() }).await?;
     let id = text::vm_key(vm.key.as_ref());
     let until = Instant::now() + RELEASE_TIMEOUT;
+    let status = format!("outrider job list --vm {}", quote(&id));
+    let work = AwaitedWork::new(&operator, "the removal of the change tracking", &status);
     while !vm.duties.is_empty() {
         if Instant::now() >= until {
             return Err(CommandError::unfinished(format!(
                 "the host of VM {:?} has not removed the change tracking yet; it continues",
                 vm.name
             ))
-            .hint(format!("See `outrider job list --vm {}`.", quote(&id))));
+            .hint(format!("See `{status}`.")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        let found = operator.vms(&id).await?;
-        vm = found.into_iter().next().unwrap_or_default();
+        vm = show::one("vm", &id, work.poll(|| operator.vms(&id)).await?)?;
     }
     if json {
         output::result(true, &VmAnswer { vm: (&vm).into() });

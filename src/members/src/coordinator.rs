@@ -16,6 +16,7 @@ use super::connect::Connection;
 use super::doctor::{self, Doctor};
 use super::recover::{self, ForceNew, Recover};
 use super::show;
+use super::wait::AwaitedWork;
 
 /// Polling interval while a new coordinator catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -175,10 +176,13 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
 async fn add(args: Add, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let until = Instant::now() + args.timeout;
+    let work = AwaitedWork::new(&operator, "the addition", "outrider coordinator list");
     let mut shown = Vec::new();
     loop {
         let request = rpc::AddCoordinatorRequest { id: args.id, address: args.address.clone() };
-        let waits = operator.add_coordinator(request).await?.waits;
+        let time_left = until.saturating_duration_since(Instant::now());
+        let waits =
+            work.poll_within(time_left, || operator.add_coordinator(request.clone())).await?.waits;
         if waits.is_empty() {
             let text = format!(
                 "coordinator {} votes; add {} to `members` of the others and to the lists of coordinators of hosts, storage nodes and \

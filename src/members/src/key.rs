@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use outrider_api::coordinators::KeyStatus;
+use outrider_client::OUTAGE_TIMEOUT;
 use outrider_coordinator::Config;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::shell::quote;
@@ -141,7 +142,9 @@ async fn rotate(
     let began = Instant::now();
     let mut reported = String::new();
     let keys = loop {
-        match operator.rotate_key(request.clone()).await {
+        // A call that may have taken effect fails in another way than an outage, and is not repeated.
+        let time_left = timeout.saturating_sub(began.elapsed()).min(OUTAGE_TIMEOUT);
+        match operator.outlast(time_left, || operator.rotate_key(request.clone())).await {
             Err(refusal) if is_temporary(&refusal) && began.elapsed() < timeout => {
                 if refusal.message() != reported {
                     refusal.message().clone_into(&mut reported);

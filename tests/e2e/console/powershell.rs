@@ -68,3 +68,23 @@ fn the_host_test_fails_without_hyperv_keeps_its_results_and_removes_its_folder()
     assert!(log.contains("FAILED: Start Hyper-V") && log.contains("Failed steps: 1."), "{log}");
     assert_eq!(work.path().read_dir().expect("a folder").count(), 0);
 }
+
+#[test]
+fn a_wait_outlasts_an_outage_and_never_guesses_the_outcome() {
+    let Some(pwsh) = outrider_prerequisites::cached("powershell/bin/pwsh") else { return };
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let home = tempfile::tempdir().expect("a folder");
+    let output = Command::new(pwsh)
+        .args(["-NoProfile", "-NonInteractive", "-File"])
+        .arg(root.join("tests/e2e/console/powershell-outage.ps1"))
+        .arg(root.join("packaging/powershell/Outrider"))
+        .envs([("POWERSHELL_TELEMETRY_OPTOUT", "1"), ("POWERSHELL_UPDATECHECK", "Off")])
+        .env("HOME", home.path())
+        .output()
+        .expect("PowerShell runs");
+
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let expected =
+        ["outage: completed, 1 warning", "refusal: OUT-C-0005", "timeout: OutcomeUnknown"];
+    assert_eq!(printed.lines().collect::<Vec<_>>(), expected, "{output:?}");
+}

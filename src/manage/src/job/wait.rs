@@ -11,7 +11,7 @@ use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
 use super::{StartedJobs, details, restored_vms, started};
-use crate::wait::{WaitArgs, elapsed};
+use crate::wait::{AwaitedWork, WaitArgs, elapsed};
 
 /// Prints the created jobs, or waits for them.
 pub async fn report(
@@ -124,16 +124,15 @@ pub async fn watch(
         }
         Follow::On
     });
+
+    let work = AwaitedWork::of_jobs(operator, ids);
     let stopped = tokio::select! {
-        jobs = watched => {
-            jobs?;
-            None
-        }
-        () = elapsed(timeout) => Some(Exit::Unfinished as u8),
-        Ok(()) = tokio::signal::ctrl_c() => Some(INTERRUPTED),
+        jobs = watched => jobs.map(|_| None).map_err(|failure| work.explain(failure)),
+        () = elapsed(timeout) => work.check_contact().map(|()| Some(Exit::Unfinished as u8)),
+        Ok(()) = tokio::signal::ctrl_c() => Ok(Some(INTERRUPTED)),
     };
     progress.finish();
-    Ok(Watched { seen, stopped })
+    Ok(Watched { seen, stopped: stopped? })
 }
 
 /// Follows the jobs that a command has started, until the next command can use their restored VMs.

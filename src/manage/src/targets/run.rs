@@ -14,7 +14,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::{TargetName, find, print, text};
 use crate::show;
-use crate::wait::WaitArgs;
+use crate::wait::{AwaitedWork, WaitArgs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -156,10 +156,12 @@ pub(super) async fn follow(
 ) -> Result<rpc::Target, CommandError> {
     let (spinner, status) =
         (ProgressBar::new_spinner(), format!("outrider target show {}", quote(name)));
+    let awaited = AwaitedWork::new(operator, work, &status);
     let polled = async {
         let mut shown_failure = String::new();
         loop {
-            let target = find(operator, name).await?;
+            let reply = awaited.poll(|| operator.targets(name)).await?;
+            let target = show::one("target", name, reply.targets)?;
             // Copies fail on a full target while a maintenance makes room.
             let is_running =
                 target.jobs.iter().any(|job| job.kind != "copy" && work.ends_with(&job.kind));
@@ -190,7 +192,7 @@ pub(super) async fn follow(
                 .hint(hint));
         }
     };
-    let result = wait.until(work, &status, polled).await;
+    let result = wait.until(&awaited, polled).await;
     spinner.finish_and_clear();
     result
 }

@@ -14,6 +14,7 @@ use outrider_terminal::{CommandResult, Exit, duration, output};
 
 use crate::connect::Connection;
 use crate::restore::{map, past, switch};
+use crate::wait::AwaitedWork;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").required(true).multiple(true)))]
@@ -214,11 +215,15 @@ impl PendingOperation {
                 eprintln!("{}: {step}", output::plain(&standby.name));
             }
         });
-        let has_ended = tokio::time::timeout(selection.timeout.unwrap_or(Duration::MAX), following)
-            .await
-            .ok()
-            .transpose()?
-            .is_some();
+        let followed =
+            tokio::time::timeout(selection.timeout.unwrap_or(Duration::MAX), following).await;
+        let has_ended = followed.is_ok();
+        let work = AwaitedWork::new(&operator, "the operation", "outrider standby list");
+        match followed {
+            Ok(result) => result.map_err(|failure| work.explain(failure))?,
+            Err(_) => work.check_contact()?,
+        }
+
         let ok = list.skipped.is_empty()
             && list
                 .standbys

@@ -1,7 +1,7 @@
 //! `outrider storage gc`
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use outrider_api::storage::GarbageCollection;
@@ -10,7 +10,12 @@ use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
 use crate::connect::Connection;
-use crate::wait::WaitArgs;
+use crate::wait::{AwaitedWork, WaitArgs};
+
+/// A new leader is blocked until the storage nodes have connected, which takes less than this.
+const MAX_BLOCKED_TIME: Duration = Duration::from_secs(15);
+/// A request lasts only as long as its leader, so it is repeated if no run has started after this time.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// Polling interval during a GC run.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,20 +50,35 @@ pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
             .hint("See `outrider storage gc status`."));
     }
     let mut now = ask(run, confirm).await?;
+
+    let work = AwaitedWork::new(&operator, "the garbage collection", "outrider storage gc status");
     let ended = async {
-        while wait.wait && now.last_unix_ms == before.last_unix_ms {
-            if ["blocked", "needs confirmation"].contains(&now.state.as_str()) {
+        let mut state_began = Instant::now();
+        while wait.wait && !has_finished(&before, &now) {
+            let is_blocked = now.state == "blocked" && state_began.elapsed() > MAX_BLOCKED_TIME;
+            if is_blocked || now.state == "needs confirmation" {
                 return Ok(ExitCode::FAILURE);
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
-            now = ask(false, false).await?;
+            let asks_again = now.state == "idle" && state_began.elapsed() > MAX_IDLE_TIME;
+            let next = work.poll(|| ask(asks_again, false)).await?;
+            if asks_again || next.state != now.state {
+                state_began = Instant::now();
+            }
+            now = next;
         }
         let has_failed = wait.wait && now.nodes.iter().any(|node| !node.problem.is_empty());
         Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     };
-    let exit = wait.until("the garbage collection", "outrider storage gc status", ended).await?;
+    let exit = wait.until(&work, ended).await?;
     show(&now, json);
     Ok(exit)
+}
+
+/// A new leader knows of no earlier run, and reports the time 0.
+fn has_finished(before: &rpc::CollectionReply, now: &rpc::CollectionReply) -> bool {
+    now.last_unix_ms != 0 && now.last_unix_ms != before.last_unix_ms
 }
 
 fn show(now: &rpc::CollectionReply, json: bool) {

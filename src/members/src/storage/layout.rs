@@ -13,7 +13,7 @@ use outrider_terminal::{CommandError, CommandResult};
 
 use crate::connect::Connection;
 use crate::show;
-use crate::wait::WaitArgs;
+use crate::wait::{AwaitedWork, WaitArgs};
 
 /// Polling interval while data moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -241,9 +241,9 @@ async fn change(
     let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
     let node = request.node.clone();
     let mut now = operator.change_layout(request).await?;
-    let (work, status) = ("the move of the data", "outrider storage list");
+    let work = data_move(&operator);
     if wait.wait && drains {
-        now = wait.until(work, status, wait_for_copies(&operator, now, json)).await?;
+        now = wait.until(&work, wait_for_copies(&operator, now, json)).await?;
         if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
             return Err(CommandError::new(format!(
                 "storage node {node} still holds replicas: its drain was cancelled"
@@ -251,10 +251,14 @@ async fn change(
             .hint("`outrider audit` shows by whom."));
         }
     } else if wait.wait {
-        now = wait.until(work, status, wait_until(&operator, now, json, has_moved)).await?;
+        now = wait.until(&work, wait_until(&operator, now, json, has_moved)).await?;
     }
     show(&now, json);
     Ok(ExitCode::SUCCESS)
+}
+
+fn data_move(operator: &Operator) -> AwaitedWork<'_> {
+    AwaitedWork::new(operator, "the move of the data", "outrider storage list")
 }
 
 fn has_moved(now: &rpc::LayoutReply) -> bool {
@@ -286,6 +290,7 @@ pub(super) async fn wait_until(
     json: bool,
     is_reached: impl Fn(&rpc::LayoutReply) -> bool,
 ) -> Result<rpc::LayoutReply, CommandError> {
+    let work = data_move(operator);
     let mut said = Vec::new();
     while !is_reached(&now) {
         if !json && now.waits != said {
@@ -293,7 +298,7 @@ pub(super) async fn wait_until(
             said.clone_from(&now.waits);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        now = operator.show_layout().await?;
+        now = work.poll(|| operator.show_layout()).await?;
     }
     Ok(now)
 }

@@ -42,7 +42,8 @@ pub(crate) async fn watch(
     for round in 0.. {
         applied.mark_unchanged();
         progressed.mark_unchanged();
-        if leader.member().leads().is_none() {
+        // Raft's leader does not notice that it has lost its quorum, but its controllers stop.
+        if leader.member().leads().is_none() || !leader.await_term().await {
             let address = leader.member().leader_address().unwrap_or_default();
             let _ = sender.send(Err(not_leader(address))).await;
             return;
