@@ -8,6 +8,7 @@ mod clocks;
 mod disks;
 mod incidents;
 mod jobs;
+pub(crate) mod latency;
 mod offsite;
 pub(crate) mod sickness;
 pub(crate) mod sites;
@@ -150,6 +151,9 @@ pub fn generate(seed: u64) -> Story {
             let pause = generator.rng.random_range(pause / 2..=pause);
             generator.steps.push(Step::Wait(pause));
         }
+    }
+    if latency::has_long_tails(seed) {
+        generator.add_long_tails();
     }
     if has_imports(seed) {
         generator.add_imports();

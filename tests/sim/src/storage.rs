@@ -57,6 +57,11 @@ pub trait Links: Send + Sync {
     fn disk_time(&self, _machine: &str, _is_flush: bool) -> Duration {
         Duration::ZERO
     }
+
+    /// Draws the time that one flush or read takes besides.
+    fn disk_jitter(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The fate of a message.
@@ -285,6 +290,11 @@ impl StorageTier {
 
     /// Files are in memory, so requests and probes wait here instead.
     async fn use_disk(&self, name: &str, is_flush: bool) {
+        let jitter = self.links.disk_jitter();
+        if !jitter.is_zero() {
+            tokio::time::sleep(jitter).await;
+        }
+
         let began = tokio::time::Instant::now();
         while began.elapsed() < self.links.disk_time(name, is_flush) {
             tokio::time::sleep(Duration::from_millis(500)).await;

@@ -182,6 +182,14 @@ pub enum Fault {
     Cut(String, String),
     /// This percentage of all messages is lost, late or repeated.
     Noise(u8),
+    /// Each message, and each read or flush of a storage node, takes a random time longer. These are
+    /// the medians in milliseconds; one in twenty takes five times as long.
+    LongTail {
+        /// For reads and flushes.
+        disk_ms: u32,
+        /// For messages.
+        network_ms: u32,
+    },
     /// The wall clock of a machine is off by this many seconds.
     Clock(String, i32),
     /// The wall clocks of all machines of the fabric are off by this many seconds.
@@ -461,6 +469,9 @@ impl fmt::Display for Fault {
             Self::Isolate(machine) => write!(f, "{machine} is cut off"),
             Self::Cut(a, b) => write!(f, "{a} and {b} lose each other"),
             Self::Noise(percent) => write!(f, "{percent}% of messages are lost, late or repeated"),
+            Self::LongTail { disk_ms, network_ms } => {
+                write!(f, "long-tailed delays: disks {disk_ms} ms, messages {network_ms} ms")
+            }
             Self::Clock(machine, seconds) => {
                 write!(f, "the clock of {machine} is off by {seconds} s")
             }

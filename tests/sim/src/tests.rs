@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::generator::latency::has_long_tails;
 use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::sites::has_sites;
 use crate::generator::workloads::has_workloads;
@@ -109,6 +110,16 @@ fn a_healthy_quorum_outlasts_each_sickness_of_one_member() {
     for seed in (0..).filter(|seed| has_sickness(*seed)).take(CASES.len()) {
         let run = StoryRun::of(generate(seed));
         assert!(run.report.failure.is_none(), "{run}");
+    }
+}
+
+#[test]
+fn long_tailed_delays_break_no_invariant() {
+    let story = include_str!("../stories/all-disks-and-links-are-slow-and-uneven.jsonl");
+    let generated = (0..).filter(|seed| has_long_tails(*seed)).take(4).map(generate);
+    for run in generated.chain([story.parse().unwrap()]).map(StoryRun::of) {
+        assert!(run.report.failure.is_none(), "{run}");
+        assert!(run.report.events.iter().any(|event| event.contains("long-tailed")), "{run}");
     }
 }
 

@@ -251,6 +251,7 @@ impl World {
             Fault::Isolate(machine) => self.network.isolate(machine),
             Fault::Cut(a, b) => self.network.cut(a, b),
             Fault::Noise(percent) => self.network.disturb(percent),
+            Fault::LongTail { disk_ms, network_ms } => self.network.stretch(disk_ms, network_ms),
             Fault::Clock(machine, seconds) => {
                 self.claims.clock_set(!machine.starts_with('c'));
                 self.clocks.set_offset(machine, seconds);

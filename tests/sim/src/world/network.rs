@@ -12,6 +12,8 @@ use crate::story::Sickness;
 /// The longest delay of a late or repeated message, milliseconds.
 const MAX_DELAY_MS: u64 = 8_000;
 const SLOW_DISK_TIME: Duration = Duration::from_millis(1500);
+/// Cuts off the long tail, as a multiple of the median.
+const MAX_TAIL_FACTOR: f64 = 50.0;
 
 #[derive(Default)]
 pub(super) struct Network(Mutex<NetworkFaults>);
@@ -24,6 +26,9 @@ struct NetworkFaults {
     paused: BTreeMap<String, Instant>,
     slow: BTreeMap<String, Duration>,
     noise_percent: u8,
+    /// The medians of the long-tailed delays.
+    disk_median: Duration,
+    network_median: Duration,
     sick: Option<(String, Sickness)>,
 }
 
@@ -46,6 +51,12 @@ impl Network {
 
     pub(super) fn disturb(&self, percent: u8) {
         self.0.lock().noise_percent = percent;
+    }
+
+    pub(super) fn stretch(&self, disk_ms: u32, network_ms: u32) {
+        let mut faults = self.0.lock();
+        faults.disk_median = Duration::from_millis(disk_ms.into());
+        faults.network_median = Duration::from_millis(network_ms.into());
     }
 
     pub(super) fn sicken(&self, machine: String, sickness: Sickness) {
@@ -76,6 +87,8 @@ impl Network {
             && faults.sick.is_none()
             && faults.slow.is_empty()
             && faults.noise_percent == 0
+            && faults.disk_median.is_zero()
+            && faults.network_median.is_zero()
             && faults.paused.values().all(|until| *until <= Instant::now())
     }
 
@@ -114,7 +127,9 @@ impl Network {
             return Delivery::Lost;
         }
         let slow = |machine: &str| self.0.lock().slow.get(machine).copied().unwrap_or_default();
+        let jitter = long_tailed(self.0.lock().network_median);
         let delay = Duration::from_millis(rand::random_range(1..=3))
+            + jitter
             + slow(from).max(slow(to))
             + self.pause_left(from).max(self.pause_left(to));
         if !self.is_disturbed() {
@@ -146,4 +161,19 @@ impl Links for Network {
             _ => Duration::ZERO,
         }
     }
+
+    fn disk_jitter(&self) -> Duration {
+        long_tailed(self.0.lock().disk_median)
+    }
+}
+
+/// Draws a log-normal delay. Without a median it takes no random number, which would change other stories.
+fn long_tailed(median: Duration) -> Duration {
+    if median.is_zero() {
+        return median;
+    }
+
+    // The sum of twelve uniform numbers is close to normal, with a variance of 1.
+    let normal = (0..12).map(|_| rand::random::<f64>()).sum::<f64>() - 6.0;
+    median.mul_f64(normal.exp().min(MAX_TAIL_FACTOR))
 }
