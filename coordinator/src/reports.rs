@@ -29,7 +29,7 @@ use crate::leader::Leader;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records conditions, and keeps the report on each month. Runs until it is dropped.
-pub(crate) async fn run(leader: Arc<Leader>) {
+pub async fn run(leader: Arc<Leader>) {
     let mut recorder = recorder::ConditionRecorder::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
