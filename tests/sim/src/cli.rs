@@ -9,6 +9,7 @@ use clap::Parser;
 
 use crate::generator::generate;
 use crate::search::{SearchLimits, StoryRun, search};
+use crate::year;
 
 /// The exit code of a run that violated an invariant, as opposed to an error of the command.
 const VIOLATED: u8 = 3;
@@ -44,6 +45,9 @@ enum Command {
         /// Leaves out the steps that the failure does not need
         #[arg(long)]
         shrink: bool,
+        /// Shrinks to the violation of this invariant [default: the first one]
+        #[arg(long, requires = "shrink")]
+        invariant: Option<String>,
     },
 }
 
@@ -62,11 +66,10 @@ pub fn main() -> Result<ExitCode, Box<dyn Error>> {
             println!("{} s: {coverage}", began.elapsed().as_secs());
             for StoryRun { story, report } in &failed {
                 report
-                    .failure
-                    .iter()
+                    .failures()
                     .for_each(|failure| println!("seed {}: {failure}", story.shape.seed));
             }
-            if failed.is_empty() && !coverage.missed().is_empty() {
+            if failed.is_empty() && from < year::FIRST_SEED && !coverage.missed().is_empty() {
                 return Err(
                     "a rare state was never reached: search for longer, or extend the generator"
                         .into(),
@@ -74,12 +77,16 @@ pub fn main() -> Result<ExitCode, Box<dyn Error>> {
             }
             !failed.is_empty()
         }
-        Command::Replay { story, shrink } => {
+        Command::Replay { story, shrink, invariant } => {
             let run = StoryRun::of(match story.parse() {
                 Ok(seed) => generate(seed),
                 Err(_) => std::fs::read_to_string(story)?.parse()?,
             });
-            let run = if shrink { run.shrink() } else { run };
+            let run = match invariant {
+                Some(invariant) => run.shrink_to(&invariant),
+                None if shrink => run.shrink(),
+                None => run,
+            };
             print!("{run}");
             run.report.failure.is_some()
         }

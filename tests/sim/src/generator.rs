@@ -20,6 +20,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
+use crate::year;
 
 /// Earlier seeds stay those that find the other mutants.
 pub(crate) const FIRST_SEED_WITH_PATCHES: u64 = 2000;
@@ -88,6 +89,10 @@ struct Generator {
 
 /// The story of a seed.
 pub fn generate(seed: u64) -> Story {
+    if seed >= year::FIRST_SEED {
+        return year::generate(seed);
+    }
+
     let mut rng = StdRng::seed_from_u64(seed);
     let layouts = [(1, 1, 1), (2, 1, 1), (2, 2, 2), (3, 2, 2), (3, 2, 1), (3, 3, 2), (4, 3, 2)];
     let (nodes, replicas, min_durable) = layouts[rng.random_range(..layouts.len())];
@@ -105,6 +110,7 @@ pub fn generate(seed: u64) -> Story {
         standbys: false,
         sites: sites::has_sites(seed),
         workloads: false,
+        year: None,
         patches: seed >= FIRST_SEED_WITH_PATCHES && seed % 8 != 5 && seed % 5 < 3,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },
     };

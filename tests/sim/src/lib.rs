@@ -17,3 +17,4 @@ pub mod story;
 #[cfg(test)]
 mod tests;
 mod world;
+pub mod year;

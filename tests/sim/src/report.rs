@@ -101,8 +101,10 @@ impl fmt::Display for Failure {
 /// The result of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The first violation. The run ends there.
+    /// The first violation. The run ends there, unless it is a year.
     pub failure: Option<Failure>,
+    /// The violations of other invariants in a year.
+    pub further_failures: Vec<Failure>,
     /// What happened, one event a line.
     pub events: Vec<String>,
     /// The rare states that were reached.
@@ -113,6 +115,19 @@ pub struct Report {
     pub backups: u64,
     /// Time in which all machines worked, milliseconds. Skips of the clocks do not count.
     pub active_ms: u64,
+}
+
+impl Report {
+    /// All violations, one for each invariant.
+    pub fn failures(&self) -> impl Iterator<Item = &Failure> {
+        self.failure.iter().chain(&self.further_failures)
+    }
+
+    /// Whether this invariant did not hold.
+    #[must_use]
+    pub fn violates(&self, invariant: &str) -> bool {
+        self.failures().any(|failure| failure.invariant == invariant)
+    }
 }
 
 /// The sum of many runs.

@@ -47,9 +47,8 @@ pub fn search(
             let run = StoryRun::of(generate(seed));
             let (_, coverage, failed) = &mut *shared.lock();
             coverage.add(&run.report);
-            if run
-                .invariant()
-                .is_some_and(|found| limits.invariant.is_none_or(|only| only == found))
+            if run.report.failure.is_some()
+                && limits.invariant.is_none_or(|only| run.report.violates(only))
             {
                 failed.push(run);
             }
@@ -73,10 +72,20 @@ impl StoryRun {
         Self { story, report }
     }
 
-    /// Leaves out steps for as long as the same invariant fails, first many at a time.
+    /// Shrinks the story to its first violation.
     #[must_use]
-    pub fn shrink(mut self) -> Self {
-        let Some(invariant) = self.invariant().map(str::to_owned) else { return self };
+    pub fn shrink(self) -> Self {
+        let Some(failure) = self.report.failure.clone() else { return self };
+        self.shrink_to(&failure.invariant)
+    }
+
+    /// Leaves out steps for as long as this invariant fails, first many at a time.
+    #[must_use]
+    pub fn shrink_to(mut self, invariant: &str) -> Self {
+        if !self.report.violates(invariant) {
+            return self;
+        }
+
         let mut length = self.story.steps.len();
         loop {
             length = length.min(self.story.steps.len()).div_ceil(2).max(1);
@@ -85,7 +94,7 @@ impl StoryRun {
                 let mut story = self.story.clone();
                 story.steps.drain(start..story.steps.len().min(start + length));
                 let shorter = Self::of(story);
-                if shorter.invariant() == Some(&invariant) {
+                if shorter.report.violates(invariant) {
                     self = shorter;
                 }
             }
@@ -94,16 +103,12 @@ impl StoryRun {
             }
         }
     }
-
-    fn invariant(&self) -> Option<&str> {
-        Some(&self.report.failure.as_ref()?.invariant)
-    }
 }
 
 /// The text is a story file, with the events as its comments.
 impl fmt::Display for StoryRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let failure = self.report.failure.iter().map(|failure| format!("VIOLATED: {failure}"));
+        let failure = self.report.failures().map(|failure| format!("VIOLATED: {failure}"));
         for event in self.report.events.iter().cloned().chain(failure) {
             event.lines().try_for_each(|line| writeln!(f, "# {line}"))?;
         }

@@ -12,6 +12,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use self::bucket::{BucketFault, CacheFault, DISKS, SiteEvent};
+use crate::year::story::{YearShape, YearStep};
 
 /// The input of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,9 @@ pub struct Shape {
     /// workloads. It needs `standbys`.
     #[serde(default)]
     pub workloads: bool,
+    /// Makes the story a year of administration, with two clusters in the place of `h1` to `h3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub year: Option<YearShape>,
 }
 
 /// Number of storage nodes that an operator can add.
@@ -88,6 +92,8 @@ pub enum Step {
     Mount(String),
     /// The network works again, and all clocks are right.
     Heal,
+    /// Something happens in a year of administration.
+    Year(YearStep),
     /// A fault is injected.
     Fault(Fault),
     /// Something happens to the VM with this number.

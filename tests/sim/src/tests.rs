@@ -63,8 +63,10 @@ fn a_failure_shrinks_to_the_step_that_causes_it() {
 #[test]
 fn the_oracle_uses_nothing_of_the_product() {
     let source = Path::new(CRATE).join("src");
-    let parts = std::fs::read_dir(source.join("oracle")).unwrap().map(|file| file.unwrap().path());
-    for path in parts.chain([source.join("oracle.rs")]) {
+    let oracles = [source.join("oracle"), source.join("year/oracle")];
+    let parts = oracles.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
+    let roots = oracles.iter().map(|folder| folder.with_extension("rs"));
+    for path in parts.map(|file| file.unwrap().path()).chain(roots) {
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(!text.contains("outrider_") && !text.contains("crate::"), "{}", path.display());
     }

@@ -21,6 +21,7 @@ mod standbys;
 mod streams;
 mod vms;
 mod workloads;
+mod year;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,7 @@ use crate::oracle::Oracle;
 use crate::report::Report;
 use crate::storage::{DiskFault, StorageTier};
 use crate::story::{Fault, GUEST, SPARE_NODES, Shape, Step, Story};
+use crate::year::story::YEAR_HOSTS;
 
 /// Time in which a new fabric gets its keys, its layout and its first state backup.
 const STARTUP_TIME: Duration = Duration::from_secs(3);
@@ -79,6 +81,9 @@ struct World {
 pub(crate) async fn run(story: Story) -> Report {
     let world = World::start(story.shape).await;
     let tell = async {
+        if let Some(shape) = world.shape.year {
+            return Box::pin(year::tell(&world, shape, story.steps)).await;
+        }
         if world.shape.sites {
             return Box::pin(world.tell_site_story(story.steps)).await;
         }
@@ -185,8 +190,8 @@ impl World {
                 self.switch_on(&machine).await;
             }
             Step::Mount(node) => self.remount(&node, None).await,
-            // Only a story with sites has them.
-            Step::Site(_) => {}
+            // Only a story with sites, or a year, has them.
+            Step::Site(_) | Step::Year(_) => {}
             Step::Heal => self.heal(),
             Step::Standby(vm, event) => Box::pin(self.standby_event(vm, event)).await,
             Step::Sick(member, sickness) => Box::pin(self.outlast(member, sickness)).await,
@@ -209,7 +214,8 @@ impl World {
     }
 
     fn hosts(&self) -> impl Iterator<Item = &'static str> {
-        HOSTS.into_iter().chain(self.shape.workloads.then_some(GUEST))
+        let hosts = if self.shape.year.is_some() { &YEAR_HOSTS[..] } else { &HOSTS[..] };
+        hosts.iter().copied().chain(self.shape.workloads.then_some(GUEST))
     }
 
     async fn start_all(self: &Rc<Self>) {

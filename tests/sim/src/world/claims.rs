@@ -39,6 +39,8 @@ pub(super) struct Claims {
     recorder: Arc<Recorder>,
     oracle: Oracle,
     delete_delay_ms: u64,
+    /// The oracle of a year judges which instances may share a history.
+    is_year: bool,
     ledger: Mutex<Ledger>,
     pub(super) copies: Mutex<CopyLedger>,
 }
@@ -145,6 +147,7 @@ impl Claims {
             recorder: Arc::clone(recorder),
             oracle,
             delete_delay_ms: u64::from(shape.delete_delay_minutes) * 60_000,
+            is_year: shape.year.is_some(),
             ledger: Mutex::default(),
             copies: Mutex::default(),
         }
@@ -406,7 +409,7 @@ impl Claims {
         // A state that has never seen the original cannot tell it from its clone.
         let history = state.points.of(&point.vm).filter(|_| ledger.losses.state <= 1);
         let instances: Vec<usize> = history.filter_map(|other| ledger.vm_of(other.id)).collect();
-        if instances.iter().any(|instance| *instance != instances[0]) {
+        if !self.is_year && instances.iter().any(|instance| *instance != instances[0]) {
             let text = format!("the points of {} are of the VMs {instances:?}", point.vm_name);
             self.recorder.fail("one VM's history never holds another's disk", text);
         }

@@ -18,6 +18,8 @@ const EPOCH_MS: u64 = 1_893_456_000_000;
 pub(super) struct Clocks {
     began: Instant,
     skipped: Mutex<Duration>,
+    /// The part of `skipped` that monotonic clocks have not counted.
+    leapt: Mutex<Duration>,
     /// By how much the wall clock of each machine is ahead, seconds.
     offsets: Mutex<BTreeMap<String, i32>>,
     /// The same for all other machines of the fabric.
@@ -35,6 +37,7 @@ impl Clocks {
         Self {
             began: Instant::now(),
             skipped: Mutex::default(),
+            leapt: Mutex::default(),
             offsets: Mutex::default(),
             shared_offset: Mutex::default(),
         }
@@ -43,7 +46,7 @@ impl Clocks {
     /// The clock of a process that starts on this machine now.
     pub(super) fn of(self: &Arc<Self>, machine: &str) -> Arc<dyn Clock> {
         let (clocks, machine) = (Arc::clone(self), machine.to_owned());
-        Arc::new(MachineClock { clocks, machine, started: self.elapsed() })
+        Arc::new(MachineClock { clocks, machine, started: self.monotonic() })
     }
 
     /// The time that was not skipped.
@@ -61,6 +64,16 @@ impl Clocks {
 
     pub(super) fn skip(&self, time: Duration) {
         *self.skipped.lock() += time;
+    }
+
+    /// Advances only the dates. To a leader that is no outage, while a long skip is one.
+    pub(super) fn leap(&self, time: Duration) {
+        self.skip(time);
+        *self.leapt.lock() += time;
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.elapsed() - *self.leapt.lock()
     }
 
     pub(super) fn set_offset(&self, machine: String, seconds: i32) {
@@ -86,7 +99,7 @@ impl Clocks {
 
 impl Clock for MachineClock {
     fn monotonic(&self) -> Duration {
-        self.clocks.elapsed().saturating_sub(self.started)
+        self.clocks.monotonic().saturating_sub(self.started)
     }
 
     fn unix_millis(&self) -> u64 {

@@ -7,9 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_coordinator::Config;
+use outrider_coordinator::leader::Leader;
 use outrider_coordinator::process::{Components, Environment};
 use outrider_coordinator::recovery::{Search, forced_state, rebuilt_state};
+use outrider_coordinator::{Config, reports};
 use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::runtime::tasks::TaskGroup;
@@ -49,6 +50,7 @@ pub(super) struct Server {
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) routes: Routes,
+    pub(super) leader: Arc<Leader>,
     /// Cancelled when the process ends.
     pub(super) ended: CancellationToken,
 }
@@ -131,7 +133,7 @@ impl Coordinators {
     fn config(&self, id: u64) -> Config {
         let shape = &self.shape;
         let members = self.ids().map(|id| json!({ "id": id, "address": format!("c{id}") }));
-        let config = json!({
+        let mut config = json!({
             "name": format!("c{id}"), "id": id, "fabric": self.kit.fabric,
             "identity_dir": "", "data_dir": "", "kek_file": "", "listen": "127.0.0.1:0",
             "members": members.collect::<Vec<_>>(),
@@ -141,6 +143,11 @@ impl Coordinators {
             },
             "retention": { "delete_delay": format!("{}m", shape.delete_delay_minutes) },
         });
+        if shape.year.is_some() {
+            // However far the dates of a year jump, its timers advance by two minutes.
+            config["orphans"] = json!({ "every": "100s", "absent_after": "100s" });
+            config["retention"]["collect_every"] = json!("100s");
+        }
         serde_json::from_value(config).expect("a valid configuration")
     }
 }
@@ -164,7 +171,12 @@ impl World {
         let mut metrics = Metrics::new("coordinator", &name);
         let components = Components::start(&config, environment, &mut metrics, &group);
         let routes = components.add_services(Routes::default(), &group.spawner()).prepare();
-        let server = Server { id, name, routes, ended: group.token() };
+        let leader = Arc::clone(&components.leader);
+        if self.shape.year.is_some() {
+            let recording = Box::pin(reports::run(Arc::clone(&leader)));
+            tokio::spawn(group.token().run_until_cancelled_owned(recording));
+        }
+        let server = Server { id, name, routes, leader, ended: group.token() };
         coordinators.running.borrow_mut().insert(id, (server, group));
     }
 

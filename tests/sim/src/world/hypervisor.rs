@@ -135,9 +135,10 @@ impl HostInventory for Host {
         let instances = self.vms.instances.lock();
         let here = instances.iter().filter(|vm| vm.is_on(&self.name));
         let vms = here.map(|vm| self.vms.summary(vm, &self.name)).collect();
-        let nodes_up = self.nodes();
+        let (nodes_down, nodes_up): (Vec<_>, Vec<_>) =
+            self.nodes().into_iter().partition(|node| self.vms.is_down(node));
         let node = (!nodes_up.is_empty()).then(|| self.name.to_uppercase().as_str().into());
-        Ok(Inventory { vms, node, nodes_up, ..Inventory::default() })
+        Ok(Inventory { vms, node, nodes_up, nodes_down })
     }
 
     async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
@@ -190,7 +191,7 @@ impl HostInventory for Host {
     }
 
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
-        Ok(vec![(volume(), 1 << 40)])
+        Ok(vec![(volume(), self.vms.free_bytes())])
     }
 }
 

@@ -61,12 +61,25 @@ impl Recorder {
         self.report.lock().failure.get_or_insert(Failure { invariant: invariant.to_owned(), text });
     }
 
+    /// Records a violation after which the story can go on. Each invariant counts once.
+    pub(super) fn fail_and_continue(&self, invariant: String, text: String) {
+        if self.report.lock().violates(&invariant) {
+            return;
+        }
+
+        self.tell(format!("! {invariant}"));
+        self.report.lock().further_failures.push(Failure { invariant, text });
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.report.lock().failure.is_some()
     }
 
     pub(super) fn report(&self, of_storage: BTreeSet<&'static str>) -> Report {
         let mut report = self.report.lock().clone();
+        if report.failure.is_none() && !report.further_failures.is_empty() {
+            report.failure = Some(report.further_failures.remove(0));
+        }
         report.reached.extend(of_storage.into_iter().map(str::to_owned));
         report.active_ms = super::clocks::millis(self.clocks.active());
         report

@@ -13,9 +13,11 @@ use tokio::sync::mpsc;
 
 use super::recorder::Recorder;
 use super::standbys::StandbyFacts;
+use super::year::ClusterFacts;
 use crate::runtime;
 use crate::storage::backup::PATCHABLE;
 use crate::story::{GUEST, Shape, VmEvent};
+use crate::year::story::{cluster_of, hosts_of};
 
 /// VMs migrate between the first two. Clones run on the third.
 pub(super) const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
@@ -30,6 +32,8 @@ pub(super) struct Vms {
     originals: usize,
     /// `None` in stories without standbys.
     pub(super) standbys: Option<Mutex<StandbyFacts>>,
+    /// `None` unless the story is a year of administration.
+    pub(super) year: Option<Mutex<ClusterFacts>>,
     recorder: Arc<Recorder>,
     /// The originals by their number, then a clone of each, which may never start, then all others.
     pub(super) instances: Mutex<Vec<Instance>>,
@@ -160,6 +164,7 @@ impl Vms {
             is_clustered: shape.clustered,
             originals: shape.vms.into(),
             standbys: shape.standbys.then(Mutex::default),
+            year: shape.year.map(|_| Mutex::default()),
             recorder: Arc::clone(recorder),
             instances: Mutex::default(),
             checkpoints: Mutex::default(),
@@ -180,7 +185,7 @@ impl Vms {
     }
 
     /// Creates the files of a VM, and returns its place.
-    fn add(&self, name: String, guid: VmGuid, disk: Vec<u64>) -> usize {
+    pub(super) fn add(&self, name: String, guid: VmGuid, disk: Vec<u64>) -> usize {
         let mut instances = self.instances.lock();
         let (identity, folder) = (instances.len(), volume().join(&name));
         let definition = Definition { identity, guid, disk_id: DiskId(guid.0) };
@@ -205,12 +210,16 @@ impl Vms {
         match host {
             GUEST => GUEST,
             _ if self.is_clustered && host == HOSTS[2] => "alone",
-            _ => "main",
+            _ => cluster_of(host).unwrap_or("main"),
         }
     }
 
     /// The members of the host's failover cluster.
     pub(super) fn cluster(&self, host: &str) -> Vec<String> {
+        if let Some(cluster) = cluster_of(host) {
+            return hosts_of(cluster).map(str::to_owned).collect();
+        }
+
         let is_member = self.is_clustered && HOSTS[..2].contains(&host);
         HOSTS[..2].iter().filter(|_| is_member).map(|host| (*host).to_owned()).collect()
     }

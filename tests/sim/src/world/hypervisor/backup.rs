@@ -77,7 +77,7 @@ impl BackupSource for Host {
             if vm.side == vms::Side::Idle {
                 self.recorder.fail("a standby is never backed up", vm.name.clone());
             }
-            let writes = vm.is_running || self.vms.standbys.is_none();
+            let writes = self.vms.year.is_none() && (vm.is_running || self.vms.standbys.is_none());
             if writes {
                 vm.write();
             }

@@ -52,6 +52,10 @@ impl Host {
             self.recorder.reach("a VM was replaced under a new id");
             vm.definition.guid = VmGuid::random();
         }
+        // In a year, only the oracle decides which instances are one VM.
+        if self.vms.year.is_some() {
+            vm.definition.identity = self.vms.instances.lock().len();
+        }
         let Definition { identity, guid, .. } = vm.definition;
         if self.place_of(guid).is_ok() || self.owner(guid).is_some() {
             return Err(refusal(format!("VM {guid} exists")));
@@ -69,7 +73,7 @@ impl Host {
             old.is_being_replaced = false;
         }
         // Nothing keeps a QEMU VM from existing on two hosts.
-        let place = if instances[identity].host.is_none() {
+        let place = if instances.get(identity).is_some_and(|old| old.host.is_none()) {
             instances[identity] = vm;
             identity
         } else {
@@ -100,6 +104,7 @@ impl RestoreTarget for Host {
         _disk: &DiskManifest,
         _keep_disk_id: bool,
     ) -> Result<Box<dyn NewDisk>, DiskError> {
+        self.vms.migrate_during_restore();
         let path = path.to_owned();
         match std::fs::File::create_new(&path) {
             Ok(_) => Ok(Box::new(RestoredDisk { path, blocks: Vec::new() })),

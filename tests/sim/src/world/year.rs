@@ -1,0 +1,144 @@
+//! Tells a year of administration. It acts through the operator's calls and the hypervisor, and
+//! shows the oracle what both have to say after each step.
+
+mod calendar;
+mod clusters;
+mod commands;
+mod restores;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use outrider_proto::ids::CheckpointId;
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_client::OperatorClient;
+
+pub(super) use self::clusters::ClusterFacts;
+use super::World;
+use super::rpc::method;
+use crate::story::Step;
+use crate::year::oracle::{Alarm, Oracle, Order, Point};
+use crate::year::story::{GROUPS, YearShape, YearStep};
+
+/// The administrators of the hypervisors and the operators of Outrider.
+struct Staff {
+    world: Rc<World>,
+    shape: YearShape,
+    oracle: Oracle,
+    /// The hour at which each group runs.
+    run_hours: BTreeMap<String, u8>,
+    /// Unix milliseconds.
+    began_ms: u64,
+    /// Set when a restore has gone so wrong that later violations would only follow from it.
+    has_given_up: bool,
+}
+
+pub(super) async fn tell(world: &Rc<World>, shape: YearShape, steps: Vec<Step>) {
+    let pattern = shape.pattern.prefix().map(|prefix| (GROUPS[0].to_owned(), prefix.to_owned()));
+    let mut staff = Staff {
+        world: Rc::clone(world),
+        shape,
+        oracle: Oracle::new(pattern),
+        run_hours: BTreeMap::new(),
+        began_ms: world.clocks.true_ms(),
+        has_given_up: false,
+    };
+    staff.begin_first_day().await;
+    staff.create_groups().await;
+
+    for step in steps {
+        let Step::Year(step) = step else { continue };
+        Box::pin(staff.step(step)).await;
+
+        for violation in staff.oracle.take_violations() {
+            world.recorder.fail_and_continue(violation.kind, violation.text);
+        }
+        if staff.has_given_up {
+            return;
+        }
+    }
+}
+
+impl Staff {
+    /// Returns `None` if the step makes no sense now.
+    async fn step(&mut self, step: YearStep) -> Option<()> {
+        match step {
+            YearStep::Night => self.pass_night().await,
+            YearStep::Hours(hours) => self.pass_hours(hours).await,
+            YearStep::Create { vm, name, host, group } => {
+                self.create(vm, name, &host)?;
+                self.settle().await;
+                self.protect(vm, group?).await?;
+            }
+            YearStep::Rename { vm, name } => self.rename(vm, name)?,
+            YearStep::Swap { vm, other } => self.swap(vm, other)?,
+            YearStep::Power { vm, on } => self.set_power(vm, on)?,
+            YearStep::Delete { vm } => self.delete(vm)?,
+            YearStep::Clone { vm, copy, name, host, keeps_id } => {
+                self.clone_vm(vm, copy, name, &host, keeps_id)?;
+            }
+            YearStep::Migrate { vm } => self.world.vms.migrate(self.oracle.instance(vm)?.serial)?,
+            YearStep::Move { vm, host, keeps_old } => self.move_vm(vm, &host, keeps_old)?,
+            YearStep::DeleteLeftovers { vm } => self.delete_leftovers(vm),
+            YearStep::Lose(place) => self.lose(&place).await,
+            YearStep::Regain(place) => self.regain(&place).await,
+            YearStep::FillVolumes(is_full) => self.fill_volumes(is_full),
+            YearStep::Protect { vm, group } => self.protect(vm, group).await?,
+            YearStep::BackUp { vm } => self.back_up(vm).await?,
+            YearStep::Schedule { group, hour } => self.schedule(group, hour).await,
+            YearStep::PauseGroup { group, paused } => {
+                self.give(&Order::PauseGroup { group, paused }, None).await.ok()?;
+            }
+            YearStep::PauseVm { vm, paused } => self.pause_vm(vm, paused).await?,
+            YearStep::Forget { vm } => self.forget(vm).await?,
+            YearStep::Inherit { vm, from } => self.inherit(vm, from).await?,
+            YearStep::Restore(restore) => self.restore(restore).await?,
+            YearStep::RestartCoordinator => self.restart_coordinator().await,
+            YearStep::FollowAdvice => self.follow_advice().await,
+            YearStep::Report => return self.read_report(),
+        }
+
+        self.settle().await;
+        let alarms = self.alarms().await;
+        self.oracle.judge_alarms(&alarms);
+        Some(())
+    }
+
+    fn tell(&self, event: String) {
+        self.world.recorder.tell(event);
+    }
+
+    /// Waits until the fabric is at rest, and shows the oracle all instances and points.
+    async fn settle(&mut self) {
+        self.wait_for_jobs().await;
+        self.oracle.see_instances(&self.instances());
+
+        let request = rpc::ListPointsRequest::default();
+        let listing = self.world.ask(method!(OperatorClient::list_points), request).await;
+        let listed = listing.expect("the coordinator runs").points;
+        let points: Vec<_> = listed.into_iter().map(|point| self.with_content(point)).collect();
+        self.oracle.see_points(&points);
+    }
+
+    /// The hypervisor knows what the point's checkpoint held.
+    fn with_content(&self, point: rpc::Point) -> Point {
+        let id: CheckpointId = point.checkpoint_id.parse().expect("a checkpoint");
+        let checkpoints = self.world.vms.checkpoints.lock();
+        Point {
+            id: point.point_id,
+            taken_ms: point.taken_unix_ms,
+            serial: checkpoints[&id].instance,
+            data: checkpoints[&id].disk[0],
+        }
+    }
+
+    /// The alarms about VMs.
+    async fn alarms(&self) -> Vec<Alarm> {
+        let status = self.world.status().await.expect("the coordinator leads");
+        let about_vms = status.alarm_list.into_iter().filter_map(|alarm| {
+            let id = alarm.object.strip_prefix("vm/")?.to_owned();
+            Some(Alarm { code: alarm.code, id, what: alarm.what, next: alarm.next })
+        });
+        about_vms.collect()
+    }
+}

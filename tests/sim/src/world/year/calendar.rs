@@ -1,0 +1,124 @@
+//! The passing of time. People work from 09:00 to 19:00, and the groups run between 20:00 and 23:00.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use outrider_state::jobs::{Job, Work};
+use tokio::time::{Instant, sleep};
+
+use super::Staff;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(86_400);
+const MORNING_HOUR: u32 = 9;
+const CLOSING_HOUR: u32 = 19;
+/// By how much timers advance in a jump of the dates. More would be an outage in the report.
+const TIMER_JUMP: Duration = Duration::from_secs(120);
+/// Longer than a round of each controller, and than the age of the verdicts in a status.
+const REST_TIME: Duration = Duration::from_millis(1250);
+/// After a jump, nothing expires until the leader has compared the clocks again.
+const CLOCK_CHECK_TIME: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long people wait for a job, or for members to connect.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+impl Staff {
+    pub(super) async fn begin_first_day(&mut self) {
+        self.jump_to(HOUR * MORNING_HOUR).await;
+    }
+
+    pub(super) async fn pass_night(&mut self) {
+        let today = self.today();
+        let evening_ms = self.world.clocks.true_ms();
+        self.tell("the evening comes".to_owned());
+        self.world.vms.let_guests_write();
+
+        let hours: BTreeSet<u8> = self.run_hours.values().copied().collect();
+        for hour in hours {
+            self.jump_to(today + HOUR * hour.into()).await;
+        }
+        let days = if self.shape.weekly { 7 } else { 1 };
+        self.jump_to(today + DAY * days + HOUR * MORNING_HOUR).await;
+
+        let alarms = self.alarms().await;
+        for alarm in &alarms {
+            self.tell(format!("alarm {}: {}", alarm.code, alarm.what));
+        }
+        self.oracle.judge_night(evening_ms, &alarms);
+    }
+
+    /// It takes two surveys to prove that a VM is gone, so this makes two jumps.
+    pub(super) async fn pass_hours(&mut self, hours: u8) {
+        self.pass(MINUTE * 5).await;
+        self.pass(HOUR * hours.into()).await;
+        self.tell(format!("{hours} h have passed"));
+    }
+
+    /// Does not go beyond the working day.
+    pub(super) async fn pass(&mut self, time: Duration) {
+        let closing_time = self.today() + HOUR * CLOSING_HOUR;
+        self.jump_to(closing_time.min(self.world.clocks.elapsed() + time)).await;
+    }
+
+    pub(super) async fn restart_coordinator(&mut self) {
+        self.tell("the coordinator is off for eight minutes".to_owned());
+        self.world.coordinators.stop(1);
+        self.world.skip(MINUTE * 8);
+        self.world.start_coordinator(1);
+        self.wait_for_members().await;
+    }
+
+    /// Waits until the storage node and the agents that run are connected to a leader.
+    pub(super) async fn wait_for_members(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        while !self.are_members_attached() {
+            assert!(Instant::now() < deadline, "the members do not connect");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn are_members_attached(&self) -> bool {
+        self.world.coordinators.leader(|_| true).is_some_and(|server| {
+            let live = server.leader.live();
+            let agents = self.world.agents.borrow();
+            live.storage_nodes > 0 && agents.keys().all(|host| live.attached.contains_key(host))
+        })
+    }
+
+    /// Waits until no job that can make progress has been seen for [`REST_TIME`].
+    pub(super) async fn wait_for_jobs(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        let mut last_work = Instant::now();
+        while last_work.elapsed() < REST_TIME && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            if self.has_work() {
+                last_work = Instant::now();
+            }
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        let instances = self.instances();
+        let can_progress = |job: &Job| {
+            let id = job.vm.to_string();
+            matches!(job.work, Work::Restore(_))
+                || instances.iter().any(|instance| instance.is_reachable && instance.id == id)
+        };
+        let state = self.world.coordinators.state();
+        state.is_none_or(|state| state.jobs.unfinished().any(can_progress))
+    }
+
+    /// The last midnight, counted from the beginning of the story.
+    fn today(&self) -> Duration {
+        let seconds = self.world.clocks.elapsed().as_secs();
+        Duration::from_secs(seconds - seconds % DAY.as_secs())
+    }
+
+    async fn jump_to(&mut self, time: Duration) {
+        self.world.skip(TIMER_JUMP);
+        self.world.clocks.leap(time.saturating_sub(self.world.clocks.elapsed()));
+        sleep(CLOCK_CHECK_TIME).await;
+        self.settle().await;
+    }
+}

@@ -1,0 +1,275 @@
+//! What guests and administrators do on the two clusters.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use outrider_hypervisor::InventoryEvent;
+use outrider_proto::ids::{DiskId, VmGuid};
+use parking_lot::MutexGuard;
+
+use super::Staff;
+use crate::storage::backup::{CHUNK_SIZE, PATCHABLE};
+use crate::world::vms::{self, Vms, write_json};
+use crate::year::oracle::{Instance, Origin, VmNumber};
+use crate::year::story::{cluster_of, hosts_of};
+
+/// How long it takes people to notice that hosts have failed.
+const REACTION_TIME: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(in crate::world) struct ClusterFacts {
+    down_hosts: BTreeSet<String>,
+    pub(super) are_volumes_full: bool,
+    /// The instance that migrates as soon as a restore creates a disk.
+    pub(super) migrates_in_restore: Option<usize>,
+    /// Of all guests together.
+    writes: u64,
+}
+
+impl Vms {
+    pub(in crate::world) fn is_down(&self, node: &str) -> bool {
+        let host = node.to_lowercase();
+        self.year.as_ref().is_some_and(|facts| facts.lock().down_hosts.contains(&host))
+    }
+
+    pub(in crate::world) fn free_bytes(&self) -> u64 {
+        let is_full = self.year.as_ref().is_some_and(|facts| facts.lock().are_volumes_full);
+        if is_full { u64::from(CHUNK_SIZE) / 2 } else { 1 << 40 }
+    }
+
+    pub(in crate::world) fn migrate_during_restore(&self) {
+        let serial = self.year.as_ref().and_then(|facts| facts.lock().migrates_in_restore.take());
+        if let Some(serial) = serial {
+            self.migrate(serial);
+        }
+    }
+
+    pub(super) fn cluster_facts(&self) -> MutexGuard<'_, ClusterFacts> {
+        self.year.as_ref().expect("the story is a year").lock()
+    }
+
+    /// Moves an instance to the other host of its cluster, if that works.
+    pub(super) fn migrate(&self, serial: usize) -> Option<()> {
+        let host = self.get(serial).host?;
+        let mut members = self.cluster(&host).into_iter();
+        let other = members.find(|other| *other != host && !self.is_down(other))?;
+        self.place(serial, Some(&other));
+        Some(())
+    }
+
+    pub(super) fn let_guests_write(&self) {
+        let count = self.instances.lock().len();
+        for serial in 0..count {
+            self.let_guest_write(serial);
+        }
+    }
+
+    pub(super) fn let_guest_write(&self, serial: usize) {
+        let vm = &mut self.instances.lock()[serial];
+        if vm.is_running && vm.host.as_ref().is_some_and(|host| !self.is_down(host)) {
+            vm.disk = self.new_data();
+            vm.writes.push(0);
+        }
+    }
+
+    /// A disk of one block, which no guest has written before.
+    fn new_data(&self) -> Vec<u64> {
+        let mut facts = self.cluster_facts();
+        facts.writes += 1;
+        // The bit that marks a patchable block stays clear.
+        vec![facts.writes * 2 * PATCHABLE]
+    }
+
+    /// Starts a new instance, unless the host is down or its cluster has the GUID.
+    fn start_new(
+        &self,
+        name: String,
+        host: &str,
+        (guid, disk_id): (VmGuid, DiskId),
+        disk: Vec<u64>,
+    ) -> Option<usize> {
+        let has_guid = self.cluster(host).iter().any(|member| self.find(member, guid).is_some());
+        if has_guid || self.is_down(host) {
+            return None;
+        }
+
+        // The first name is that of the folder, which namesakes cannot share.
+        let folder = format!("vm{}", self.instances.lock().len());
+        let serial = self.add(folder, guid, disk);
+        self.edit(serial, |vm| {
+            vm.name = name;
+            vm.definition.disk_id = disk_id;
+            write_json(&vm.definition_file, &vm.definition).expect("written");
+        });
+        self.place(serial, Some(host));
+        Some(serial)
+    }
+
+    /// Changes an instance, and tells its agent.
+    fn edit(&self, serial: usize, change: impl FnOnce(&mut vms::Instance)) {
+        change(&mut self.instances.lock()[serial]);
+        let vm = self.get(serial);
+        if let Some(host) = &vm.host {
+            self.report(host, InventoryEvent::VmChanged(Box::new(self.summary(&vm, host))));
+        }
+    }
+}
+
+fn new_ids() -> (VmGuid, DiskId) {
+    let guid = VmGuid::random();
+    (guid, DiskId(guid.0))
+}
+
+impl Staff {
+    /// All instances that exist.
+    pub(super) fn instances(&self) -> Vec<Instance> {
+        let count = self.world.vms.instances.lock().len();
+        (0..count).filter_map(|serial| self.instance(serial)).collect()
+    }
+
+    fn instance(&self, serial: usize) -> Option<Instance> {
+        let vms = &self.world.vms;
+        let vm = &vms.instances.lock()[serial];
+        let host = vm.host.as_ref()?;
+        Some(Instance {
+            serial,
+            id: vms.key_on(host, vm.definition.guid).to_string(),
+            name: vm.name.clone(),
+            data: vm.disk[0],
+            is_running: vm.is_running,
+            is_reachable: !vms.is_down(host),
+        })
+    }
+
+    pub(super) fn create(&mut self, vm: VmNumber, name: String, host: &str) -> Option<()> {
+        if self.oracle.has_vm(vm) {
+            return None;
+        }
+
+        let vms = &self.world.vms;
+        let instance = self.instance(vms.start_new(name, host, new_ids(), vms.new_data())?)?;
+        self.tell(format!("it is the new VM {vm}, {}", instance.id));
+        self.oracle.add_vm(vm, instance, Origin::Created, None);
+        Some(())
+    }
+
+    pub(super) fn rename(&self, vm: VmNumber, name: String) -> Option<()> {
+        let instance = self.oracle.instance(vm)?;
+        self.tell(format!("VM {vm} is renamed from {} to {name}", instance.name));
+        self.world.vms.edit(instance.serial, |vm| vm.name = name);
+        Some(())
+    }
+
+    pub(super) fn swap(&self, vm: VmNumber, other: VmNumber) -> Option<()> {
+        let name = self.oracle.instance(vm)?.name;
+        let other_name = self.oracle.instance(other)?.name;
+        self.rename(vm, other_name)?;
+        self.rename(other, name)
+    }
+
+    pub(super) fn set_power(&self, vm: VmNumber, is_running: bool) -> Option<()> {
+        let instance = self.oracle.instance(vm).filter(|old| old.is_running != is_running)?;
+        self.tell(format!("VM {vm} is {}", if is_running { "started" } else { "shut down" }));
+        self.world.vms.edit(instance.serial, |vm| vm.is_running = is_running);
+        Some(())
+    }
+
+    pub(super) fn delete(&self, vm: VmNumber) -> Option<()> {
+        self.world.vms.place(self.oracle.instance(vm)?.serial, None);
+        Some(())
+    }
+
+    pub(super) fn delete_leftovers(&self, vm: VmNumber) {
+        for (source, leftover) in self.oracle.leftovers() {
+            if source == Some(vm) && leftover.is_reachable {
+                self.world.vms.place(leftover.serial, None);
+            }
+        }
+    }
+
+    pub(super) fn clone_vm(
+        &mut self,
+        vm: VmNumber,
+        copy: VmNumber,
+        name: String,
+        host: &str,
+        keeps_id: bool,
+    ) -> Option<()> {
+        let vms = &self.world.vms;
+        let original =
+            vms.get(self.oracle.instance(vm).filter(|_| !self.oracle.has_vm(copy))?.serial);
+        let own_ids = (original.definition.guid, original.definition.disk_id);
+        let ids = if keeps_id { own_ids } else { new_ids() };
+
+        let instance = self.instance(vms.start_new(name, host, ids, original.disk)?)?;
+        self.tell(format!("it is VM {copy}, a clone of VM {vm}, {}", instance.id));
+        self.oracle.add_vm(copy, instance, Origin::Imported, Some(vm));
+        Some(())
+    }
+
+    pub(super) fn move_vm(&mut self, vm: VmNumber, host: &str, keeps_old: bool) -> Option<()> {
+        let vms = &self.world.vms;
+        let serial = self.oracle.instance(vm)?.serial;
+        let old = vms.get(serial);
+        let ids = (old.definition.guid, old.definition.disk_id);
+        let instance = self.instance(vms.start_new(old.name, host, ids, old.disk)?)?;
+
+        self.tell(format!("it is VM {vm}, imported as {}; the old one is off", instance.id));
+        vms.edit(serial, |old| old.is_running = false);
+        if !keeps_old {
+            vms.place(serial, None);
+        }
+
+        self.oracle.see_instances(&self.instances());
+        self.oracle.continue_vm(vm, instance, Origin::Imported);
+        Some(())
+    }
+
+    pub(super) async fn lose(&mut self, place: &str) {
+        self.tell(format!("{place} is lost"));
+        for host in hosts_of(place) {
+            self.world.stop_agent(host);
+            self.world.vms.cluster_facts().down_hosts.insert(host.to_owned());
+        }
+        self.announce(place, false);
+
+        self.settle().await;
+        self.pass(REACTION_TIME).await;
+    }
+
+    pub(super) async fn regain(&mut self, place: &str) {
+        self.tell(format!("{place} is back"));
+        for (_, leftover) in self.oracle.leftovers() {
+            if !leftover.is_reachable {
+                self.world.vms.edit(leftover.serial, |vm| vm.is_running = false);
+            }
+        }
+        for host in hosts_of(place) {
+            self.world.vms.cluster_facts().down_hosts.remove(host);
+            self.world.start_agent(host);
+        }
+        self.announce(place, true);
+
+        self.wait_for_members().await;
+    }
+
+    /// The cluster reports the change to its members, and moves VMs away from hosts that are down.
+    fn announce(&self, place: &str, up: bool) {
+        let vms = &self.world.vms;
+        for host in hosts_of(place) {
+            let members = cluster_of(host).into_iter().flat_map(hosts_of);
+            for member in members.filter(|member| !vms.is_down(member)) {
+                vms.report(member, InventoryEvent::HostChanged { host: host.to_uppercase(), up });
+            }
+        }
+
+        for instance in self.instances().iter().filter(|instance| !instance.is_reachable) {
+            vms.migrate(instance.serial);
+        }
+    }
+
+    pub(super) fn fill_volumes(&self, is_full: bool) {
+        self.tell(format!("the volumes {}", if is_full { "are nearly full" } else { "have room" }));
+        self.world.vms.cluster_facts().are_volumes_full = is_full;
+    }
+}

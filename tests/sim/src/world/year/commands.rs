@@ -1,0 +1,176 @@
+//! The operator's commands for groups and VMs, the advice of alarms, and the report.
+
+use outrider_coordinator::reports;
+use outrider_proto::rpc;
+use outrider_proto::rpc::groups_client::GroupsClient;
+use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::rpc::retention_client::RetentionClient;
+use tonic::Status;
+
+use super::Staff;
+use crate::oracle::retention::KeepRule;
+use crate::world::rpc::method;
+use crate::year::oracle::{KEEP_LAST, Order, ReportRow, VmNumber};
+use crate::year::story::GROUPS;
+
+const FIRST_RUN_HOUR: u8 = 22;
+
+fn texts(text: String) -> Option<rpc::Texts> {
+    Some(rpc::Texts { texts: vec![text] })
+}
+
+impl Staff {
+    pub(super) async fn create_groups(&mut self) {
+        let mut pattern = self.shape.pattern.prefix().map(|prefix| format!("{prefix}*"));
+        for group in GROUPS.map(str::to_owned) {
+            let changes = rpc::GroupChanges {
+                // A new group must have a pattern or a VM.
+                name_patterns: texts(pattern.take().unwrap_or_else(|| "no-such-vm".to_owned())),
+                ..self.schedule_changes(FIRST_RUN_HOUR)
+            };
+            self.world.create_or_edit_group(group.clone(), changes).await.expect("a group");
+
+            let keep = KeepRule { last: KEEP_LAST, daily: 0, monthly: 0 };
+            self.world.claims.retention_rule_set(group.clone(), keep);
+            let rule = Some(rpc::RetentionRule { last: KEEP_LAST, ..Default::default() });
+            let request = rpc::SetRetentionRequest { group: group.clone(), rule };
+            let answer = self.world.ask(method!(RetentionClient::set_retention), request).await;
+            answer.expect("a retention policy");
+
+            self.run_hours.insert(group, FIRST_RUN_HOUR);
+        }
+    }
+
+    pub(super) async fn schedule(&mut self, group: String, hour: u8) {
+        self.tell(format!("operator: group {group} runs at {hour}:00 from now on"));
+        let changes = self.schedule_changes(hour);
+        self.world.create_or_edit_group(group.clone(), changes).await.expect("a valid schedule");
+        self.run_hours.insert(group, hour);
+    }
+
+    fn schedule_changes(&self, hour: u8) -> rpc::GroupChanges {
+        // Stories begin on a Tuesday.
+        let days = if self.shape.weekly { "tue" } else { "daily" };
+        rpc::GroupChanges {
+            rules: texts(format!("{days} at {hour}:00")),
+            zone: Some("UTC".to_owned()),
+            ..Default::default()
+        }
+    }
+
+    pub(super) async fn protect(&mut self, vm: VmNumber, group: String) -> Option<()> {
+        let order = Order::Protect { group, vm: self.existing_argument(vm)? };
+        self.give(&order, Some(vm)).await.ok()
+    }
+
+    pub(super) async fn back_up(&mut self, vm: VmNumber) -> Option<()> {
+        self.world.vms.let_guest_write(self.oracle.instance(vm)?.serial);
+        let order = Order::BackUp { vm: self.existing_argument(vm)? };
+        self.give(&order, Some(vm)).await.ok()
+    }
+
+    pub(super) async fn pause_vm(&mut self, vm: VmNumber, paused: bool) -> Option<()> {
+        let order = Order::PauseVm { vm: self.existing_argument(vm)?, paused };
+        self.give(&order, Some(vm)).await.ok()
+    }
+
+    pub(super) async fn forget(&mut self, vm: VmNumber) -> Option<()> {
+        if !self.oracle.can_forget(vm) {
+            return None;
+        }
+
+        let order = Order::Forget { vm: self.oracle.safe_argument(vm) };
+        self.give(&order, Some(vm)).await.ok()
+    }
+
+    pub(super) async fn inherit(&mut self, vm: VmNumber, from: VmNumber) -> Option<()> {
+        let order = self.oracle.inheritance(vm, from)?;
+        let answer = self.insist(&order, Some(vm)).await;
+        self.oracle.judge_inheritance(vm, from, answer);
+        Some(())
+    }
+
+    pub(super) async fn follow_advice(&mut self) {
+        let mut alarms = self.alarms().await;
+        for first in alarms.clone() {
+            // Earlier advice may have ended or changed this alarm.
+            let current = alarms.iter().find(|now| now.code == first.code && now.id == first.id);
+            let Some(alarm) = current.cloned() else { continue };
+            let Some((order, vm)) = self.oracle.advice(&alarm) else { continue };
+
+            self.tell(format!("alarm {}: {}; {}", alarm.code, alarm.what, alarm.next));
+            let answer = self.insist(&order, vm).await;
+            self.settle().await;
+            alarms = self.alarms().await;
+            self.oracle.judge_advice(&alarm, &order, answer, &alarms);
+        }
+    }
+
+    /// Builds the report as the console does, which the simulator does not run.
+    pub(super) fn read_report(&mut self) -> Option<()> {
+        let leader = self.world.coordinators.leader(|_| true)?.leader;
+        let state = self.world.coordinators.state()?;
+        let now_ms = self.world.clocks.true_ms();
+        let report = reports::build(&leader, &state, self.began_ms..now_ms, now_ms);
+
+        let mut rows = Vec::new();
+        for vm in report.vms {
+            let gap_causes: Vec<_> = vm.gaps.into_iter().map(|gap| gap.cause).collect();
+            self.tell(format!("report: {} ({}) has the gaps {gap_causes:?}", vm.name, vm.vm));
+            rows.push(ReportRow { id: vm.vm, gap_causes });
+        }
+        self.oracle.judge_report(&rows);
+        Some(())
+    }
+
+    fn existing_argument(&self, vm: VmNumber) -> Option<String> {
+        self.oracle.instance(vm).map(|_| self.oracle.safe_argument(vm))
+    }
+
+    /// Tries again an hour later, because a refusal may only ask for patience.
+    async fn insist(&mut self, order: &Order, vm: Option<VmNumber>) -> Result<(), String> {
+        if self.give(order, vm).await.is_ok() {
+            return Ok(());
+        }
+
+        self.pass_hours(1).await;
+        self.give(order, vm).await
+    }
+
+    /// Gives an order that is meant for `vm`. The error is the text of the refusal.
+    pub(super) async fn give(&mut self, order: &Order, vm: Option<VmNumber>) -> Result<(), String> {
+        self.tell(format!("operator: {order}"));
+        if let Err(refusal) = self.send(order.clone()).await {
+            self.tell(format!("  refused: {}", refusal.message()));
+            return Err(refusal.message().to_owned());
+        }
+
+        self.oracle.accepted(order, vm);
+        Ok(())
+    }
+
+    async fn send(&self, order: Order) -> Result<(), Status> {
+        let world = &self.world;
+        match order {
+            Order::BackUp { vm } => world.back_up(vm).await,
+            Order::Protect { group, vm } => {
+                let changes =
+                    rpc::GroupChanges { add_vms: vec![vm], take: true, ..Default::default() };
+                world.create_or_edit_group(group, changes).await
+            }
+            Order::PauseGroup { group, paused } => world.pause_group(group, paused).await,
+            Order::PauseVm { vm, paused } => {
+                let request = rpc::PauseVmRequest { vm, paused };
+                world.ask(method!(OperatorClient::pause_vm), request).await.map(drop)
+            }
+            Order::Forget { vm } => {
+                let request = rpc::ForgetVmRequest { vm };
+                world.ask(method!(GroupsClient::forget_vm), request).await.map(drop)
+            }
+            Order::Inherit { vm, from } => {
+                let request = rpc::InheritVmRequest { vm, from };
+                world.ask(method!(GroupsClient::inherit_vm), request).await.map(drop)
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! `outrider restore`, with the calls that the command line makes for it.
+
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::rpc::plans_client::PlansClient;
+use outrider_proto::rpc::restores_client::RestoresClient;
+use tonic::Status;
+
+use super::Staff;
+use crate::world::rpc::method;
+use crate::year::oracle::{Intent, RestoreResult, Wish};
+use crate::year::story::{PointChoice, Purpose, Restore};
+
+impl Staff {
+    pub(super) async fn restore(&mut self, mut restore: Restore) -> Option<()> {
+        if restore.vms.len() != 1 {
+            restore.point = PointChoice::Newest;
+        }
+        let intent = match restore.purpose {
+            Purpose::Overwrite => Intent::Overwrite,
+            Purpose::Recover => Intent::Recover,
+            Purpose::Copy(copy) => Intent::Copy(copy, restore.name.clone()),
+        };
+        let wishes = self.wishes(&restore, &intent)?;
+
+        if intent == Intent::Overwrite {
+            for wish in &wishes {
+                self.world.vms.let_guest_write(self.oracle.instance(wish.vm)?.serial);
+            }
+        }
+        let first = self.oracle.instance(wishes[0].vm).filter(|_| restore.migrates);
+        self.world.vms.cluster_facts().migrates_in_restore = first.map(|vm| vm.serial);
+
+        // If the names are refused, for example as ambiguous, the operator looks the ids up.
+        let names = wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
+        let ids = wishes.iter().map(|wish| self.oracle.id(wish.vm)).collect();
+        let mut command = command_line(&restore, &wishes, names);
+        if self.dry_run(&command).await.is_err() {
+            let with_ids = command_line(&restore, &wishes, ids);
+            if with_ids == command {
+                return None;
+            }
+            self.dry_run(&with_ids).await.ok()?;
+            command = with_ids;
+        }
+
+        let result = self.run(&command).await;
+        self.has_given_up = !self.oracle.judge_restore(&intent, &wishes, &result);
+        if !restore.twice || !result.has_succeeded || self.has_given_up {
+            return Some(());
+        }
+
+        // A VM may be overwritten again. Nothing else may happen twice.
+        if self.dry_run(&command).await.is_ok() {
+            let result = self.run(&command).await;
+            self.has_given_up = if intent == Intent::Overwrite {
+                !self.oracle.judge_restore(&intent, &wishes, &result)
+            } else {
+                !self.oracle.judge_repetition(&result)
+            };
+        }
+        Some(())
+    }
+
+    /// `None` if there is nothing to restore.
+    fn wishes(&self, restore: &Restore, intent: &Intent) -> Option<Vec<Wish>> {
+        let age = match restore.point {
+            PointChoice::Newest => 0,
+            PointChoice::Before(age) | PointChoice::Id(age) => age,
+        };
+        let vms = match &restore.group {
+            Some(group) => self.oracle.members(group),
+            None => restore.vms.clone(),
+        };
+
+        let wishes = vms.into_iter().filter_map(|vm| self.oracle.wish(intent, vm, age));
+        Some(wishes.collect::<Vec<_>>()).filter(|wishes| !wishes.is_empty())
+    }
+
+    /// Fails if the plan has an obstacle.
+    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Result<(), Status> {
+        self.tell(format!("operator: {}", describe(command)));
+        let obstacles = self.obstacles(command).await;
+        let refusal = match obstacles {
+            Ok(obstacles) if obstacles.is_empty() => return Ok(()),
+            Ok(obstacles) => Status::failed_precondition(obstacles.join("; ")),
+            Err(refusal) => refusal,
+        };
+
+        self.tell(format!("  refused: {}", refusal.message()));
+        Err(refusal)
+    }
+
+    async fn obstacles(&self, command: &rpc::RestoresRequest) -> Result<Vec<String>, Status> {
+        if let Some(request) = single_request(command) {
+            return Ok(self
+                .world
+                .ask(method!(PlansClient::plan_restore), request)
+                .await?
+                .obstacles);
+        }
+
+        let plan = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await?;
+        Ok(plan.restores.into_iter().flat_map(|planned| planned.obstacles).collect())
+    }
+
+    /// Runs the command with `--wait`.
+    async fn run(&self, command: &rpc::RestoresRequest) -> RestoreResult {
+        let before = self.instances();
+        let started = self.start(command).await;
+        self.wait_for_jobs().await;
+        self.world.vms.cluster_facts().migrates_in_restore = None;
+
+        let mut job_failure = None;
+        match started {
+            Ok(jobs) => {
+                for job in jobs {
+                    job_failure = job_failure.or(self.failure_of(job).await);
+                }
+            }
+            Err(refusal) => job_failure = Some(refusal.message().to_owned()),
+        }
+
+        let has_succeeded = job_failure.is_none();
+        self.tell(format!("  {}", job_failure.as_deref().unwrap_or("the command succeeds")));
+        let was_volume_full = self.world.vms.cluster_facts().are_volumes_full;
+        RestoreResult {
+            has_succeeded,
+            job_failure,
+            before,
+            after: self.instances(),
+            was_volume_full,
+            is_for_one_vm: command.vms.len() == 1,
+        }
+    }
+
+    /// Returns the jobs that the command follows.
+    async fn start(&self, command: &rpc::RestoresRequest) -> Result<Vec<rpc::Job>, Status> {
+        let world = &self.world;
+        if let Some(mut request) = single_request(command) {
+            let question = rpc::RestoreRequest { skip_preview: true, ..request.clone() };
+            let plan = world.ask(method!(PlansClient::plan_restore), question).await?;
+            request.point_id = plan.point.unwrap_or_default().point_id;
+            return Ok(vec![world.ask(method!(OperatorClient::restore), request).await?]);
+        }
+
+        let plan = world.ask(method!(RestoresClient::start_restores), command.clone()).await?;
+        let mut jobs = Vec::new();
+        for planned in plan.restores {
+            self.tell(format!("  {}: {}", planned.vm_name, planned.state));
+            if planned.state == "blocked" {
+                return Err(Status::failed_precondition(planned.obstacles.join("; ")));
+            }
+            jobs.extend(planned.job);
+        }
+        Ok(jobs)
+    }
+
+    async fn failure_of(&self, job: rpc::Job) -> Option<String> {
+        let request = rpc::ListJobsRequest { job_id: job.job_id, ..Default::default() };
+        let listing = self.world.ask(method!(OperatorClient::list_jobs), request).await;
+        let job = listing.expect("the coordinator runs").jobs.pop().expect("the job is listed");
+
+        let has_succeeded = job.state.starts_with("completed") && job.error_code.is_empty();
+        (!has_succeeded).then(|| format!("its job is {}: {}", job.state, job.reason))
+    }
+}
+
+/// All that the operator types. `arguments` has a name or an id for each wish.
+fn command_line(
+    restore: &Restore,
+    wishes: &[Wish],
+    arguments: Vec<String>,
+) -> rpc::RestoresRequest {
+    let is_copy = matches!(restore.purpose, Purpose::Copy(_));
+    let options = rpc::RestoreRequest {
+        new_name: restore.name.clone().unwrap_or_default(),
+        overwrite: restore.purpose == Purpose::Overwrite,
+        keep_guid: restore.keep_guid,
+        power_on: !is_copy,
+        disconnect: is_copy,
+        ..Default::default()
+    };
+    let mut command = rpc::RestoresRequest {
+        hosts: restore.host.iter().cloned().collect(),
+        options: Some(options),
+        ..Default::default()
+    };
+
+    let point = &wishes[0].point;
+    if let Some(group) = &restore.group {
+        command.group.clone_from(group);
+    } else if let PointChoice::Id(_) = restore.point {
+        command.vms.push(rpc::WantedVm { point_id: point.id.clone(), ..Default::default() });
+    } else {
+        let wanted = arguments.into_iter().map(|vm| rpc::WantedVm { vm, ..Default::default() });
+        command.vms.extend(wanted);
+    }
+    if let PointChoice::Before(_) = restore.point {
+        command.before_unix_ms = point.taken_ms + 1;
+    }
+    command
+}
+
+/// The command line has other calls for the newest point of one VM, and for one point.
+fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
+    let [wanted] = &command.vms[..] else { return None };
+    (command.before_unix_ms == 0).then(|| rpc::RestoreRequest {
+        vm: wanted.vm.clone(),
+        point_id: wanted.point_id.clone(),
+        to_host: command.hosts.first().cloned().unwrap_or_default(),
+        ..command.options.clone().unwrap_or_default()
+    })
+}
+
+fn describe(command: &rpc::RestoresRequest) -> String {
+    let options = command.options.clone().unwrap_or_default();
+    let mut values = vec![("--group", &command.group)];
+    for wanted in &command.vms {
+        values.extend([("--vm", &wanted.vm), ("--point", &wanted.point_id)]);
+    }
+    values.extend(command.hosts.iter().map(|host| ("--to-host", host)));
+    values.push(("--name", &options.new_name));
+    let flags = [
+        ("--before TIME", command.before_unix_ms > 0),
+        ("--overwrite", options.overwrite),
+        ("--keep-guid", options.keep_guid),
+        ("--power-on", options.power_on),
+        ("--disconnect", options.disconnect),
+    ];
+
+    let mut words = vec!["restore"];
+    for (flag, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
+        words.extend([flag, value]);
+    }
+    words.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));
+    words.join(" ")
+}

@@ -1,0 +1,440 @@
+//! Derives a year from a seed.
+//!
+//! Each year draws on a few kinds of actions only (swarm testing), and often stays with the VM of
+//! its last action. The generator assumes that every action succeeds. Where one does not, later
+//! ones may do nothing.
+
+use std::collections::BTreeSet;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::oracle::VmNumber;
+use super::story::{
+    CLUSTERS, GROUPS, Pattern, PointChoice, Purpose, Restore, YEAR_HOSTS, YearShape, YearStep,
+    cluster_of,
+};
+use crate::story::{Shape, Step, Story};
+
+const STEPS: usize = 50;
+const NAMES: [&str; 4] = ["web", "web-2", "sql", "erp"];
+/// Each VM costs a backup in every night.
+const MAX_VMS: usize = 5;
+const OPTIONAL_ACTIONS_PER_YEAR: usize = 7;
+
+/// Appends steps, or returns `None` if the situation allows none.
+type Action = fn(&mut Generator) -> Option<()>;
+
+/// Actions that every year has, with their weights.
+const COMMON: &[(Action, u32)] = &[
+    (Generator::nights, 5),
+    (Generator::create, 2),
+    (Generator::delete, 2),
+    (Generator::recover, 2),
+    (Generator::back_up, 2),
+    (Generator::hours, 1),
+    (Generator::regain, 1),
+    (Generator::follow_advice, 1),
+    (Generator::report, 1),
+];
+
+const OPTIONAL: &[Action] = &[
+    Generator::rename,
+    Generator::swap,
+    Generator::power,
+    Generator::clone_vm,
+    Generator::migrate,
+    Generator::move_vm,
+    Generator::lose,
+    Generator::fill_volumes,
+    Generator::protect,
+    Generator::schedule,
+    Generator::pause,
+    Generator::forget,
+    Generator::inherit,
+    Generator::overwrite,
+    Generator::overwrite,
+    Generator::copy,
+    Generator::copy,
+    Generator::recover_group,
+    Generator::restart_coordinator,
+];
+
+struct Generator {
+    rng: StdRng,
+    steps: Vec<YearStep>,
+    /// By their numbers.
+    vms: Vec<AssumedVm>,
+    /// The VM of the last action.
+    focus: VmNumber,
+    /// Hosts and clusters.
+    lost: BTreeSet<&'static str>,
+    are_volumes_full: bool,
+}
+
+#[derive(Clone, Copy)]
+struct AssumedVm {
+    name: &'static str,
+    /// `None` if it was deleted.
+    cluster: Option<&'static str>,
+    /// The VM that it is a copy of.
+    source: Option<VmNumber>,
+}
+
+/// The year of a seed.
+pub(crate) fn generate(seed: u64) -> Story {
+    let mut generator = Generator {
+        rng: StdRng::seed_from_u64(seed),
+        steps: Vec::new(),
+        vms: Vec::new(),
+        focus: 0,
+        lost: BTreeSet::new(),
+        are_volumes_full: false,
+    };
+    let pattern = generator.any(&[Pattern::Nothing, Pattern::Web, Pattern::All, Pattern::All]);
+    let year = YearShape { pattern, weekly: generator.one_in(3) };
+
+    let optional = OPTIONAL.choose_multiple(&mut generator.rng, OPTIONAL_ACTIONS_PER_YEAR);
+    let mut actions = COMMON.to_vec();
+    actions.extend(optional.map(|action| (*action, 3)));
+
+    generator.create();
+    generator.create();
+    generator.nights();
+    while generator.steps.len() < STEPS {
+        let chosen = actions.choose_weighted(&mut generator.rng, |(_, weight)| *weight);
+        let (action, _) = chosen.expect("the weights are positive");
+        action(&mut generator);
+    }
+    generator.steps.extend([YearStep::Night, YearStep::Report]);
+
+    let shape = Shape {
+        seed,
+        coordinators: 1,
+        nodes: 1,
+        replicas: 1,
+        min_durable: 1,
+        pgs: 2,
+        vms: 0,
+        clustered: true,
+        delete_delay_minutes: 3 * 24 * 60,
+        hdd: false,
+        disk_kib: 0,
+        standbys: false,
+        patches: false,
+        sites: false,
+        workloads: false,
+        year: Some(year),
+    };
+    Story { shape, steps: generator.steps.into_iter().map(Step::Year).collect() }
+}
+
+/// Choices.
+impl Generator {
+    fn any<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.rng).expect("there is a choice")
+    }
+
+    fn one_in(&mut self, cases: u32) -> bool {
+        self.rng.random_ratio(1, cases)
+    }
+
+    fn push(&mut self, step: YearStep) -> Option<()> {
+        self.steps.push(step);
+        Some(())
+    }
+
+    fn vm(&mut self, number: VmNumber) -> &mut AssumedVm {
+        &mut self.vms[usize::from(number)]
+    }
+
+    fn is_there(&self, vm: &AssumedVm) -> bool {
+        vm.cluster.is_some_and(|cluster| !self.lost.contains(cluster))
+    }
+
+    /// Half of the time, this prefers the VM of the last action, its copies and its namesakes.
+    fn pick(&mut self, fits: impl Fn(&Self, &AssumedVm) -> bool) -> Option<VmNumber> {
+        let focus = *self.vms.get(usize::from(self.focus))?;
+        let mut fitting = Vec::new();
+        let mut related = Vec::new();
+        for (number, vm) in (0..).zip(&self.vms).filter(|(_, vm)| fits(self, vm)) {
+            fitting.push(number);
+            if vm.name == focus.name
+                || vm.source == Some(self.focus)
+                || focus.source == Some(number)
+            {
+                related.push(number);
+            }
+        }
+
+        let candidates = if related.is_empty() || self.one_in(2) { fitting } else { related };
+        self.focus = *candidates.choose(&mut self.rng)?;
+        Some(self.focus)
+    }
+
+    fn existing_vm(&mut self) -> Option<VmNumber> {
+        self.pick(Self::is_there)
+    }
+
+    fn deleted_vm(&mut self) -> Option<VmNumber> {
+        self.pick(|_, vm| vm.cluster.is_none())
+    }
+
+    fn working_host(&mut self) -> Option<&'static str> {
+        let works = |host: &&str| {
+            !self.lost.contains(host) && !cluster_of(host).is_some_and(|at| self.lost.contains(at))
+        };
+        let hosts: Vec<_> = YEAR_HOSTS.into_iter().filter(works).collect();
+        hosts.choose(&mut self.rng).copied()
+    }
+
+    fn group(&mut self) -> String {
+        self.any(&[GROUPS[0], GROUPS[0], GROUPS[1]]).to_owned()
+    }
+
+    fn point(&mut self) -> PointChoice {
+        let age = self.any(&[0, 0, 1, 2]);
+        self.any(&[
+            PointChoice::Newest,
+            PointChoice::Newest,
+            PointChoice::Before(age),
+            PointChoice::Before(age),
+            PointChoice::Id(age),
+        ])
+    }
+
+    fn add(
+        &mut self,
+        name: &'static str,
+        host: &str,
+        source: Option<VmNumber>,
+    ) -> Option<VmNumber> {
+        if self.vms.iter().filter(|vm| self.is_there(vm)).count() >= MAX_VMS {
+            return None;
+        }
+
+        self.focus = VmNumber::try_from(self.vms.len()).ok()?;
+        self.vms.push(AssumedVm { name, cluster: cluster_of(host), source });
+        Some(self.focus)
+    }
+}
+
+/// Time, and what happens on the hypervisor.
+impl Generator {
+    fn nights(&mut self) -> Option<()> {
+        for _ in 0..self.any(&[1, 1, 1, 3]) {
+            self.push(YearStep::Night);
+        }
+        Some(())
+    }
+
+    fn hours(&mut self) -> Option<()> {
+        let hours = self.any(&[1, 3]);
+        self.push(YearStep::Hours(hours))
+    }
+
+    fn create(&mut self) -> Option<()> {
+        let name = self.any(&NAMES);
+        let host = self.working_host()?;
+        let group = (!self.one_in(3)).then(|| self.group());
+        let vm = self.add(name, host, None)?;
+        self.push(YearStep::Create { vm, name: name.to_owned(), host: host.to_owned(), group })
+    }
+
+    fn rename(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let name = self.any(&NAMES);
+        self.vm(vm).name = name;
+        self.push(YearStep::Rename { vm, name: name.to_owned() })
+    }
+
+    fn swap(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let name = self.vm(vm).name;
+        let other = self.pick(|own, other| own.is_there(other) && other.name != name)?;
+        self.vm(vm).name = std::mem::replace(&mut self.vm(other).name, name);
+        self.push(YearStep::Swap { vm, other })
+    }
+
+    fn power(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let on = !self.one_in(3);
+        self.push(YearStep::Power { vm, on })
+    }
+
+    fn delete(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        if self.one_in(8) {
+            return self.push(YearStep::DeleteLeftovers { vm });
+        }
+
+        self.vm(vm).cluster = None;
+        self.push(YearStep::Delete { vm })
+    }
+
+    fn clone_vm(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let host = self.working_host()?;
+        let name = if self.one_in(2) { self.vm(vm).name } else { self.any(&NAMES) };
+        let keeps_id = cluster_of(host) != self.vm(vm).cluster && self.one_in(3);
+        let copy = self.add(name, host, Some(vm))?;
+
+        let host = host.to_owned();
+        self.push(YearStep::Clone { vm, copy, name: name.to_owned(), host, keeps_id })
+    }
+
+    fn migrate(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        self.push(YearStep::Migrate { vm })
+    }
+
+    fn move_vm(&mut self) -> Option<()> {
+        let host = self.working_host()?;
+        let cluster = cluster_of(host);
+        let vm = self.pick(|own, vm| own.is_there(vm) && vm.cluster != cluster)?;
+        let keeps_old = self.one_in(2);
+        self.vm(vm).cluster = cluster;
+        self.push(YearStep::Move { vm, host: host.to_owned(), keeps_old })
+    }
+
+    fn lose(&mut self) -> Option<()> {
+        if !self.lost.is_empty() {
+            return None;
+        }
+
+        let place = if self.one_in(3) { self.any(&YEAR_HOSTS) } else { self.any(&CLUSTERS) };
+        self.lost.insert(place);
+        self.push(YearStep::Lose(place.to_owned()))
+    }
+
+    fn regain(&mut self) -> Option<()> {
+        let place = self.lost.pop_first()?;
+        self.push(YearStep::Regain(place.to_owned()))
+    }
+
+    fn fill_volumes(&mut self) -> Option<()> {
+        self.are_volumes_full = !self.are_volumes_full;
+        self.push(YearStep::FillVolumes(self.are_volumes_full))
+    }
+}
+
+/// What operators do.
+impl Generator {
+    fn protect(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let group = self.group();
+        self.push(YearStep::Protect { vm, group })
+    }
+
+    fn back_up(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        self.push(YearStep::BackUp { vm })
+    }
+
+    fn schedule(&mut self) -> Option<()> {
+        let group = self.group();
+        let hour = self.rng.random_range(20..=23);
+        self.push(YearStep::Schedule { group, hour })
+    }
+
+    /// Pauses for some hours, for some nights, or until an alarm advises otherwise.
+    fn pause(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let group = self.one_in(2).then(|| self.group());
+        let step = |paused| match group.clone() {
+            Some(group) => YearStep::PauseGroup { group, paused },
+            None => YearStep::PauseVm { vm, paused },
+        };
+
+        self.push(step(true));
+        let meanwhile = self.any(&[Self::hours as Action, Self::hours, Self::nights]);
+        meanwhile(self);
+        if self.one_in(5) { Some(()) } else { self.push(step(false)) }
+    }
+
+    fn forget(&mut self) -> Option<()> {
+        let vm = self.deleted_vm()?;
+        self.push(YearStep::Forget { vm })
+    }
+
+    fn inherit(&mut self) -> Option<()> {
+        let from = if self.one_in(3) { None } else { self.deleted_vm() };
+        let vm = self.existing_vm()?;
+        self.push(YearStep::Inherit { vm, from: from.unwrap_or(vm) })
+    }
+
+    fn overwrite(&mut self) -> Option<()> {
+        let mut vms = vec![self.existing_vm()?];
+        if self.one_in(5) {
+            vms.push(self.existing_vm()?);
+            vms.dedup();
+        }
+
+        let keep_guid = self.one_in(2);
+        let migrates = self.one_in(8);
+        self.restore(Restore { vms, keep_guid, migrates, ..Restore::default() })
+    }
+
+    fn recover(&mut self) -> Option<()> {
+        let host = self.working_host()?;
+        let vm = self.pick(|own, vm| !own.is_there(vm))?;
+        let has_own_host = self.vm(vm).cluster.is_none() && self.one_in(3);
+        self.vm(vm).cluster = cluster_of(host);
+
+        let host = (!has_own_host).then(|| host.to_owned());
+        let keep_guid = self.one_in(2);
+        let purpose = Purpose::Recover;
+        self.restore(Restore { purpose, vms: vec![vm], host, keep_guid, ..Restore::default() })
+    }
+
+    fn recover_group(&mut self) -> Option<()> {
+        self.pick(|own, vm| !own.is_there(vm))?;
+        let group = Some(self.group());
+        let keep_guid = self.one_in(2);
+        self.restore(Restore { purpose: Purpose::Recover, group, keep_guid, ..Restore::default() })
+    }
+
+    /// A copy may be made of any VM, and need not have a name of its own.
+    fn copy(&mut self) -> Option<()> {
+        let vm = self.pick(|_, _| true)?;
+        let host = self.working_host()?;
+        let name = self.one_in(2).then(|| self.any(&NAMES));
+        let own_name = self.vm(vm).name;
+        let copy = self.add(name.unwrap_or(own_name), host, Some(vm))?;
+
+        self.restore(Restore {
+            purpose: Purpose::Copy(copy),
+            vms: vec![vm],
+            name: name.map(str::to_owned),
+            host: Some(host.to_owned()),
+            ..Restore::default()
+        })
+    }
+
+    /// Sometimes the operator is not content with the result, and tries another point.
+    fn restore(&mut self, mut restore: Restore) -> Option<()> {
+        restore.point = self.point();
+        restore.twice = self.one_in(6);
+        self.push(YearStep::Restore(restore.clone()));
+        if restore.purpose == Purpose::Recover || !self.one_in(4) {
+            return Some(());
+        }
+
+        restore.point = self.point();
+        self.push(YearStep::Restore(restore))
+    }
+
+    fn restart_coordinator(&mut self) -> Option<()> {
+        // A restart costs as much as several nights.
+        if self.one_in(3) { self.push(YearStep::RestartCoordinator) } else { None }
+    }
+
+    fn follow_advice(&mut self) -> Option<()> {
+        self.push(YearStep::FollowAdvice)
+    }
+
+    fn report(&mut self) -> Option<()> {
+        self.push(YearStep::Report)
+    }
+}

@@ -1,0 +1,266 @@
+//! What administrators may expect, from what they did, what the guests wrote and what they were
+//! told. It uses nothing of the product, and nothing else of this crate.
+//!
+//! An *instance* is what a hypervisor lists. A *VM* is what administrators mean: it runs as one
+//! instance after another, when it is moved or restored. Each write of a guest is a new number, so
+//! the data of a disk tells who wrote it and when.
+
+mod backups;
+mod orders;
+mod restores;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) use self::backups::{KEEP_LAST, ReportRow};
+pub(crate) use self::orders::Order;
+pub(crate) use self::restores::{Intent, RestoreResult, Wish};
+
+/// Stories count their VMs from 0.
+pub(crate) type VmNumber = u16;
+
+/// The numbers from here on are for instances that are no VM of the story.
+const FIRST_LEFTOVER: VmNumber = 1000;
+
+/// A demand that was not met.
+pub(crate) struct Violation {
+    /// Stable. Known faults are stored under it.
+    pub(crate) kind: String,
+    pub(crate) text: String,
+}
+
+/// What a hypervisor has.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Instance {
+    /// No other instance ever has it.
+    pub(crate) serial: usize,
+    /// As operators see it. It repeats when a VM keeps its GUID.
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) data: u64,
+    pub(crate) is_running: bool,
+    /// False while its whole cluster is lost.
+    pub(crate) is_reachable: bool,
+}
+
+/// A recovery point that operators are shown, with what its backup has read.
+#[derive(Debug, Clone)]
+pub(crate) struct Point {
+    pub(crate) id: String,
+    pub(crate) taken_ms: u64,
+    /// Of the instance.
+    pub(crate) serial: usize,
+    pub(crate) data: u64,
+}
+
+/// An alarm about a VM.
+#[derive(Debug, Clone)]
+pub(crate) struct Alarm {
+    pub(crate) code: String,
+    /// The id of the instance.
+    pub(crate) id: String,
+    pub(crate) what: String,
+    pub(crate) next: String,
+}
+
+/// How a VM got its current instance.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) enum Origin {
+    #[default]
+    Created,
+    Imported,
+    Overwritten,
+    Recovered,
+    Copied,
+    /// Its VM has moved on, or a restore has made it unasked. Nothing is demanded for it.
+    Leftover,
+}
+
+#[derive(Default)]
+struct Vm {
+    /// As they were last seen. The last one is the current one.
+    instances: Vec<Instance>,
+    is_deleted: bool,
+    origin: Origin,
+    /// The VM that it is a copy or a leftover of.
+    source: Option<VmNumber>,
+    /// The group that an operator has added it to.
+    group: Option<String>,
+    is_paused: bool,
+    is_forgotten: bool,
+    /// The VM that has inherited its history.
+    heir: Option<VmNumber>,
+    /// The moment at which it got its name.
+    named_at: u64,
+    /// The moment since which no working host has it.
+    lost_at: Option<u64>,
+    /// Whether a night has passed without a backup, for whatever reason.
+    has_idle_night: bool,
+    /// Whether that happened while it existed and a group had it.
+    has_missed_backup: bool,
+}
+
+struct KnownPoint {
+    point: Point,
+    vm: VmNumber,
+    is_listed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Oracle {
+    /// A group, and the beginning of the names that it takes in.
+    pattern: Option<(String, String)>,
+    paused_groups: BTreeSet<String>,
+    vms: BTreeMap<VmNumber, Vm>,
+    /// Oldest first.
+    points: Vec<KnownPoint>,
+    /// Counts the looks at the hypervisors.
+    moment: u64,
+    violations: Vec<Violation>,
+}
+
+impl Vm {
+    fn current(&self) -> &Instance {
+        self.instances.last().expect("a VM begins with an instance")
+    }
+
+    fn is_there(&self) -> bool {
+        !self.is_deleted && self.current().is_reachable
+    }
+
+    fn has_had_id(&self, id: &str) -> bool {
+        self.instances.iter().any(|instance| instance.id == id)
+    }
+}
+
+impl Oracle {
+    pub(crate) fn new(pattern: Option<(String, String)>) -> Self {
+        Self { pattern, ..Self::default() }
+    }
+
+    /// The violations since the last call.
+    pub(crate) fn take_violations(&mut self) -> Vec<Violation> {
+        std::mem::take(&mut self.violations)
+    }
+
+    /// Takes in all instances that the hypervisors have now.
+    pub(crate) fn see_instances(&mut self, instances: &[Instance]) {
+        self.moment += 1;
+        for vm in self.vms.values_mut() {
+            let serial = vm.current().serial;
+            let seen = instances.iter().find(|instance| instance.serial == serial);
+            vm.is_deleted = seen.is_none();
+            if let Some(seen) = seen {
+                if seen.name != vm.current().name {
+                    vm.named_at = self.moment;
+                }
+                vm.instances.pop();
+                vm.instances.push(seen.clone());
+            }
+            vm.lost_at = if vm.is_there() { None } else { vm.lost_at.or(Some(self.moment)) };
+        }
+    }
+
+    /// A new VM exists.
+    pub(crate) fn add_vm(
+        &mut self,
+        number: VmNumber,
+        instance: Instance,
+        origin: Origin,
+        source: Option<VmNumber>,
+    ) {
+        self.moment += 1;
+        let named_at = self.moment;
+        let vm = Vm { instances: vec![instance], origin, source, named_at, ..Vm::default() };
+        self.vms.insert(number, vm);
+    }
+
+    /// A VM goes on as another instance. If the old one still exists, it is a leftover.
+    pub(crate) fn continue_vm(&mut self, number: VmNumber, instance: Instance, origin: Origin) {
+        if !self.vms[&number].is_deleted {
+            self.add_leftover(self.vms[&number].current().clone(), Some(number));
+        }
+
+        let vm = self.vm_mut(number);
+        vm.instances.push(instance);
+        vm.origin = origin;
+        vm.is_deleted = false;
+        vm.is_forgotten = false;
+        vm.lost_at = None;
+    }
+
+    pub(crate) fn has_vm(&self, number: VmNumber) -> bool {
+        self.vms.contains_key(&number)
+    }
+
+    /// The instance of a VM, if a working host has it.
+    pub(crate) fn instance(&self, number: VmNumber) -> Option<Instance> {
+        self.vms.get(&number).filter(|vm| vm.is_there()).map(|vm| vm.current().clone())
+    }
+
+    /// The leftovers that exist, each with the VM that has left it.
+    pub(crate) fn leftovers(&self) -> Vec<(Option<VmNumber>, Instance)> {
+        let leftovers = self.vms.range(FIRST_LEFTOVER..).map(|(_, vm)| vm);
+        leftovers.filter(|vm| !vm.is_deleted).map(|vm| (vm.source, vm.current().clone())).collect()
+    }
+
+    /// The id of a VM's current or last instance.
+    pub(crate) fn id(&self, number: VmNumber) -> String {
+        self.vms[&number].current().id.clone()
+    }
+
+    /// What a careful operator types for a VM: its name, unless another VM ever had that.
+    pub(crate) fn safe_argument(&self, number: VmNumber) -> String {
+        if self.namesakes(number).next().is_some() {
+            self.id(number)
+        } else {
+            self.vms[&number].current().name.clone()
+        }
+    }
+
+    fn namesakes(&self, number: VmNumber) -> impl Iterator<Item = &Vm> {
+        let name = &self.vms[&number].current().name;
+        let others = self.vms.iter().filter(move |(other, _)| **other != number);
+        others.map(|(_, vm)| vm).filter(move |vm| vm.current().name == *name)
+    }
+
+    fn add_leftover(&mut self, instance: Instance, source: Option<VmNumber>) {
+        let last = self.vms.range(FIRST_LEFTOVER..).next_back();
+        let number = last.map_or(FIRST_LEFTOVER, |(last, _)| last + 1);
+        self.add_vm(number, instance, Origin::Leftover, source);
+    }
+
+    fn vm_mut(&mut self, number: VmNumber) -> &mut Vm {
+        self.vms.get_mut(&number).expect("a VM of the story")
+    }
+
+    /// The group that should back a VM up.
+    fn group_of<'a>(&'a self, vm: &'a Vm) -> Option<&'a str> {
+        let pattern = self.pattern.as_ref();
+        let matching = pattern.filter(|(_, prefix)| vm.current().name.starts_with(prefix));
+        vm.group.as_deref().or(matching.map(|(group, _)| group.as_str()))
+    }
+
+    /// The VM that has this one's history now.
+    fn last_heir(&self, number: VmNumber) -> VmNumber {
+        self.vms[&number].heir.map_or(number, |heir| self.last_heir(heir))
+    }
+
+    /// The listed points of a VM and of those that it has inherited from, newest first.
+    fn history(&self, number: VmNumber) -> impl Iterator<Item = &Point> {
+        let listed = self.points.iter().rev().filter(|known| known.is_listed);
+        listed.filter(move |known| self.last_heir(known.vm) == number).map(|known| &known.point)
+    }
+
+    fn label(&self, number: VmNumber) -> String {
+        let name = &self.vms[&number].current().name;
+        if number < FIRST_LEFTOVER {
+            format!("VM {number} ({name})")
+        } else {
+            format!("the leftover {name}")
+        }
+    }
+
+    fn violate(&mut self, kind: &str, text: String) {
+        self.violations.push(Violation { kind: kind.to_owned(), text });
+    }
+}

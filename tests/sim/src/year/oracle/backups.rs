@@ -1,0 +1,146 @@
+//! Demands that VMs are backed up, that their points stay, and that alarms and the report say so.
+
+use super::{Alarm, KnownPoint, Oracle, Origin, Point, Vm, VmNumber};
+
+/// The retention policy of all groups.
+pub(crate) const KEEP_LAST: u32 = 3;
+
+/// A VM in the protection report.
+pub(crate) struct ReportRow {
+    pub(crate) id: String,
+    /// One for each gap.
+    pub(crate) gap_causes: Vec<String>,
+}
+
+impl Oracle {
+    /// Takes in all points that operators are shown now.
+    pub(crate) fn see_points(&mut self, points: &[Point]) {
+        for point in points {
+            if self.points.iter().any(|known| known.point.id == point.id) {
+                continue;
+            }
+            // A leftover comes after the VM that has left it.
+            let mut vms = self.vms.iter().rev();
+            let owner = vms.find(|(_, vm)| vm.current().serial == point.serial);
+            let (&vm, _) = owner.expect("a backup reads an instance that exists");
+            self.points.push(KnownPoint { point: point.clone(), vm, is_listed: true });
+        }
+        self.points.sort_by_key(|known| known.point.taken_ms);
+
+        for position in 0..self.points.len() {
+            let known = &mut self.points[position];
+            if known.is_listed && points.iter().all(|point| point.id != known.point.id) {
+                known.is_listed = false;
+                self.judge_expiry(position);
+            }
+        }
+    }
+
+    /// Only a VM's own backups may displace its points. No operator accepts anything else.
+    fn judge_expiry(&mut self, position: usize) {
+        let number = self.points[position].vm;
+        let later = self.points[position + 1..].iter().filter(|known| known.vm == number).count();
+        let vm = &self.vms[&number];
+        if later >= KEEP_LAST as usize || vm.origin == Origin::Leftover {
+            return;
+        }
+
+        let has_inherited = self.vms.values().any(|other| other.heir == Some(number));
+        let kind = if vm.heir.is_some() || has_inherited {
+            "inherit-expires-points"
+        } else {
+            "other-vm-expires-points"
+        };
+        let label = self.label(number);
+        self.violate(kind, format!("a point of {label} expired, which has {later} later ones"));
+    }
+
+    /// Each group had one run since `evening_ms`, and the operator now reads the alarms.
+    pub(crate) fn judge_night(&mut self, evening_ms: u64, alarms: &[Alarm]) {
+        for number in Vec::from_iter(self.vms.keys().copied()) {
+            let mut new_points = self.points.iter().filter(|new| new.point.taken_ms >= evening_ms);
+            let vm = &self.vms[&number];
+            if new_points.any(|new| new.vm == number) || vm.is_forgotten || vm.heir.is_some() {
+                continue;
+            }
+
+            let is_owed = self.group_of(vm).is_some()
+                && !vm.is_deleted
+                && vm.current().is_running
+                && vm.origin != Origin::Leftover;
+            if is_owed && vm.is_there() && !self.may_be_paused(vm) {
+                self.demand_alarm(number, alarms);
+            }
+
+            let vm = self.vm_mut(number);
+            vm.has_idle_night = true;
+            vm.has_missed_backup |= is_owed;
+        }
+    }
+
+    /// For a while after a move, a VM may be in the group whose pattern matches it.
+    fn may_be_paused(&self, vm: &Vm) -> bool {
+        vm.is_paused || !self.paused_groups.is_empty()
+    }
+
+    fn demand_alarm(&mut self, number: VmNumber, alarms: &[Alarm]) {
+        let vm = &self.vms[&number];
+        let id = &vm.current().id;
+        if alarms.iter().any(|alarm| alarm.id == *id || alarm.next.contains(id)) {
+            return;
+        }
+
+        let kind = match vm.origin {
+            Origin::Created | Origin::Leftover => "vm-unprotected",
+            Origin::Imported => "imported-vm-unprotected",
+            Origin::Overwritten => "overwritten-vm-unprotected",
+            Origin::Recovered => "recovered-vm-unprotected",
+            Origin::Copied => "copy-unprotected",
+        };
+        let label = self.label(number);
+        self.violate(kind, format!("{label} runs as {id}, and has neither a backup nor an alarm"));
+    }
+
+    /// A VM is late only if it has missed a run.
+    pub(crate) fn judge_alarms(&mut self, alarms: &[Alarm]) {
+        for alarm in alarms.iter().filter(|alarm| alarm.code == "backup-late") {
+            if !self.has_idle_night(&alarm.id) {
+                self.violate("late-without-missed-run", alarm.what.clone());
+            }
+        }
+    }
+
+    /// The report has a gap for each VM that has missed a backup, and for no other.
+    pub(crate) fn judge_report(&mut self, rows: &[ReportRow]) {
+        for row in rows {
+            if self.has_idle_night(&row.id) {
+                continue;
+            }
+            for cause in &row.gap_causes {
+                let text = format!("{} was backed up in every night, and has a gap", row.id);
+                self.violate(&format!("false-gap-{cause}"), text);
+            }
+        }
+
+        let has_gap = |number: &VmNumber| {
+            let mut with_gaps = rows.iter().filter(|row| !row.gap_causes.is_empty());
+            with_gaps.any(|row| self.sharing_history(&row.id).contains(number))
+        };
+        let missed = self.vms.iter().filter(|(_, vm)| vm.has_missed_backup);
+        if let Some(number) = missed.map(|(number, _)| *number).find(|number| !has_gap(number)) {
+            let text = format!("{} has missed a backup, and has no gap", self.label(number));
+            self.violate("gap-missing", text);
+        }
+    }
+
+    fn has_idle_night(&self, id: &str) -> bool {
+        self.sharing_history(id).iter().any(|number| self.vms[number].has_idle_night)
+    }
+
+    /// The VMs that have had this id, with those that an inheritance has joined to them.
+    fn sharing_history(&self, id: &str) -> Vec<VmNumber> {
+        let owners = self.vms.iter().filter(|(_, vm)| vm.has_had_id(id));
+        let heirs: Vec<_> = owners.map(|(number, _)| self.last_heir(*number)).collect();
+        self.vms.keys().copied().filter(|number| heirs.contains(&self.last_heir(*number))).collect()
+    }
+}

@@ -1,0 +1,205 @@
+//! Demands that a restore leaves the requested data in the requested place, and changes nothing else.
+
+use super::{Instance, Oracle, Origin, Point, VmNumber};
+
+/// What a restore is for.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Intent {
+    Overwrite,
+    Recover,
+    /// With the number and the name of the copy.
+    Copy(VmNumber, Option<String>),
+}
+
+/// One VM that an operator wants back.
+pub(crate) struct Wish {
+    pub(crate) vm: VmNumber,
+    pub(crate) point: Point,
+}
+
+/// What a command has said and done.
+pub(crate) struct RestoreResult {
+    /// Whether it has exited with 0.
+    pub(crate) has_succeeded: bool,
+    /// Why a job has failed although its dry run had shown no obstacle.
+    pub(crate) job_failure: Option<String>,
+    pub(crate) before: Vec<Instance>,
+    pub(crate) after: Vec<Instance>,
+    pub(crate) was_volume_full: bool,
+    /// Whether the command has named one VM or one point.
+    pub(crate) is_for_one_vm: bool,
+}
+
+impl RestoreResult {
+    fn new_instances(&self) -> Vec<Instance> {
+        let is_new = |new: &&Instance| self.before.iter().all(|old| old.serial != new.serial);
+        self.after.iter().filter(is_new).cloned().collect()
+    }
+}
+
+impl Oracle {
+    /// The point of a VM that has so many later ones, or its oldest. `None` if the VM has none, or
+    /// if the intent does not fit its situation.
+    pub(crate) fn wish(&self, intent: &Intent, number: VmNumber, age: u8) -> Option<Wish> {
+        let vm = self.vms.get(&number)?;
+        let fits = match intent {
+            Intent::Overwrite => vm.is_there(),
+            Intent::Recover => !vm.is_there(),
+            Intent::Copy(..) => true,
+        };
+        let point = self.history(number).take(usize::from(age) + 1).last().filter(|_| fits)?;
+        Some(Wish { vm: number, point: point.clone() })
+    }
+
+    /// The VMs that a restore of a group should bring back, if they are lost.
+    pub(crate) fn members(&self, group: &str) -> Vec<VmNumber> {
+        let members = self.vms.iter().filter(|(number, vm)| {
+            self.group_of(vm) == Some(group)
+                && vm.origin != Origin::Leftover
+                && !vm.is_forgotten
+                && !self.has_yielded_name(**number)
+        });
+        members.map(|(number, _)| *number).collect()
+    }
+
+    /// What an operator types to restore a VM: its name, unless that means another VM by now.
+    pub(crate) fn restore_argument(&self, number: VmNumber) -> String {
+        if self.has_yielded_name(number) {
+            self.id(number)
+        } else {
+            self.vms[&number].current().name.clone()
+        }
+    }
+
+    /// A name passes to a VM that gets it after the loss of this one. Two VMs that had it at the
+    /// same time have an equal claim to it, until one is forgotten.
+    fn has_yielded_name(&self, number: VmNumber) -> bool {
+        let vm = &self.vms[&number];
+        let is_later = |named_at| vm.lost_at.is_some_and(|lost_at| named_at > lost_at);
+        self.namesakes(number).any(|other| vm.is_forgotten || is_later(other.named_at))
+    }
+
+    /// Returns whether it is still clear which instance is which VM.
+    pub(crate) fn judge_restore(
+        &mut self,
+        intent: &Intent,
+        wishes: &[Wish],
+        result: &RestoreResult,
+    ) -> bool {
+        let mut new_instances = result.new_instances();
+        if result.was_volume_full && !new_instances.is_empty() {
+            self.violate("restore-fills-volume", "a disk was written without room for it".into());
+        }
+        if let Some(failure) = &result.job_failure {
+            self.violate("restore-fails-after-clean-plan", failure.clone());
+        }
+
+        self.see_instances(&result.after);
+        let harmless = self.violations.len();
+        let mut replaced = Vec::new();
+        let mut unmet = Vec::new();
+        for wish in wishes {
+            // Copies have the same data, and may be restored by the same command.
+            let name = &self.vms[&wish.vm].current().name;
+            let with_data = new_instances.iter().filter(|new| new.data == wish.point.data);
+            let Some(new) = with_data.max_by_key(|new| new.name == *name).cloned() else {
+                unmet.push(wish);
+                continue;
+            };
+
+            new_instances.retain(|other| other.serial != new.serial);
+            if *intent == Intent::Overwrite {
+                replaced.push(self.vms[&wish.vm].current().serial);
+            }
+            self.judge_new_instance(intent, wish.vm, new);
+        }
+        for wish in unmet {
+            self.judge_unmet(intent, wish, &new_instances, result);
+        }
+
+        if self.violations.len() == harmless {
+            let mut others = result.before.iter().filter(|old| !replaced.contains(&old.serial));
+            if let Some(old) = others.find(|old| !result.after.contains(old)) {
+                let text = format!("{} ({}) was removed, stopped or changed", old.name, old.id);
+                self.violate("restore-changes-other-vm", text);
+            }
+        }
+
+        // A group also brings back members that nobody has missed.
+        for new in new_instances {
+            self.add_leftover(new, None);
+        }
+        self.violations.len() == harmless
+    }
+
+    /// The command was repeated at once. Returns whether the VMs are as they were.
+    pub(crate) fn judge_repetition(&mut self, result: &RestoreResult) -> bool {
+        let is_unchanged = result.before == result.after;
+        if !is_unchanged {
+            let names: Vec<_> = result.new_instances().into_iter().map(|new| new.name).collect();
+            self.violate("repeated-restore-adds-vm", format!("it has created {names:?}"));
+        }
+        is_unchanged
+    }
+
+    /// An instance with the requested data has appeared.
+    fn judge_new_instance(&mut self, intent: &Intent, number: VmNumber, new: Instance) {
+        let label = self.label(number);
+        let vm = &self.vms[&number];
+        let origin = match intent {
+            Intent::Overwrite => Origin::Overwritten,
+            Intent::Recover => Origin::Recovered,
+            Intent::Copy(copy, _) if self.has_vm(*copy) => {
+                return self.add_leftover(new, Some(number));
+            }
+            Intent::Copy(copy, _) => return self.add_vm(*copy, new, Origin::Copied, Some(number)),
+        };
+
+        if origin == Origin::Overwritten && !vm.is_deleted {
+            let text = format!("{label} is untouched, and {} runs beside it", new.name);
+            self.violate("overwrite-starts-second-vm", text);
+        } else if new.name != vm.current().name {
+            self.violate("restore-reverts-name", format!("{label} is now called {}", new.name));
+        } else if !new.is_running {
+            self.violate("restore-leaves-vm-off", format!("{label} was not started"));
+        }
+        self.continue_vm(number, new, origin);
+    }
+
+    /// No new instance has the requested data.
+    fn judge_unmet(
+        &mut self,
+        intent: &Intent,
+        wish: &Wish,
+        new_instances: &[Instance],
+        result: &RestoreResult,
+    ) {
+        let label = self.label(wish.vm);
+        let current = self.vms[&wish.vm].current();
+        let name = match intent {
+            Intent::Copy(_, Some(name)) => name,
+            _ => &current.name,
+        };
+        let is_own = |new: &Instance| self.history(wish.vm).any(|point| point.data == new.data);
+        let mut results =
+            new_instances.iter().filter(|new| result.is_for_one_vm || new.name == *name);
+        let has_data = |instance: &Instance| instance.data == wish.point.data;
+
+        let (kind, text) = if results.clone().any(is_own) {
+            ("restore-takes-other-point", "has the data of another one of its points")
+        } else if results.next().is_some() {
+            ("restore-takes-other-vm", "has the data of another VM")
+        } else if !result.has_succeeded {
+            return;
+        } else {
+            match intent {
+                Intent::Overwrite if has_data(current) => return,
+                Intent::Overwrite => ("overwrite-does-nothing", "still has its damaged data"),
+                Intent::Recover => ("restore-skips-lost-vm", "is still lost"),
+                Intent::Copy(..) if result.after.iter().any(has_data) => return,
+                Intent::Copy(..) => ("copy-is-not-made", "has no copy with the requested data"),
+            }
+        };
+        self.violate(kind, format!("after the restore, {label} {text}"));
+    }
+}

@@ -1,0 +1,182 @@
+//! The steps of a year.
+//!
+//! A step names a VM by the number that it got when it was created. The number is the
+//! administrators' idea of the VM: it stays when the VM is renamed, moved or restored, and a copy
+//! gets its own. A step that makes no sense in its situation does nothing.
+
+use serde::{Deserialize, Serialize};
+
+use super::oracle::VmNumber;
+
+/// Two hosts of each cluster.
+pub(crate) const YEAR_HOSTS: [&str; 4] = ["e1", "e2", "w1", "w2"];
+pub(crate) const CLUSTERS: [&str; 2] = ["east", "west"];
+/// Only the first one can have a pattern.
+pub(crate) const GROUPS: [&str; 2] = ["gold", "silver"];
+
+/// How the groups are set up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct YearShape {
+    /// What `gold` takes in by itself.
+    pub pattern: Pattern,
+    /// Whether the groups run once a week. Otherwise they run every day.
+    pub weekly: bool,
+}
+
+/// The names that a group matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pattern {
+    /// It has only the VMs that were added to it.
+    Nothing,
+    /// `web*`.
+    Web,
+    /// `*`.
+    All,
+}
+
+impl Pattern {
+    /// What precedes the `*`.
+    pub(crate) fn prefix(self) -> Option<&'static str> {
+        match self {
+            Self::Nothing => None,
+            Self::Web => Some("web"),
+            Self::All => Some(""),
+        }
+    }
+}
+
+/// Something that happens in a year.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum YearStep {
+    /// The guests write, the groups run, and it is 09:00 on the day of the next run.
+    Night,
+    /// So many hours pass, but the working day does not end.
+    Hours(u8),
+
+    /// A VM is created, and added to `group` if there is one.
+    Create { vm: VmNumber, name: String, host: String, group: Option<String> },
+    /// A VM gets another name.
+    Rename { vm: VmNumber, name: String },
+    /// Two VMs exchange their names.
+    Swap { vm: VmNumber, other: VmNumber },
+    /// A VM is started or shut down.
+    Power { vm: VmNumber, on: bool },
+    /// A VM is deleted.
+    Delete { vm: VmNumber },
+    /// A VM is exported, and imported as another VM that runs, too.
+    Clone { vm: VmNumber, copy: VmNumber, name: String, host: String, keeps_id: bool },
+    /// A VM moves to the other host of its cluster.
+    Migrate { vm: VmNumber },
+    /// A VM is exported, and imported with its id in the other cluster. The old one is deleted, or
+    /// stays there and is off.
+    Move { vm: VmNumber, host: String, keeps_old: bool },
+    /// What moves and recoveries have left of a VM is deleted.
+    DeleteLeftovers { vm: VmNumber },
+    /// A host or a whole cluster fails. A host's VMs start on the other host, if that works.
+    Lose(String),
+    /// A host or a cluster works again. VMs that were recovered elsewhere stay off.
+    Regain(String),
+    /// The volumes have no room for another disk, or have room again.
+    FillVolumes(bool),
+
+    /// `outrider group edit GROUP --vm NAME --move`.
+    Protect { vm: VmNumber, group: String },
+    /// The guest writes; `outrider backup run`.
+    BackUp { vm: VmNumber },
+    /// The group gets another hour of the evening.
+    Schedule { group: String, hour: u8 },
+    /// `outrider group pause` or `resume`.
+    PauseGroup { group: String, paused: bool },
+    /// `outrider vm pause` or `resume`.
+    PauseVm { vm: VmNumber, paused: bool },
+    /// `outrider vm forget`, for a VM that was deleted.
+    Forget { vm: VmNumber },
+    /// `outrider vm inherit`, from a VM that was deleted. With its own number: from what the VM was
+    /// before it was moved or restored.
+    Inherit { vm: VmNumber, from: VmNumber },
+    /// `outrider restore`, if its dry run shows no obstacle.
+    Restore(Restore),
+    /// The coordinator is off for eight minutes.
+    RestartCoordinator,
+    /// The operator runs the commands that the alarms about VMs advise.
+    FollowAdvice,
+    /// The operator reads the protection report on the whole story.
+    Report,
+}
+
+/// A restore, as an operator thinks of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Restore {
+    /// What it is for.
+    pub purpose: Purpose,
+    /// `--vm`, once for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub vms: Vec<VmNumber>,
+    /// `--group`, to recover all of its VMs that are lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// Of a single VM. Several VMs get their newest points.
+    #[serde(skip_serializing_if = "is_default")]
+    pub point: PointChoice,
+    /// `--name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// `--to-host`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// `--keep-guid`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keep_guid: bool,
+    /// Whether the operator repeats the command when it has succeeded.
+    #[serde(skip_serializing_if = "is_default")]
+    pub twice: bool,
+    /// Whether the first VM migrates while its new disk is written.
+    #[serde(skip_serializing_if = "is_default")]
+    pub migrates: bool,
+}
+
+/// What a restore is for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// The guest has damaged its data: `--overwrite --power-on`.
+    #[default]
+    Overwrite,
+    /// The VM was deleted, or lost with its cluster: `--power-on`.
+    Recover,
+    /// A drill or a look-up: `--disconnect`. The copy gets this number, and stays off.
+    Copy(VmNumber),
+}
+
+/// Points count back from the VM's newest one, which is 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PointChoice {
+    /// The command names only the VM.
+    #[default]
+    Newest,
+    /// `--before`, with the moment after this point.
+    Before(u8),
+    /// `--point`.
+    Id(u8),
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// `None` for the hosts of other stories.
+pub(crate) fn cluster_of(host: &str) -> Option<&'static str> {
+    let position = YEAR_HOSTS.iter().position(|known| *known == host)?;
+    Some(CLUSTERS[position / 2])
+}
+
+/// The hosts of a cluster, or the host of this name.
+pub(crate) fn hosts_of(place: &str) -> impl Iterator<Item = &'static str> {
+    YEAR_HOSTS.into_iter().filter(move |host| *host == place || cluster_of(host) == Some(place))
+}
