@@ -55,7 +55,33 @@ pub fn plain(text: &str) -> Cow<'_, str> {
 
 /// Prints one JSON value on one line.
 pub fn json(value: &impl Serialize) {
-    write(&to_json(value));
+    write(&ascii(&to_json(value)));
+}
+
+/// Prints one JSON value, indented for people who edit it.
+///
+/// # Errors
+/// The value has no JSON form.
+pub fn indented_json(value: &impl Serialize) -> serde_json::Result<()> {
+    write(&ascii(&serde_json::to_string_pretty(value)?));
+    Ok(())
+}
+
+/// Escapes all characters of a JSON text that are not ASCII. Windows PowerShell decodes a program's
+/// output with the console's code page, which would turn `ü` into two other characters.
+fn ascii(json: &str) -> Cow<'_, str> {
+    if json.is_ascii() {
+        return json.into();
+    }
+
+    let mut escaped = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => escaped.push(byte.into()),
+            _ => escaped.push_str(&format!("\\u{unit:04x}")),
+        }
+    }
+    escaped.into()
 }
 
 /// Prints the result of a command: one object with the key `ok` and the fields of `fields`.
@@ -93,7 +119,7 @@ pub fn json_with_list(
         text.push_str(if number == 0 { "" } else { "," });
         text.push_str(&to_json(&item));
     }
-    write(&(text + "]}"));
+    write(&ascii(&(text + "]}")));
 }
 
 /// Formats a size, such as "1.5 GiB"; exact below 1 KiB.

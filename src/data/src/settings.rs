@@ -64,7 +64,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             if json {
                 output::result(true, &settings);
             } else {
-                println!("{}", serde_json::to_string_pretty(&settings)?);
+                output::indented_json(&settings)?;
             }
             Ok(ExitCode::SUCCESS)
         }
