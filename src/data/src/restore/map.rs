@@ -1,7 +1,7 @@
 //! The file of `outrider restore --map`: one VM a row, as CSV or as TOML.
 //!
 //! Users write it with spreadsheets, so any of their separators, encodings and line ends will do, and
-//! rows above the header and columns of their own are ignored.
+//! rows above the header and columns of their own are ignored. So `Get-VM | Export-Csv` is a map, too.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +47,7 @@ enum Column {
 impl Column {
     fn of(title: &str) -> Option<Self> {
         Some(match title.trim().to_lowercase().as_str() {
-            "vm" | "vm name" => Self::Vm,
+            "vm" | "vm name" | "vmname" => Self::Vm,
             "host" => Self::Host,
             "folder" => Self::Folder,
             "name" | "new name" => Self::Name,
@@ -81,8 +81,74 @@ fn parse(bytes: &[u8], is_toml: bool) -> Result<Map, Reason> {
 /// A record with the number of its first line.
 type Record = (usize, Vec<String>);
 
+/// The columns of a CSV file.
+struct Header {
+    /// Index of its record.
+    place: usize,
+    columns: Vec<Option<Column>>,
+    /// Whether the titles are properties of `Get-VM`, whose `Name` is the VM and not a new name.
+    is_of_powershell: bool,
+}
+
+impl Header {
+    fn find(records: &[Record]) -> Option<Self> {
+        let has_title = |place: usize, wanted: &str| {
+            let titles = records.get(place).map_or(&[][..], |(_, cells)| cells);
+            titles.iter().any(|title| title.trim().eq_ignore_ascii_case(wanted))
+        };
+        let names_vms =
+            |(_, cells): &Record| cells.iter().any(|title| Column::of(title) == Some(Column::Vm));
+
+        let first_cell = records.first()?.1.first()?;
+        let first_row = usize::from(first_cell.starts_with("#TYPE"));
+        let vm_row = records.iter().position(names_vms);
+        let place = vm_row.or(has_title(first_row, "Name").then_some(first_row))?;
+        let is_of_powershell = vm_row.is_none() || has_title(place, "VMName");
+
+        let column = |title: &String| {
+            if is_of_powershell && title.trim().eq_ignore_ascii_case("Name") {
+                return Some(Column::Vm);
+            }
+            Column::of(title)
+        };
+        let columns = records[place].1.iter().map(column).collect();
+        Some(Self { place, columns, is_of_powershell })
+    }
+
+    fn known_columns(&self) -> usize {
+        self.columns.iter().flatten().count()
+    }
+
+    /// The titles that are not used. `Get-VM` has dozens of properties, which need no warning.
+    fn unused(&self, titles: &[String]) -> Vec<String> {
+        let is_property = |title: &str| {
+            self.is_of_powershell && title.starts_with(char::is_uppercase) && !title.contains(' ')
+        };
+        let unused = titles.iter().zip(&self.columns).filter(|(_, column)| column.is_none());
+        let unused = unused.map(|(title, _)| title.trim());
+        unused.filter(|title| !title.is_empty() && !is_property(title)).map(str::to_owned).collect()
+    }
+}
+
 fn from_csv(text: &str) -> Result<Map, Reason> {
-    let mut best: Option<(usize, Vec<Record>, usize)> = None;
+    let (header, records) = with_best_separator(text)?;
+
+    let mut vms = Vec::new();
+    for (line, cells) in &records[header.place + 1..] {
+        let cells = header.columns.iter().zip(cells).filter_map(|(column, cell)| {
+            Some(((*column)?, cell.trim())).filter(|(_, cell)| !cell.is_empty())
+        });
+        let cells: Vec<(Column, &str)> = cells.collect();
+        if !cells.is_empty() {
+            vms.push(wanted(*line, &cells)?);
+        }
+    }
+    Ok(Map { vms, unused: header.unused(&records[header.place].1) })
+}
+
+/// Splits a file by the separator that gives the most known columns.
+fn with_best_separator(text: &str) -> Result<(Header, Vec<Record>), Reason> {
+    let mut best: Option<(Header, Vec<Record>)> = None;
     let mut broken = None;
     for separator in SEPARATORS {
         let records = match records(text, separator) {
@@ -92,45 +158,19 @@ fn from_csv(text: &str) -> Result<Map, Reason> {
                 continue;
             }
         };
-        let known = |(_, cells): &Record| {
-            let columns: Vec<Column> = cells.iter().filter_map(|cell| Column::of(cell)).collect();
-            if columns.contains(&Column::Vm) { columns.len() } else { 0 }
-        };
-        let Some(header) = records.iter().position(|record| known(record) > 0) else { continue };
-        let columns = known(&records[header]);
-        if best.as_ref().is_none_or(|(most, ..)| columns > *most) {
-            best = Some((columns, records, header));
+        let Some(header) = Header::find(&records) else { continue };
+        if best.as_ref().is_none_or(|(other, _)| header.known_columns() > other.known_columns()) {
+            best = Some((header, records));
         }
     }
-    // A single column can only name the VMs. PowerShell calls it `Name`.
+
+    // A single column without a title can only name the VMs.
     if best.is_none() && broken.is_none() && !text.contains(SEPARATORS) {
         let mut names = records(text, ',')?;
-        let title = names
-            .iter()
-            .position(|(_, cells)| cells.iter().any(|cell| Column::of(cell) == Some(Column::Name)));
-        let above = title
-            .filter(|at| *at == 0 || *at == 1 && text.starts_with("#TYPE"))
-            .map_or(0, |at| at + 1);
-        names.splice(..above, [(0, vec!["vm".to_owned()])]);
-        best = Some((1, names, 0));
+        names.insert(0, (0, vec!["vm".to_owned()]));
+        best = Header::find(&names).map(|header| (header, names));
     }
-    let (_, records, header) =
-        best.ok_or_else(|| broken.unwrap_or_else(|| NO_HEADER.to_owned()))?;
-    let titles = &records[header].1;
-    let unused = titles.iter().map(|title| title.trim());
-    let unused = unused.filter(|title| !title.is_empty() && Column::of(title).is_none());
-    let columns: Vec<Option<Column>> = titles.iter().map(|title| Column::of(title)).collect();
-    let mut vms = Vec::new();
-    for (line, cells) in &records[header + 1..] {
-        let cells = columns.iter().zip(cells).filter_map(|(column, cell)| {
-            Some(((*column)?, cell.trim())).filter(|(_, cell)| !cell.is_empty())
-        });
-        let cells: Vec<(Column, &str)> = cells.collect();
-        if !cells.is_empty() {
-            vms.push(wanted(*line, &cells)?);
-        }
-    }
-    Ok(Map { vms, unused: unused.map(str::to_owned).collect() })
+    best.ok_or_else(|| broken.unwrap_or_else(|| NO_HEADER.to_owned()))
 }
 
 /// The records of a file with this separator. Cells in quotes may hold separators, line ends and
@@ -212,10 +252,18 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
         let error = |_| format!("line {line}: delay {text:?} is not a time such as 30s or 5m");
         humantime::parse_duration(text).map_err(error)
     });
+    let vm = cell(Column::Vm).ok_or_else(|| format!("line {line}: no VM is named"))?;
+    let names_other_vm = |(column, text): &&(Column, &str)| *column == Column::Vm && *text != vm;
+    if let Some((_, other)) = cells.iter().find(names_other_vm) {
+        return Err(format!(
+            "line {line} names both {vm:?} and {other:?} as the VM; to rename it, add a column \
+             `new name`"
+        ));
+    }
     let switch = cell(Column::Switch);
     let switches = switch.filter(|switch| *switch != NO_SWITCH).unwrap_or_default();
     Ok(rpc::WantedVm {
-        vm: cell(Column::Vm).ok_or_else(|| format!("line {line}: no VM is named"))?.to_owned(),
+        vm: vm.to_owned(),
         host: text(Column::Host),
         folder: text(Column::Folder),
         name: text(Column::Name),
@@ -298,6 +346,25 @@ mod tests {
         for title in ["vm\n", "", "Name\n", "#TYPE VirtualMachine\n\"Name\"\n"] {
             assert_eq!(parsed(&format!("{title}web\ndb")), Ok(vec![vm("web"), vm("db")]));
         }
+    }
+
+    #[test]
+    fn an_export_of_get_vm_names_vms_and_neither_their_old_hosts_nor_new_names() {
+        let whole = "#TYPE Microsoft.HyperV.PowerShell.VirtualMachine\r\n\
+            \"VMName\",\"VMId\",\"Name\",\"Notes\",\"Path\",\"ComputerName\"\r\n\
+            \"web\",\"1\",\"web\",\"a, b\r\nc\",\"C:\\vms\",\"HV1\"\r\n\
+            \"db\",\"2\",\"db\",\"\",\"C:\\vms\",\"HV1\"\r\n";
+        let selected = "\"Name\";\"State\"\n\"web\";\"Running\"\n\"db\";\"Off\"\n";
+        for text in [whole, whole.split_once('\n').expect("lines").1, selected, "VMName\nweb\ndb"] {
+            let expected = Map { vms: vec![vm("web"), vm("db")], unused: Vec::new() };
+            assert_eq!(parse(text.as_bytes(), false), Ok(expected), "{text}");
+        }
+
+        let edited = parse(b"Name,State,new name,hots\nweb,Off,copy,hv2", false).expect("readable");
+        assert_eq!(edited.vms, [rpc::WantedVm { name: "copy".into(), ..vm("web") }]);
+        assert_eq!(edited.unused, ["hots"]);
+        let refusal = parsed("VMName,Name\nweb,db").expect_err("two VMs");
+        assert!(refusal.contains("line 2 names both"), "{refusal}");
     }
 
     #[test]
