@@ -18,7 +18,7 @@ use rustls::RootCertStore;
 pub use source::ContentSource;
 pub use stream::Stream;
 use tokio::net::TcpStream;
-pub use trust::Trust;
+pub use trust::{Trust, WeakSignature};
 use url::Url;
 
 pub use self::proxy::ProxyConfig;

@@ -43,6 +43,14 @@ pub enum OutgoingError {
         /// The verifier's error.
         error: rustls::Error,
     },
+    /// The server's certificate is signed with an outdated algorithm.
+    #[error("{host} is not trusted: {weakness}")]
+    WeakSignature {
+        /// The server.
+        host: String,
+        /// What is wrong, and what to do.
+        weakness: super::WeakSignature,
+    },
     /// The server's URL is unusable.
     #[error("its url begins with neither https:// nor http://")]
     Url,

@@ -65,11 +65,37 @@ impl<'p> Trust<'p> {
     }
 }
 
-/// The error with its remedy, if `cause` means that no trusted CA has signed the certificate.
+/// A server's certificate has a signature that proves nothing.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "its certificate, or that of an intermediate CA, is signed with an algorithm that is not \
+     accepted, such as SHA-1 or MD5; have it issued again with SHA-256"
+)]
+pub struct WeakSignature;
+
+impl WeakSignature {
+    /// Recognizes the error of a TLS handshake, which only lists the ids of algorithms.
+    pub fn behind(cause: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        let error: &Error = cause.downcast_ref()?;
+        matches!(
+            error,
+            Error::InvalidCertificate(
+                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            )
+        )
+        .then_some(Self)
+    }
+}
+
+/// The error with its remedy, if `cause` means that no trusted CA has validly signed the certificate.
 pub(super) fn untrusted(
     cause: &(dyn std::error::Error + 'static),
     host: &str,
 ) -> Option<OutgoingError> {
+    if let Some(weakness) = WeakSignature::behind(cause) {
+        return Some(OutgoingError::WeakSignature { host: host.to_owned(), weakness });
+    }
+
     let error: &Error = cause.downcast_ref()?;
     matches!(
         error,

@@ -2,11 +2,17 @@
 
 mod samba;
 
+use std::net::TcpListener;
+use std::process::Command;
+use std::sync::Arc;
+
 use outrider_proto::role::Role;
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::{Answer, Client};
 use outrider_tests::{Fabric, Plan, eventually};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 
 use self::samba::{DomainController, PASSWORD};
@@ -30,7 +36,7 @@ ca_file = {:?}
 user = "service@corp.test"
 password_file = {:?}
 check_every = "1s"
-roles.admin = ['corp\backup admins (EU)', "No such group"]
+roles.admin = ['corp\backup admins (EU)', "No such group", "Newsletter"]
 roles.restore-operator = ["CN=Helpdesk,CN=Users,DC=corp,DC=test"]
 roles.operator = ["Domain Users"]
 roles.viewer = ["S-1-5-32-551"]
@@ -53,7 +59,9 @@ scopes."Domain Users" = ["later"]
 
     names_and_groups(&fabric, &stranger);
     approvals(&stranger, &logged_in(&stranger, "ann", &local_password), &point.point_id);
-    assert!(fabric.alarm("directory-failing").await.what.contains("No such group"));
+    let alarm = fabric.alarm("directory-failing").await.what;
+    assert!(alarm.contains(r#""No such group" does not exist"#), "{alarm}");
+    assert!(alarm.contains(r#""Newsletter" is a distribution group"#), "{alarm}");
     renamed_group(&domain, &stranger).await;
     changed_accounts(&domain, &stranger).await;
 
@@ -82,9 +90,64 @@ scopes."Domain Users" = ["later"]
     assert_eq!([&local, &open].map(|it| session(it)["role"].take()), [json!("admin"), Value::Null]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_whose_certificate_is_signed_with_sha_1_is_refused_with_the_remedy() {
+    if !outrider_prerequisites::have(&["curl", "openssl"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let request = "req -config /dev/null -x509 -newkey rsa:2048 -nodes";
+    for options in [
+        "-subj /CN=CA -keyout ca.key -out ca.pem -addext basicConstraints=CA:true",
+        "-subj /CN=dc -keyout dc.key -out dc.pem -addext subjectAltName=IP:127.0.0.1 \
+         -CA ca.pem -CAkey ca.key -sha1",
+    ] {
+        let mut openssl = Command::new("openssl");
+        openssl.args(request.split(' ')).args(options.split(' ')).current_dir(&dir);
+        let output = openssl.output().expect("it starts");
+        assert!(output.status.success(), "{output:?}");
+    }
+    let file = |name| dir.path().join(name);
+    outrider_process::io::fs::write_private(&file("password"), b"secret").expect("written");
+
+    let certificate = CertificateDer::from_pem_file(file("dc.pem")).expect("a certificate");
+    let key = PrivateKeyDer::from_pem_file(file("dc.key")).expect("a key");
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let tls = rustls::ServerConfig::builder_with_provider(provider);
+    let tls = tls.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
+    let tls = Arc::new(tls.with_single_cert(vec![certificate], key).expect("they match"));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = listener.local_addr().expect("an address");
+    let handshake = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a connection");
+        rustls::ServerConnection::new(tls).expect("a session").complete_io(&mut stream).is_ok()
+    });
+
+    let coordinator_settings = format!(
+        r#"[console]
+listen = "127.0.0.1:0"
+[console.directory]
+servers = ["ldaps://{server}"]
+ca_file = {:?}
+user = "service@corp.test"
+password_file = {:?}
+check_every = "1h"
+roles.admin = ["IT"]
+"#,
+        file("ca.pem"),
+        file("password")
+    );
+    let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
+    let address = console(&mut fabric, 0).await;
+    let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
+    let answer = log_in(&stranger, r"CORP\ann", PASSWORD);
+    assert!(answer.text.contains("SHA-1 or MD5; have it issued again with SHA-256"), "{answer:?}");
+    assert!(!handshake.join().expect("it ends"));
+}
+
 fn populated_domain() -> DomainController {
     let mut domain = DomainController::provision();
-    for name in ["service", "ann", "bob", "cat", "dan"] {
+    for name in ["service", "ann", "bob", "cat", "dan", "fay"] {
         domain.tool(&format!("user|create|{name}|{PASSWORD}"));
     }
     for (group, members) in [("IT", "ann,bob"), ("Backup Admins (EU)", "IT"), ("Helpdesk", "cat")] {
@@ -92,6 +155,7 @@ fn populated_domain() -> DomainController {
         domain.tool(&format!("group|addmembers|{group}|{members}"));
     }
     domain.tool("group|addmembers|Backup Operators|dan");
+    domain.tool("group|add|Newsletter|--group-type=Distribution");
     domain.set_principal_name("ann", "ann.lee@mail.test");
     domain.start();
     domain
@@ -161,7 +225,7 @@ async fn renamed_group(domain: &DomainController, stranger: &Client) {
 
 async fn changed_accounts(domain: &DomainController, stranger: &Client) {
     let login = |name| logged_in(stranger, &format!("{name}@corp.test"), PASSWORD);
-    let [ann, bob, cat, dan] = ["ann", "bob", "cat", "dan"].map(login);
+    let [ann, bob, cat, dan, fay] = ["ann", "bob", "cat", "dan", "fay"].map(login);
     let token = token_of(stranger, &token_of(stranger, &bob, "parent"), "child");
     domain.tool("user|rename|ann|--samaccountname=anna");
     domain.tool("group|removemembers|IT|anna");
@@ -169,11 +233,13 @@ async fn changed_accounts(domain: &DomainController, stranger: &Client) {
     domain.tool("user|delete|cat");
     domain.tool(&format!("user|create|cat|{PASSWORD}"));
     domain.tool("user|setpassword|dan|--newpassword=Another-password-3");
+    domain.tool("user|setpassword|fay|--newpassword=Pass-word-4|--must-change-at-next-login");
     assert_eq!(log_in(stranger, r"CORP\bob", PASSWORD).status, 401);
     assert_eq!(session(&login("cat"))["role"], "operator");
     eventually("sessions follow their accounts", async || {
-        let roles = json!([&ann, &bob, &token, &cat, &dan].map(|it| session(it)["role"].take()));
-        let expected = json!(["operator", null, null, null, null]);
+        let clients = [&ann, &bob, &token, &cat, &dan, &fay];
+        let roles = json!(clients.map(|client| session(client)["role"].take()));
+        let expected = json!(["operator", null, null, null, null, null]);
         if roles == expected { Ok(()) } else { Err(roles.to_string()) }
     })
     .await;

@@ -113,8 +113,8 @@ impl Directory {
         ))
     }
 
-    /// Reads the accounts of all users with a session or an API token. Returns what the
-    /// configuration names although it does not exist.
+    /// Reads the accounts of all users with a session or an API token. Returns why groups in the
+    /// configuration grant nothing.
     async fn check_all(&self, console: &Console) -> ApiResult<Vec<String>> {
         let now_ms = console.now_ms();
         let subjects: Vec<ExternalSubject> = console.read(|state| {
@@ -133,19 +133,23 @@ impl Directory {
             outcome = outcome.and(self.in_time(async { Ok(check.await) }).await?);
         }
         outcome?;
-        let mut unknown = Vec::new();
+        let mut faults = Vec::new();
         for group in BTreeSet::from_iter(self.config.roles.values().flatten()) {
-            if self.in_time(async { Ok(connection.group_sid(group).await?) }).await?.is_none() {
-                unknown.push(format!("domain group {group:?}"));
+            match self.in_time(async { Ok(connection.group(group).await?) }).await? {
+                None => faults.push(format!("domain group {group:?} does not exist")),
+                Some(found) if found.is_distribution_group => faults.push(format!(
+                    "domain group {group:?} is a distribution group, not a security group"
+                )),
+                Some(_) => {}
             }
         }
         for name in BTreeSet::from_iter(self.config.scopes.values().flatten()) {
             let names = std::slice::from_ref(name);
             if users::scope_of(&console.leader, names, UserRole::Viewer).is_err() {
-                unknown.push(format!("protection group {name:?}"));
+                faults.push(format!("protection group {name:?} does not exist"));
             }
         }
-        Ok(unknown)
+        Ok(faults)
     }
 
     async fn check(
@@ -161,7 +165,7 @@ impl Directory {
         let groups = connection.groups_of(&account).await?;
         // Without a role all sessions end. The user stays, for the sake of its suspended API tokens.
         let (grant, valid_from_ms) = match self.grant(console, &account, &groups) {
-            Ok(grant) => (grant, account.password_ms),
+            Ok(grant) => (grant, account.sessions_from_ms),
             Err(_) => ((UserRole::Viewer, BTreeSet::new()), u64::MAX),
         };
         revoke(console, subject, Some(valid_from_ms)).await?;
@@ -186,10 +190,10 @@ pub(crate) async fn check_accounts(console: Arc<Console>) {
 
 fn alarm(checked: ApiResult<Vec<String>>) -> Option<Alarm> {
     let (what, next) = match checked {
-        Ok(unknown) if unknown.is_empty() => return None,
-        Ok(unknown) => (
-            format!("these do not exist, and grant no access: {}", unknown.join(", ")),
-            "correct `roles` and `scopes` in [console.directory]; name a domain group by its \
+        Ok(faults) if faults.is_empty() => return None,
+        Ok(faults) => (
+            format!("some configured groups grant no access: {}", faults.join("; ")),
+            "correct `roles` and `scopes` in [console.directory]; name a security group by its \
              pre-Windows 2000 name or its SID",
         ),
         Err(error) => (

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
 use outrider_coordinator::config::DirectoryConfig;
-use outrider_coordinator::outgoing::{self, OutgoingError, Trust};
+use outrider_coordinator::outgoing::{self, OutgoingError, Trust, WeakSignature};
 use outrider_state::access::users::ExternalSubject;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -15,6 +15,11 @@ use crate::error::ApiError;
 const INVALID_CREDENTIALS: u32 = 49;
 /// A bit of `userAccountControl`.
 const ACCOUNT_DISABLED: u64 = 2;
+/// Bits of `userAccountControl` with which a password never has to be changed: it does not expire,
+/// or the account needs a smart card.
+const PASSWORD_NEVER_EXPIRES: u64 = 0x1_0000 | 0x4_0000;
+/// A bit of `groupType`.
+const SECURITY_GROUP: i64 = 0x8000_0000;
 /// From 1601, where Windows counts from, to 1970.
 const EPOCH_OFFSET_MS: u64 = 11_644_473_600_000;
 const MAX_NAME_BYTES: usize = 1024;
@@ -26,6 +31,8 @@ pub(crate) enum DirectoryError {
     Ldap(Box<LdapError>),
     #[error(transparent)]
     File(#[from] OutgoingError),
+    #[error(transparent)]
+    Certificate(WeakSignature),
     #[error("it refuses the service account or its password")]
     ServiceAccount,
     #[error(
@@ -42,8 +49,8 @@ pub(crate) struct Account {
     pub(crate) name: String,
     /// Its id is the SID, which a renamed account keeps and a re-created one does not.
     pub(super) subject: ExternalSubject,
-    /// When the password was set, Unix milliseconds.
-    pub(super) password_ms: u64,
+    /// Sessions from before this time have ended with their password, Unix milliseconds.
+    pub(super) sessions_from_ms: u64,
     distinguished_name: String,
     is_disabled: bool,
     expires_ms: Option<u64>,
@@ -55,6 +62,13 @@ impl Account {
     }
 }
 
+#[derive(Clone)]
+pub(super) struct DomainGroup {
+    sid: Vec<u8>,
+    /// A distribution group is in no account's `tokenGroups`, and so grants nothing.
+    pub(super) is_distribution_group: bool,
+}
+
 /// Bound as the service account.
 pub(crate) struct Connection<'c> {
     config: &'c DirectoryConfig,
@@ -64,8 +78,8 @@ pub(crate) struct Connection<'c> {
     base: String,
     netbios_name: String,
     dns_name: String,
-    /// The SIDs of the configured groups that were looked up.
-    group_sids: BTreeMap<&'c str, Option<Vec<u8>>>,
+    /// The configured groups that were looked up.
+    groups: BTreeMap<&'c str, Option<DomainGroup>>,
 }
 
 impl<'c> Connection<'c> {
@@ -93,7 +107,7 @@ impl<'c> Connection<'c> {
             base,
             netbios_name: text(domain.as_ref(), names[0])?,
             dns_name: text(domain.as_ref(), names[1])?,
-            group_sids: BTreeMap::new(),
+            groups: BTreeMap::new(),
         })
     }
 
@@ -135,7 +149,7 @@ impl<'c> Connection<'c> {
         }
         let mut groups = BTreeSet::new();
         for group in Vec::from_iter(config.roles.values().flatten()) {
-            if self.group_sid(group).await?.is_some_and(|sid| sids.contains(&sid)) {
+            if self.group(group).await?.is_some_and(|found| sids.contains(&found.sid)) {
                 groups.insert(group.as_str());
             }
         }
@@ -152,8 +166,8 @@ impl<'c> Connection<'c> {
     }
 
     /// A common name is not accepted: whoever manages any OU could give it to a group there.
-    pub(super) async fn group_sid(&mut self, group: &'c str) -> DirectoryResult<Option<Vec<u8>>> {
-        if let Some(known) = self.group_sids.get(group) {
+    pub(super) async fn group(&mut self, group: &'c str) -> DirectoryResult<Option<DomainGroup>> {
+        if let Some(known) = self.groups.get(group) {
             return Ok(known.clone());
         }
         let (attribute, value) = match group {
@@ -162,10 +176,15 @@ impl<'c> Connection<'c> {
             _ => ("sAMAccountName", self.without_domain(group).unwrap_or(group)),
         };
         let filter = format!("(&(objectClass=group)({attribute}={}))", ldap_escape(value));
-        let entry = search(&mut self.ldap, &self.base, Scope::Subtree, &filter, &["objectSid"]);
-        let sid = values(entry.await?.as_ref(), "objectSid").pop();
-        self.group_sids.insert(group, sid.clone());
-        Ok(sid)
+        let wanted = ["objectSid", "groupType"];
+        let entry = search(&mut self.ldap, &self.base, Scope::Subtree, &filter, &wanted).await?;
+
+        let kind = text(entry.as_ref(), "groupType").ok().and_then(|kind| kind.parse::<i64>().ok());
+        let is_distribution_group = kind.is_some_and(|kind| kind & SECURITY_GROUP == 0);
+        let sid = values(entry.as_ref(), "objectSid").pop();
+        let found = sid.map(|sid| DomainGroup { sid, is_distribution_group });
+        self.groups.insert(group, found.clone());
+        Ok(found)
     }
 
     /// The name in `DOMAIN\name` or `name@domain`, if that is this domain.
@@ -189,6 +208,12 @@ impl<'c> Connection<'c> {
             let millis = |ticks: u64| (ticks / 10_000).saturating_sub(EPOCH_OFFSET_MS);
             number(name).map(|ticks| (ticks != 0).then(|| millis(ticks)))
         };
+        let flags = number("userAccountControl")?;
+        // "User must change password at next logon" erases the time of a reset. Such an account
+        // cannot log in, so all its sessions are older than the reset.
+        let password_expires = flags & PASSWORD_NEVER_EXPIRES == 0;
+        let without_time = if password_expires { u64::MAX } else { 0 };
+
         let sid = values(Some(entry), "objectSid").pop();
         Ok(Some(Account {
             name: format!("{}\\{}", self.netbios_name, text(Some(entry), "sAMAccountName")?),
@@ -196,9 +221,9 @@ impl<'c> Connection<'c> {
                 issuer: format!("{}{}", ExternalSubject::DIRECTORY_PREFIX, self.base),
                 id: hex::encode(sid.ok_or(DirectoryError::Unreadable("objectSid"))?),
             },
-            password_ms: unix_ms("pwdLastSet")?.unwrap_or(0),
+            sessions_from_ms: unix_ms("pwdLastSet")?.unwrap_or(without_time),
             distinguished_name: entry.dn.clone(),
-            is_disabled: number("userAccountControl")? & ACCOUNT_DISABLED != 0,
+            is_disabled: flags & ACCOUNT_DISABLED != 0,
             expires_ms: unix_ms("accountExpires")?,
         }))
     }
@@ -249,6 +274,11 @@ fn text(entry: Option<&SearchEntry>, name: &'static str) -> DirectoryResult<Stri
 
 impl From<LdapError> for DirectoryError {
     fn from(error: LdapError) -> Self {
+        if let LdapError::Io { source } = &error
+            && let Some(weakness) = source.get_ref().and_then(|cause| WeakSignature::behind(cause))
+        {
+            return Self::Certificate(weakness);
+        }
         Self::Ldap(Box::new(error))
     }
 }
