@@ -134,7 +134,9 @@ pub fn render(report: &ProtectionReport) -> String {
                     "; storage nodes: " (site.storage_nodes) "; replicas: " (site.replicas) ". Created " (created) ". All times are UTC."
                 }
                 h2 { "Policies as of " (created) }
-                (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies", "Test restores every", "Objectives"], &report.policies, policy))
+                (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies",
+                    "Standby hosts", "Test restores every", "Objectives"],
+                    &report.policies, policy))
                 h2 { "Protection in the period" }
                 (table(["Workload", "Group", "Protected", "Backups", "Failed backups",
                     "Off-site copies", "Failed copies"], &report.vms, protection))
@@ -182,15 +184,13 @@ fn table<T, const N: usize>(
     }
 }
 
-fn policy(policy: &ReportedPolicy) -> [String; 7] {
+fn policy(policy: &ReportedPolicy) -> [String; 8] {
     let optional = |ms| if ms == 0 { "none".to_owned() } else { period(ms) };
     let copies = policy.copies.iter().map(|copy| {
         let (when, lock) =
             (lines(&copy.schedule, "after each backup"), optional(copy.immutable_for_ms));
         format!("{}: {when}; keeps {}; lock: {lock}", copy.target, copy.keep)
     });
-    let copies =
-        copies.chain(policy.standby_hosts.iter().map(|host| format!("standbys on {host}")));
     let paused = if policy.paused { " (paused)" } else { "" };
     [
         policy.group.clone(),
@@ -198,6 +198,7 @@ fn policy(policy: &ReportedPolicy) -> [String; 7] {
         policy.keep.to_string(),
         optional(policy.lock_for_ms),
         lines(&Vec::from_iter(copies), "none"),
+        lines(&policy.standby_hosts, "none"),
         match policy.test_restore_after_backup {
             true => "backup".to_owned(),
             false => optional(policy.test_restore_every_ms),
