@@ -13,6 +13,8 @@ mod guards;
 pub(crate) mod http;
 pub(crate) mod logins;
 mod openapi;
+#[cfg(target_os = "linux")]
+mod pages;
 #[cfg(unix)]
 mod powershell;
 pub(crate) mod scoped_users;

@@ -247,6 +247,9 @@ pub struct AuditQuery {
     pub before: Option<u64>,
     /// 100 unless given; at most 1000.
     pub limit: usize,
+    /// Only entries that contain each of these words, in any letter case; values count too.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub search: String,
     /// CSV has all entries, oldest first.
     pub format: ListFormat,
 }

@@ -21,8 +21,11 @@ pub(super) struct AuditArgs {
     /// Show entries before this number
     #[arg(long = "before-entry", alias = "before", value_name = "NUMBER")]
     before: Option<u64>,
+    /// Show only entries that contain each of these words, such as "ann keep.daily"
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
     /// Print all entries as CSV, oldest first, each with the hash that chains it to the one before
-    #[arg(long, conflicts_with_all = ["limit", "before"])]
+    #[arg(long, conflicts_with_all = ["limit", "before", "search"])]
     csv: bool,
     #[command(flatten)]
     connection: Connection,
@@ -39,8 +42,12 @@ pub async fn print_file<Query: Serialize, Answer>(
 }
 
 pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
-    let query =
-        AuditQuery { before: args.before, limit: args.limit as usize, format: ListFormat::Json };
+    let query = AuditQuery {
+        before: args.before,
+        limit: args.limit as usize,
+        search: args.search.unwrap_or_default(),
+        format: ListFormat::Json,
+    };
     if args.csv {
         return print_file(
             &args.connection,

@@ -35,11 +35,16 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     crate::standby::holds(&fabric, VM, &point).await;
     browser.shows("Ready").await;
     picture(&browser, "standbys");
+    let report = outrider_tests::command::cli(&fabric, &["report", "--html"]).stdout;
+    assert!(report.contains("<th>Standby hosts</th>"), "{report}");
+    assert!(report.contains("<td>none</td><td>dr1</td>"), "it is no off-site copy: {report}");
     browser.press("Actions").await;
     browser.choose("Planned failover").await;
     picture(&browser, "standby-actions");
     browser.press("Continue").await;
     browser.shows("nothing is lost").await;
+    assert_eq!(browser.script("return document.activeElement.name"), Ok("confirm".into()));
+    picture(&browser, "failover-dialog");
     is_open_to_all(&browser, "the plan of a failover");
     browser.fill("confirm", VM).await;
     browser.click("//dialog//button[@type='submit']").await;

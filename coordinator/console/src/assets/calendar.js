@@ -24,18 +24,20 @@ export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choo
       const name = day(date);
       const count = perDay.get(name) ?? 0;
       const label = t("pointsOn", { n: count, day: date.toLocaleDateString(language, { dateStyle: "medium" }) });
+      // The row is named after the month of its Monday, so a month that begins later names itself.
+      const number = date.getDate() === 1 && n > 0 ? date.toLocaleDateString(language, { month: "short", day: "numeric" }) : date.getDate();
       cells.push(
         h(
           "td",
           null,
           date > today
             ? null
-            : h("button", { type: "button", class: count ? "day has" : "day", title: label, "aria-pressed": String(name === chosen), disabled: !count, onclick: () => choose(name === chosen ? null : name) }, h("span", null, date.getDate()), count > 0 && h("strong", null, count), h("span", { class: "unseen" }, label)),
+            : h("button", { type: "button", class: count ? "day has" : "day", title: label, "aria-pressed": String(name === chosen), disabled: !count, onclick: () => choose(name === chosen ? null : name) }, h("span", null, number), count > 0 && h("strong", null, count), h("span", { class: "unseen" }, label)),
         ),
       );
     }
-    const last = new Date(Math.min(today.getTime(), new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + 6).getTime()));
-    const month = week === 0 || last.getDate() <= (last.getDay() || 7) ? last.toLocaleDateString(language, { month: "short" }) : null;
+    const first = new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7);
+    const month = week === 0 || first.getDate() <= 7 ? first.toLocaleDateString(language, { month: "short" }) : null;
     weeks.push(h("tr", null, month ? h("th", { scope: "row" }, month) : h("td"), cells));
   }
   const weekday = (n) => new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + n).toLocaleDateString(language, { weekday: "short" });

@@ -87,8 +87,8 @@ export function rpoChart(/** @type {Api.ProtectionTrends} */ { point_ages: ages,
   return columnChart(columns, { label: columns.map((one) => one.title).join(", "), labels: classes.map(([name]) => name), classes: true, legend });
 }
 
-/** Stored data against the capacity, from now on at the pace of the last week. While it does not fill up, only now. */
-export function capacityChart(/** @type {Api.StorageCapacity} */ { stored_bytes: stored, free_bytes: free, growth_bytes_per_day: growth, days_until_full: left }) {
+/** Stored data against the capacity, from now on at the pace that fills it in `days_until_full`. While it does not fill up, only now. */
+export function capacityChart(/** @type {Api.StorageCapacity} */ { stored_bytes: stored, free_bytes: free, days_until_full: left }) {
   const capacity = stored + free;
   if (capacity === 0) return null;
   const days = Math.min(MAX_FORECAST_DAYS, Math.max(1, left));
@@ -102,7 +102,7 @@ export function capacityChart(/** @type {Api.StorageCapacity} */ { stored_bytes:
       h("div", { class: "x-axis", "aria-hidden": "true" }, [0, 0.5, 1].map((share) => h("span", null, BYTES.format(capacity * share)))),
     );
   }
-  const then = Math.min(capacity, stored + Math.min(growth ?? Infinity, free / Math.max(1, left)) * days);
+  const then = stored + (free * days) / Math.max(1, left);
   const shapes = (y) => [
     svg("rect", { class: "neutral", width: WIDTH, y: y(stored), height: HEIGHT - y(stored) }),
     svg("path", { class: "forecast", d: `M0 ${y(stored)}L${WIDTH} ${y(then)}V${y(stored)}z` }),

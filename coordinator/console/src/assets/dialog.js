@@ -46,6 +46,8 @@ export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "clo
     );
     document.body.append(element);
     element.showModal();
+    // Otherwise the first option has the focus, and a space in the name would switch it. A long plan stays at its top.
+    if (name !== null) typed.focus({ preventScroll: true });
   });
 }
 

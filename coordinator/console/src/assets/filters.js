@@ -4,14 +4,29 @@ import { h } from "./dom.js";
 import { frame } from "./routes.js";
 import { t } from "./texts.js";
 
+const TYPING_PAUSE_MS = 300;
+
+let typing;
+
 /** Goes to the same page with other filters. The focus and the scroll position stay. */
 export function filter(changes) {
   const [page, search] = location.hash.split("?");
   const next = new URLSearchParams(search);
   next.delete("offset");
+  next.delete("before");
   for (const [name, value] of Object.entries(changes)) value ? next.set(name, value) : next.delete(name);
   history.pushState(null, "", `${page}${next.size ? `?${next}` : ""}`);
   frame.refilter();
+}
+
+/** A box whose text the coordinator searches for, after a pause in typing. */
+export function searchBox(query, label) {
+  const search = (event) => {
+    clearTimeout(typing);
+    const { value } = event.target;
+    typing = setTimeout(() => filter({ search: value }), TYPING_PAUSE_MS);
+  };
+  return h("input", { type: "search", name: "search", placeholder: label, "aria-label": label, value: query.get("search") ?? "", oninput: search });
 }
 
 /** A filter with a list of values. `any` is the text for none of them. */

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_api::access::{AuditEntry, AuditQuery, audit_calls};
-use outrider_api::general::ListFormat;
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_proto::role::Role;
@@ -36,7 +35,7 @@ impl AuditReader {
 
     /// The latest entries that follow the one of this number, newest first.
     pub(super) async fn after(&self, number: Option<u64>) -> Vec<AuditEntry> {
-        let query = AuditQuery { before: None, limit: 10, format: ListFormat::Json };
+        let query = AuditQuery { limit: 10, ..AuditQuery::default() };
         let read = async || {
             self.0.call(audit_calls::list(), &query).await.map_err(|error| error.to_string())
         };

@@ -30,10 +30,20 @@ async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {
             JsonOrCsv::Csv(to_spreadsheet(before(u64::MAX).collect(), call.console.now_ms()))
         }
         ListFormat::Json => {
-            let entries = before(query.before.unwrap_or(u64::MAX)).take(page_size(query.limit));
+            let search = query.search.to_lowercase();
+            let entries = before(query.before.unwrap_or(u64::MAX));
+            let entries = entries.filter(|entry| has_words(entry, &search));
+            let entries = entries.take(page_size(query.limit));
             JsonOrCsv::Json(AuditLog { entries: entries.collect() })
         }
     })
+}
+
+/// Whether an entry contains each word of a search that is in lower case.
+fn has_words(entry: &AuditEntry, search: &str) -> bool {
+    let AuditEntry { by, from, action, object, values, refused, .. } = entry;
+    let text = format!("{by} {from} {action} {object} {values} {refused}").to_lowercase();
+    search.split_whitespace().all(|word| text.contains(word))
 }
 
 fn to_spreadsheet(newest_first: Vec<AuditEntry>, now_ms: u64) -> Spreadsheet {

@@ -3,6 +3,8 @@
 import { ask, query as toQuery } from "../api.js";
 import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
+import { searchBox } from "../filters.js";
+import { instant } from "../format.js";
 import { LADDER, action, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
@@ -147,25 +149,27 @@ export const people = definePage({
 
 export const audit = definePage({
   topics: ["people", "jobs", "groups"],
-  load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "" })}`),
-  render({ entries }) {
+  load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "", search: query.get("search") ?? "" })}`),
+  render({ entries }, _, query) {
+    const search = query.get("search") ?? "";
     const last = entries.at(-1)?.number;
     return [
       pageTitle(t("audit"), h("a", { class: "button", href: "/api/v1/audit?format=csv", download: "" }, "CSV")),
-      entries.length === 0 && h("p", { class: "quiet" }, t("noEntries")),
+      h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, searchBox(query, t("searchAudit"))),
+      entries.length === 0 && h("p", { class: "quiet" }, search ? t("noRows") : t("noEntries")),
       entries.length > 0 &&
         table(
           [
-            { title: t("when"), sort: (entry) => entry.number, cell: (entry) => when(entry.unix_ms) },
+            { title: t("when"), sort: (entry) => entry.number, cell: (entry) => h("time", { datetime: new Date(entry.unix_ms).toISOString() }, instant(entry.unix_ms)) },
             { title: t("who"), main: true, sort: (entry) => entry.by, cell: (entry) => entry.by },
             { title: t("action"), sort: (entry) => entry.action, cell: (entry) => entry.action },
             { title: t("object"), text: true, cell: (entry) => [prose(entry.object), changedValues(entry), entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
             { title: t("from"), cell: (entry) => entry.from },
           ],
           entries,
-          { label: t("audit"), key: (entry) => entry.number, search: (entry) => `${entry.by} ${entry.action} ${entry.object}` },
+          { label: t("audit"), key: (entry) => entry.number },
         ),
-      last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit?before=${last}` }, t("older"))),
+      last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit${toQuery({ before: last, search })}` }, t("older"))),
     ];
   },
 });

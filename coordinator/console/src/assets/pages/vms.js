@@ -3,7 +3,7 @@
 import { ask, query as toQuery } from "../api.js";
 import { addDatabase } from "../database.js";
 import { h } from "../dom.js";
-import { choice, filter, filterForm } from "../filters.js";
+import { choice, filter, filterForm, searchBox } from "../filters.js";
 import { bytes } from "../format.js";
 import { action, condition, firstSteps, kindTag, may, offers, pageTitle, recoverLink, vmName, when } from "../parts.js";
 import { definePage } from "../routes.js";
@@ -14,10 +14,7 @@ import { t, word } from "../texts.js";
 import { addToGroup, backUpAll, pauseAll, testRestore } from "../vm-actions.js";
 
 const ROWS = 100;
-const TYPING_PAUSE_MS = 300;
 const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "restored-copy", "protected"];
-
-let typing;
 
 function actions(/** @type {Api.Vm[]} */ selected) {
   const [runnable, restorable, testable] = ["back_up", "restore_vm", "test_restore"].map((name) => selected.filter((vm) => offers(vm, name)));
@@ -40,11 +37,6 @@ export const vms = definePage({
   load: (_, query) => ask("GET", `/vms${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`),
   render({ vms: rows, total, filters }, _, query) {
     const offset = Number(query.get("offset") ?? 0);
-    const search = (event) => {
-      clearTimeout(typing);
-      const { value } = event.target;
-      typing = setTimeout(() => filter({ search: value }), TYPING_PAUSE_MS);
-    };
     const turn = (to, text) => h("button", { type: "button", disabled: to < 0 || to >= total, onclick: () => filter({ offset: to }) }, text);
     const order = { by: query.get("sort") ?? "name", descending: query.has("descending"), change: (sort, descending) => filter({ sort, descending }) };
     /** @type {Column<Api.Vm>[]} */
@@ -64,7 +56,7 @@ export const vms = definePage({
       filterForm(
         query,
         filters,
-        h("input", { type: "search", name: "search", placeholder: t("search"), "aria-label": t("search"), value: query.get("search") ?? "", oninput: search }),
+        searchBox(query, t("search")),
         choice(query, "kind", t("anyKind"), ["vm", "machine", "stream", "database"], { text: (name) => word("workload", name) }),
         choice(query, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
       ),

@@ -37,6 +37,7 @@ addTexts({
   from: ["From", "Woher", "来源"],
   refusedBecause: ["refused: {why}", "abgelehnt: {why}", "已拒绝：{why}"],
   noEntries: ["There are no entries yet.", "Noch hat niemand etwas getan.", "还没有任何操作。"],
+  searchAudit: ["Search the whole log", "Ganzes Protokoll durchsuchen", "搜索全部日志"],
   older: ["Older", "Ältere", "更早"],
   noTokens: ["No API token yet.", "Noch kein API-Token.", "还没有 API 令牌。"],
   "people.resetPassword": ["Reset password", "Passwort zurücksetzen", "重置密码"],
