@@ -14,6 +14,8 @@ pub(crate) mod http;
 pub(crate) mod logins;
 mod openapi;
 #[cfg(target_os = "linux")]
+mod outages;
+#[cfg(target_os = "linux")]
 mod pages;
 #[cfg(unix)]
 mod powershell;

@@ -8,7 +8,7 @@ use crate::call::{NotJson, calls};
 calls! {
     general::event_calls;
 
-    /// server-sent events: `job` with a job that changed, `changed` with what to reload
+    /// server-sent events: `job` with a job that changed, `changed` with what to reload, `current` each second while the leader has a quorum
     subscribe: GET "/events" () -> NotJson, Viewer, any_member, grpc(&["Operator.WatchJobs"]);
 }
 

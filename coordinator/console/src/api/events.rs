@@ -32,6 +32,8 @@ use crate::http::route::Route;
 
 /// Interval between two checks. Quick enough for users, and cheap for ten thousand VMs.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a check waits for the other coordinators.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of waiting jobs that have events. The run of a group may queue thousands.
 const MAX_PENDING_JOBS: usize = 100;
 /// Reloading pages may take this fraction of the time (one in `RELOAD_COST_FACTOR`), so changes are announced
@@ -73,12 +75,22 @@ impl Console {
                 self.cache.clear();
                 continue;
             }
-            let changes =
-                if moved { Changes { moved, ..Changes::default() } } else { self.check(&mut seen) };
+            let changes = if moved {
+                Changes { moved, ..Changes::default() }
+            } else {
+                let is_current = leads && self.has_quorum().await;
+                Changes { is_current, ..self.check(&mut seen) }
+            };
             // An empty result is sent, too: it makes each stream check its caller. The last page may just
             // have closed.
             let _ = self.feed.0.send(Arc::new(changes));
         }
+    }
+
+    /// A leader that is cut off from the others does not notice that by itself.
+    async fn has_quorum(&self) -> bool {
+        let confirmation = self.leader.member().confirm_leadership();
+        matches!(tokio::time::timeout(QUORUM_TIMEOUT, confirmation).await, Ok(Ok(_)))
     }
 
     fn check(&self, seen: &mut LastCheck) -> Changes {
@@ -179,6 +191,9 @@ impl EventStream {
             jobs.map(|(_, job)| Event::default().event("job").data(job)).collect();
         events.extend((!changes.topics.is_empty()).then(|| changed(&changes.topics)));
         events.extend(changes.moved.then(|| Event::default().event("moved").data("{}")));
+        if changes.is_current {
+            events.push(Event::default().event("current").data("{}"));
+        }
         self.ended = changes.moved;
         Some((events, self))
     }

@@ -1,7 +1,14 @@
 // Calls to the coordinator, and its events. The API is documented in docs/reference/api.md.
 
+import { contact, deadline, noteAnswer } from "./contact.js";
 import { t } from "./texts.js";
 import "./texts/common.js";
+
+/** A stream that is silent for this long is opened again. The leader sends an event each second. */
+const REOPEN_AFTER = 6000;
+const RETRY_PAUSE = 2000;
+/** Any coordinator answers these from its own state, so their answers do not show that there is a leader. */
+const ANSWERED_BY_ANY = new Set(["/session", "/alarms", "/status", "/coordinators"]);
 
 let csrfToken = "";
 let reading = {};
@@ -14,8 +21,8 @@ export class Failure extends Error {
   }
 }
 
-/** Called with each answer: since when its data may be old (milliseconds), or null; and when a person has looked at failed runs. */
-export const watchers = { stale: (_since) => {}, loggedOut: () => {}, looked: () => {} };
+/** Called when the session has ended, and when a person has looked at failed runs. */
+export const watchers = { loggedOut: () => {}, looked: () => {} };
 
 /** Keeps the session's CSRF token, which every change must carry. */
 export function setCsrfToken(session) {
@@ -44,18 +51,21 @@ export function refreshing(load) {
 export async function ask(method, path, body) {
   const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": csrfToken };
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
-  let answer;
-  let json;
-  try {
-    answer = await fetch(`/api/v1${path}`, { method, headers, body: content, cache: "no-store" });
+  const onlyReads = method === "GET" || (method === "POST" && /\/(plan|preview)$/.test(path)) || Object(body).dry_run;
+  const abort = new AbortController();
+  const exchange = async () => {
+    const response = await fetch(`/api/v1${path}`, { method, headers, body: content, cache: "no-store", signal: abort.signal });
     // An answer that breaks off is no answer.
-    json = parse(await answer.text());
-  } catch {
-    const onlyReads = method === "GET" || (method === "POST" && /\/(plan|preview)$/.test(path)) || Object(body).dry_run;
+    return { answer: response, json: parse(await response.text()) };
+  };
+  const { answer, json } = await deadline(exchange(), method === "GET").catch(() => {
+    // A change is left to finish: closing its request could stop it halfway.
+    if (onlyReads) abort.abort();
     throw new Failure(0, { message: t(onlyReads ? "noAnswer" : "outcomeUnknown") });
-  }
-  const since = answer.headers.get("x-outrider-stale-since");
-  if (method === "GET") watchers.stale(since ? Number(since) : null);
+  });
+
+  const staleSince = Number(answer.headers.get("x-outrider-stale-since"));
+  noteAnswer({ staleSince, isFromLeader: method === "GET" && answer.ok && !ANSWERED_BY_ANY.has(path) });
   if (answer.ok) return json;
   if (answer.status === 401 && path !== "/session") watchers.loggedOut();
   throw new Failure(answer.status, json.error ?? { message: `${answer.status} ${answer.statusText}` });
@@ -76,31 +86,58 @@ export function query(values) {
   return filled.length ? `?${new URLSearchParams(filled)}` : "";
 }
 
-/** Follows the coordinator's events, across changes of the leader. Gives what ends it. */
-export function follow({ changed, job, connected }) {
+/** The stream of events also ends with the session. An answer shows, too, that the coordinator still runs. */
+async function checkSession() {
+  const found = await ask("GET", "/session").catch(() => null);
+  if (found && !found.session) watchers.loggedOut();
+}
+
+/** Follows the coordinator's events, across changes of the leader and streams that hang. Gives what ends it. */
+export function follow({ changed, job }) {
   let source;
-  let ended = false;
-  let again;
+  let timer;
+  const reopenIn = (delay) => {
+    clearTimeout(timer);
+    timer = setTimeout(() => {
+      checkSession();
+      open();
+    }, delay);
+  };
+  const listen = (name, handle) =>
+    source.addEventListener(name, (event) => {
+      reopenIn(REOPEN_AFTER);
+      contact.answeredAt = Date.now();
+      contact.isBroken = false;
+      handle(JSON.parse(event.data));
+    });
+  const retry = () => {
+    source.close();
+    reopenIn(RETRY_PAUSE);
+  };
+
   const open = () => {
+    source?.close();
     source = new EventSource("/api/v1/events");
-    source.onopen = () => connected(true);
-    source.addEventListener("changed", (event) => changed(JSON.parse(event.data).topics));
-    source.addEventListener("job", (event) => job(JSON.parse(event.data)));
-    const retry = () => {
-      source.close();
-      clearTimeout(again);
-      if (!ended) again = setTimeout(open, 2000);
-    };
-    source.addEventListener("moved", retry);
+    reopenIn(REOPEN_AFTER);
+    listen("changed", ({ topics }) => changed(topics));
+    listen("job", job);
+    listen("moved", retry);
+    listen("current", () => {
+      if (contact.staleSince) changed(["everything"]);
+      contact.confirmedAt = Date.now();
+    });
     source.onerror = () => {
-      connected(false);
+      contact.isBroken = true;
+      checkSession();
       retry();
     };
   };
+
+  Object.assign(contact, { isFollowing: true, isBroken: false, confirmedAt: Date.now() });
   open();
   return () => {
-    ended = true;
-    clearTimeout(again);
+    contact.isFollowing = false;
+    clearTimeout(timer);
     source.close();
   };
 }

@@ -1,8 +1,9 @@
 // The frame around the pages: who is logged in, which page is shown, and live changes.
 
 import { Failure, ask, follow, refreshing, setCsrfToken, watchers } from "./api.js";
+import { LOST_AFTER, outage } from "./contact.js";
 import { fill, h, morph } from "./dom.js";
-import { relative } from "./format.js";
+import { duration, instant } from "./format.js";
 import { comeBack, login } from "./pages/login.js";
 import { failure, may, me, say } from "./parts.js";
 import { ROUTES, currentRoute, frame, pageOf } from "./routes.js";
@@ -81,7 +82,7 @@ async function go(filtering = false) {
   due = null;
   const { route, parameters, query } = currentRoute();
   const moved = current?.hash !== location.hash && !filtering;
-  current = { hash: location.hash, route, parameters, query, data: null, failed: false };
+  current = { hash: location.hash, route, parameters, query, data: null, failed: false, outdatedSince: 0, problem: null };
   for (const link of document.querySelectorAll("nav a")) {
     const open = link.getAttribute("data-path") === route.path.split("/")[0];
     if (open) link.setAttribute("aria-current", "page");
@@ -100,6 +101,7 @@ async function go(filtering = false) {
 async function load(anew = current.failed) {
   const shown = current;
   loadedAt = Date.now();
+  shown.outdatedSince ||= loadedAt;
   let content;
   try {
     shown.page ??= await pageOf(shown.route);
@@ -109,13 +111,25 @@ async function load(anew = current.failed) {
     shown.failed = false;
   } catch (error) {
     if (shown !== current || error.status === 401) return;
-    if (error.status === 0) again();
+    if (error.status === 0 || error.status >= 500) again();
     // A page that was shown stays: old data with a notice is worth more than a notice alone.
-    if (shown.data && !anew) return;
+    if (shown.data && !anew) {
+      shown.problem = error.message;
+      showState();
+      return;
+    }
     shown.failed = true;
-    content = [h("h1", null, t(shown.route.title)), failure(error), h("p", null, h("button", { type: "button", onclick: () => go() }, t("tryAgain")))];
+    content = [h("h1", null, t(shown.route.title)), failure(error), h("p", null, h("button", { type: "button", onclick: tryAgain }, t("tryAgain")))];
   }
+  Object.assign(shown, { outdatedSince: 0, problem: null });
   draw(content, anew);
+  showState();
+}
+
+/** A browser does not fetch a script again that it once failed to import. */
+function tryAgain() {
+  if (current.page) go();
+  else location.reload();
 }
 
 function draw(content, anew) {
@@ -172,11 +186,29 @@ function showCount(name, count, title) {
   for (const place of document.querySelectorAll(`[data-count=${name}]`)) Object.assign(place, { textContent: count || "", title });
 }
 
-const states = { stale: null, connected: true };
+let hadOutage = false;
 
+/** Says why the page is not current and how old it is. Meanwhile nothing on it is green. */
 function showState() {
-  const text = !states.connected ? t("unreachable") : states.stale ? t("stale", { time: relative(states.stale) }) : null;
-  document.getElementById("state")?.replaceChildren(...(text ? [h("p", { class: "notice warn" }, text)] : []));
+  const box = document.getElementById("state");
+  if (!box || !current) return;
+
+  const lost = outage();
+  const isBack = hadOutage && !lost;
+  hadOutage = lost !== null;
+  if (isBack && current.failed) tryAgain();
+  else if (isBack) changed(["everything"]);
+  // The page stays outdated after an outage, until it has been loaded again.
+  if (lost && current.page?.topics) current.outdatedSince = Math.min(lost.since, current.outdatedSince || Infinity);
+
+  const isLate = current.outdatedSince > 0 && Date.now() - current.outdatedSince >= LOST_AFTER;
+  const isOutdated = Boolean(lost || isLate || current.problem);
+  const since = current.outdatedSince || (lost?.since ?? Date.now());
+  const why = lost ? t(lost.reason) : [t("notUpdated"), " ", current.problem];
+  // A screen reader announces the reason, but not each second that passes.
+  const age = h("span", { "aria-live": "off" }, t("dataAge", { age: duration(Date.now() - since), time: instant(since) }));
+  morph(box, h("div", { id: "state", role: "status" }, isOutdated && h("p", { class: "notice warn" }, h("span", null, h("strong", null, why), " ", age))));
+  document.documentElement.classList.toggle("outdated", isOutdated);
 }
 
 /** Begins anew with this session, or without one. */
@@ -198,25 +230,11 @@ async function begin(session, error) {
   }
   Object.assign(me, { name: session.name, role: session.role, scoped: session.scoped });
   showFrame();
-  stopEvents = follow({
-    changed,
-    job: jobChanged,
-    connected: (connected) => {
-      // The stream also ends with the session.
-      if (!connected) ask("GET", "/session").then((found) => found.session || watchers.loggedOut(), () => {});
-      states.connected = connected;
-      showState();
-    },
-  });
+  stopEvents = follow({ changed, job: jobChanged });
   go();
 }
 
 Object.assign(frame, { begin, redraw, refilter: () => go(true), reload: (anew = false) => current && load(anew) });
-watchers.stale = (since) => {
-  if (states.stale === since) return;
-  states.stale = since;
-  showState();
-};
 watchers.looked = countFailures;
 watchers.loggedOut = () => {
   if (current) begin(null);
@@ -224,7 +242,11 @@ watchers.loggedOut = () => {
 
 document.documentElement.lang = language;
 addEventListener("hashchange", () => current && go());
-document.addEventListener("visibilitychange", () => !document.hidden && changed(["everything"]));
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) return;
+  showState();
+  changed(["everything"]);
+});
 addEventListener("click", (event) => closeMenus(/** @type {Element} */ (event.target).closest("summary")?.parentElement));
 addEventListener("keydown", (event) => {
   if (event.key === "Escape") closeMenus();
@@ -238,18 +260,25 @@ addEventListener("keydown", (event) => {
 // Relative times grow old without an event.
 setInterval(() => {
   if (current?.page?.topics) redraw();
-  showState();
 }, 15000);
+setInterval(showState, 1000);
 
 /** What the identity provider sent with the browser stays in no history. */
 const sent = new URLSearchParams(location.search);
 if (location.search) history.replaceState(null, "", `/${location.hash}`);
 
-ask("GET", "/session").then(
-  (found) => {
-    provider = found.provider;
-    if (found.session || !sent.has("state")) begin(found.session);
-    else comeBack(sent).then(begin, (error) => begin(null, error));
-  },
-  (error) => app.replaceChildren(h("main", { class: "login" }, failure(error))),
-);
+function start() {
+  ask("GET", "/session").then(
+    (found) => {
+      provider = found.provider;
+      if (found.session || !sent.has("state")) begin(found.session);
+      else comeBack(sent).then(begin, (error) => begin(null, error));
+    },
+    (error) => {
+      app.replaceChildren(h("main", { class: "login" }, failure(error)));
+      setTimeout(start, PAUSE);
+    },
+  );
+}
+
+start();

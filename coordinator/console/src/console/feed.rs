@@ -17,6 +17,8 @@ pub(crate) struct Changes {
     pub(crate) topics: Vec<&'static str>,
     /// Another coordinator leads now. The page has to reconnect.
     pub(crate) moved: bool,
+    /// A quorum has just confirmed that this member leads, so the page misses no change.
+    pub(crate) is_current: bool,
 }
 
 pub(crate) struct ChangeFeed(pub(crate) broadcast::Sender<Arc<Changes>>);
