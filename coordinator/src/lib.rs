@@ -37,6 +37,7 @@ pub mod recovery;
 pub mod reports;
 pub mod settings;
 pub mod sizing;
+mod spellings;
 mod state_backups;
 pub mod verdicts;
 

@@ -13,6 +13,7 @@ pub mod ids;
 pub mod journal;
 
 pub mod layout;
+pub mod letter_case;
 pub mod manifest;
 pub mod model;
 pub mod page;
@@ -32,6 +33,7 @@ pub mod target;
 mod target_url;
 pub mod ticket;
 pub mod time_window;
+pub mod time_zone;
 pub mod tree;
 pub mod windows_names;
 pub mod wire;

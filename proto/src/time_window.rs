@@ -1,7 +1,10 @@
 //! Time windows within a week, in local time, as operators write them: `mon-fri 20:00-06:00`.
 
+mod twelve_hours;
+
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use serde::Deserialize;
+pub use twelve_hours::with_24_hour_clock;
 
 /// A time range on certain days of the week. It may extend past midnight.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -20,7 +23,9 @@ pub enum TimeWindowError {
     #[error("{0:?} has no beginning and end; write for example 20:00-06:00")]
     NoEnd(String),
     /// Not a time of day.
-    #[error("{0:?} is not a time of day from 00:00 to 23:59")]
+    #[error(
+        "{0:?} is not a time of day; write each time from 00:00 to 23:59, or each with AM or PM"
+    )]
     Time(String),
     /// Not a day of the week.
     #[error("{0:?} is not a day of the week; write daily, weekdays, weekends, mon,wed or mon-fri")]
@@ -35,6 +40,7 @@ impl TimeWindow {
     pub fn parse(text: &str) -> Result<Self, TimeWindowError> {
         let text = tidy(text);
         let (days, hours) = match text.split_once(' ') {
+            Some((first_word, _)) if first_word.contains(':') => ("daily", Some(text.as_str())),
             Some((days, hours)) => (days, Some(hours)),
             None if text.contains(':') => ("daily", Some(text.as_str())),
             None => (text.as_str(), None),
@@ -82,7 +88,7 @@ impl TimeWindow {
 impl TryFrom<String> for TimeWindow {
     type Error = TimeWindowError;
     fn try_from(text: String) -> Result<Self, TimeWindowError> {
-        Self::parse(&text)
+        Self::parse(&with_24_hour_clock(&text))
     }
 }
 

@@ -4,3 +4,4 @@ pub(crate) mod bad_input;
 pub(crate) mod conventions;
 pub(crate) mod demo;
 pub(crate) mod disk;
+mod windows_habits;

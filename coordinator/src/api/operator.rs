@@ -110,6 +110,10 @@ impl OperatorService {
         self.leader.member().replica().read(look)
     }
 
+    fn host_spelling(&self, name: &str) -> Result<String, Status> {
+        self.read(|state| names::host_spelling(state, name)).map_err(named)
+    }
+
     /// Makes a change together with its audit entry.
     pub async fn propose(&self, change: Change) -> Result<Outcome, Status> {
         match self.leader.propose(change).await {
@@ -202,7 +206,8 @@ impl OperatorService {
                     state.listed().map(|(key, _)| key.clone()).collect(),
                 ));
             }
-            let mut found = names::vms(state, &wanted);
+            let spelling = names::vm_spelling(state, &wanted).map_err(named)?;
+            let mut found = names::vms_spelled(state, &spelling);
             if found.iter().any(|key| state.workload_of(key) == key) {
                 found.retain(|key| state.workload_of(key) == key);
             }
@@ -426,7 +431,7 @@ impl OperatorService {
         &self,
         request: rpc::ListOrphansRequest,
     ) -> Result<rpc::ListOrphansReply, Status> {
-        let wanted = request.host;
+        let wanted = self.host_spelling(&request.host)?;
         let hosts: Vec<String> = self.read(|state| {
             let all = state.hosts.keys().filter(|name| wanted.is_empty() || **name == wanted);
             all.cloned().collect()
@@ -441,8 +446,9 @@ impl OperatorService {
         &self,
         r: rpc::ForgetHostRequest,
     ) -> Result<rpc::ForgetHostReply, Status> {
-        let left = self.read(|state| state.drain_status(&r.host).waits());
-        departures::forget(&self.leader, &r.host, self.caller.name.clone(), r.force).await?;
+        let host = self.host_spelling(&r.host)?;
+        let left = self.read(|state| state.drain_status(&host).waits());
+        departures::forget(&self.leader, &host, self.caller.name.clone(), r.force).await?;
         Ok(rpc::ForgetHostReply { left })
     }
 

@@ -4,9 +4,11 @@
 
 use std::time::Duration;
 
+use outrider_proto::time_zone::iana_name;
 use outrider_state::groups::calendar::{Calendar, Schedule, ScheduleError};
 
 use crate::config::AlertsConfig;
+use crate::spellings;
 
 /// The hours and times of `[alerts]`.
 pub(crate) struct NotificationTimes {
@@ -21,8 +23,9 @@ impl NotificationTimes {
     /// # Errors
     /// [`ScheduleError`], with the text that is not understood.
     pub(crate) fn new(config: &AlertsConfig) -> Result<Self, ScheduleError> {
-        let calendar = |rules: Vec<String>, hours: Vec<String>| {
-            let zone = config.zone.clone();
+        let calendar = |mut rules: Vec<String>, mut hours: Vec<String>| {
+            spellings::convert_times(rules.iter_mut().chain(&mut hours));
+            let zone = iana_name(&config.zone).to_owned();
             Calendar::new(&Schedule { rules, window: hours, zone, ..Schedule::default() })
         };
         let quiet = (!config.quiet.is_empty()).then(|| calendar(Vec::new(), config.quiet.clone()));

@@ -3,6 +3,7 @@
 use jiff::tz::TimeZone;
 use outrider_hypervisor::config::parse_bytes;
 use outrider_proto::time_window::TimeWindow;
+use outrider_proto::time_zone::iana_name;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
@@ -103,7 +104,7 @@ fn time_zone<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<TimeZo
             "time zone {name:?} is not known; write for example \"Europe/Berlin\" or \"UTC\""
         ))
     };
-    TimeZone::get(&name).map(Some).map_err(unknown)
+    TimeZone::get(iana_name(&name)).map(Some).map_err(unknown)
 }
 
 #[cfg(test)]

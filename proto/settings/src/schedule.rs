@@ -15,7 +15,7 @@ pub struct ScheduleChanges {
     /// `full sun at 02:00`; may be given several times
     #[arg(long = "schedule", value_name = "RULE")]
     pub rules: Option<Vec<String>>,
-    /// Time zone of the schedule, such as Europe/Berlin; on the command line, a group that has none yet gets this machine's
+    /// Time zone of the schedule, such as Europe/Berlin or `W. Europe Standard Time`; on the command line, a group that has none yet gets this machine's
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
     /// Backup window in which runs may start, such as `20:00-06:00`, `mon-fri 20:00-06:00` or `sat,sun`

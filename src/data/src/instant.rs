@@ -94,7 +94,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                     let find = |vm: &String| {
                         chosen(&jobs, vm).or_else(|error| {
                             let mut own = newest_first.iter().filter(|job| job.instant);
-                            let last = own.find(|job| job.target_name == *vm || job.job_id == *vm);
+                            let names = own.clone().map(|job| &job.target_name);
+                            let name = outrider_cli_manage::show::spelling(vm, names)?;
+                            let last = own.find(|job| job.target_name == name || job.job_id == *vm);
                             last.filter(|job| has_ended(job))
                                 .map(|job| job.job_id.clone())
                                 .ok_or(error)
@@ -158,7 +160,9 @@ async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, CommandError> {
 
 /// The job that an operator means: by the name of its VM, or by the first characters of its id.
 fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, CommandError> {
-    let is_named = |job: &&rpc::Job| job.target_name == wanted;
+    let name =
+        outrider_cli_manage::show::spelling(wanted, jobs.iter().map(|job| &job.target_name))?;
+    let is_named = |job: &&rpc::Job| job.target_name == name;
     let is_begun = |job: &&rpc::Job| outrider_client::begins(&job.job_id, wanted);
     let mut found: Vec<&rpc::Job> = jobs.iter().filter(is_named).collect();
     if found.is_empty() {

@@ -141,7 +141,7 @@ pub fn past(text: &str) -> Result<u64, String> {
         return millis(time.as_millisecond());
     }
     // Also reads a date, as its first moment.
-    if let Ok(time) = text.parse::<DateTime>() {
+    if let Ok(time) = outrider_proto::time_window::with_24_hour_clock(text).parse::<DateTime>() {
         let time = time.to_zoned_datetime(TimeZone::system()).map_err(|e| e.to_string())?;
         return millis(time.timestamp().as_millisecond());
     }

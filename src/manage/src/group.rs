@@ -410,7 +410,8 @@ async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), 
 
 async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, CommandError> {
     let found = operator.groups().await?;
-    found.into_iter().find(|g| g.name == group || g.group_id == group).ok_or_else(|| {
+    let name = crate::show::spelling(group, found.iter().map(|known| &known.name))?;
+    found.into_iter().find(|g| g.name == name || g.group_id == group).ok_or_else(|| {
         CommandError::refused(format!("no protection group {group:?} is known"))
             .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
     })

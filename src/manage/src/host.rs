@@ -151,8 +151,7 @@ async fn list(only_guests: bool, connection: &Connection, json: bool) -> Command
 
 async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
-    let hosts = operator.hosts().await?.into_iter();
-    let host = show::one("host", name, hosts.filter(|host| host.name.eq_ignore_ascii_case(name)))?;
+    let host = show::named("host", name, operator.hosts().await?, |host| &host.name)?;
     let mut vms = operator.vms("").await?;
     vms.retain(|vm| vm.host == host.name);
     if json {

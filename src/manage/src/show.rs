@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_proto::{error_code, letter_case};
 use outrider_terminal::{CommandError, output};
 use serde::Serialize;
 
@@ -20,6 +21,27 @@ pub fn one<T>(
         (_, more) => Err(CommandError::usage(format!("{wanted:?} has {} matches", more + 1))
             .hint(format!("Give the id of one, as `{list}` shows it."))),
     }
+}
+
+/// A typed name as it is spelled among the known ones. An unknown name stays as it is.
+pub fn spelling<'n>(
+    typed: &'n str,
+    known_names: impl IntoIterator<Item = &'n String>,
+) -> Result<String, CommandError> {
+    letter_case::resolve(typed, known_names).map_err(|error| {
+        CommandError::refused(error.to_string()).with_code(error_code::AMBIGUOUS_NAME.code)
+    })
+}
+
+/// Like [`one`], for the one of `all` that has this name.
+pub fn named<T>(
+    noun: &str,
+    wanted: &str,
+    all: Vec<T>,
+    name_of: fn(&T) -> &String,
+) -> Result<T, CommandError> {
+    let name = spelling(wanted, all.iter().map(name_of))?;
+    one(noun, wanted, all.into_iter().filter(|object| *name_of(object) == name))
 }
 
 /// Prints `object` as JSON under `key`, or else its fields for people.

@@ -209,13 +209,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::Show { name, connection } => {
-            let users =
-                connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users.into_iter();
-            let user = show::one(
-                "user",
-                &name,
-                users.filter(|user| user.name.eq_ignore_ascii_case(&name)),
-            )?;
+            let users = connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users;
+            let user = show::named("user", &name, users, |user| &user.name)?;
             let view = User::from(&user);
             show::print(json, ("user", view), HEADERS.into_iter().zip(row(user)));
         }

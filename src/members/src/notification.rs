@@ -178,10 +178,9 @@ async fn show(
     json: bool,
 ) -> Result<(), CommandError> {
     let all = connection.open()?.call(alert_calls::receivers(), &()).await?;
-    let found = all.stored.into_iter().filter(|receiver| receiver.name == name);
-    let receiver = super::show::one("notification", &name, found)?;
+    let receiver = super::show::named("notification", &name, all.stored, |stored| &stored.name)?;
     let ReceiverSettings { mail, delivery, .. } = receiver.settings.clone();
-    let mut fields = vec![("receiver", name)];
+    let mut fields = vec![("receiver", receiver.name.clone())];
     fields.extend(receiver.webhook_host.clone().map(|host| ("webhook", host)));
     if let Some(mail) = mail {
         let login = mail.oauth_token_url.or(mail.user).unwrap_or_default();

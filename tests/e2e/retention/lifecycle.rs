@@ -50,7 +50,7 @@ async fn a_deleted_point_comes_back_or_goes_for_good_with_its_space() {
     fabric.vm(VM, "alpha", 48 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     refused(&fabric, &["point", "delete", &first.point_id], "the last good one");
-    refused(&fabric, &["backup", "run", "--vm", "Books"], "did you mean \"books\"");
+    refused(&fabric, &["backup", "run", "--vm", "Books "], "did you mean \"books\"");
     refused(&fabric, &["restore", "--vm", VM, "--name", "x", "--folder", "vms"], "is relative");
     fabric.write(VM, 40 * MIB, 2).await;
     let second = fabric.operator.backed_up(VM, BackupKind::Incremental).await;

@@ -38,6 +38,7 @@ async fn list(call: Call, query: JobQuery) -> ApiResult<JsonOrCsv<JobPage>> {
     let (visible, now) = (call.visible(), call.console.now_ms());
     let vm = (!vm.is_empty()).then(|| visible.vm(&vm)).transpose()?;
     let group = (!group.is_empty()).then(|| visible.group(&group)).transpose()?;
+    let host = visible.host(&host)?;
     let members = group.map(|id| BTreeSet::from_iter(visible.state.members(id)));
     let since_ms = days.map_or(0, |days| now.saturating_sub(u64::from(days) * DAY_MS));
     let vms = vm.map(|vm| BTreeSet::from([vm])).into_iter().chain(members).reduce(|a, b| &a & &b);

@@ -98,7 +98,8 @@ async fn add_policy(call: Call, new: NewCopyPolicy) -> ApiResult<CopyPolicyChang
 }
 
 async fn edit_policy(call: Call, settings: CopyPolicyChanges) -> ApiResult<CopyPolicyChange> {
-    let (policy, visible) = (call.parameter("policy"), call.visible());
+    let visible = call.visible();
+    let policy = visible.copy_policy(&call.parameter("policy"))?;
     let keep = visible.state.offsite.find_policy(&policy).map(|(.., policy)| policy.settings.keep);
     let changes = Some(settings.into_request(keep.unwrap_or_default()));
     change_policy(&call, rpc::ChangeCopyPolicyRequest { policy, changes, ..Default::default() })

@@ -10,10 +10,12 @@ use outrider_state::coordinators::notifications::{AlertChange, StoredReceiver, a
 use outrider_state::{Change, State};
 use tonic::Status;
 
-use super::OperatorService;
+use super::refusals::named;
+use super::{OperatorService, names};
 use crate::alarms::notify::receiver::{self, Receiver};
 use crate::alarms::notify::{self, stored};
 use crate::config::{AlertsConfig, ProxyConfig};
+use crate::spellings;
 
 const MAX_RECEIVERS: usize = 50;
 const MAX_NAME_CHARACTERS: usize = 100;
@@ -78,8 +80,9 @@ impl OperatorService {
     /// Adds a receiver, or replaces one.
     pub async fn set_alert_receiver(
         &self,
-        request: SetReceiverRequest,
+        mut request: SetReceiverRequest,
     ) -> Result<StoredAlertReceiver, Status> {
+        spellings::convert_delivery(&mut request.settings.delivery);
         let changed_by = self.caller.name.clone();
         let secrets = self.check_alert_receiver(request.clone())?;
         let SetReceiverRequest { name, settings, .. } = request;
@@ -120,6 +123,7 @@ impl OperatorService {
 
     /// Removes the stored receiver with the name in the request.
     pub async fn remove_alert_receiver(&self, name: String) -> Result<(), Status> {
+        let name = self.read(|state| names::receiver_spelling(state, &name)).map_err(named)?;
         if !self.read(|state| state.receivers.contains_key(&name)) {
             return Err(unknown_receiver(&name));
         }
@@ -133,7 +137,8 @@ impl OperatorService {
         file: &AlertsConfig,
         proxy: &ProxyConfig,
     ) -> Result<Vec<AlertDelivery>, Status> {
-        let name = request.receiver;
+        let spelling = |name: String| self.read(|state| names::receiver_spelling(state, &name));
+        let name = request.receiver.map(spelling).transpose().map_err(named)?;
         let mut receivers = self.receivers(file);
         receivers.retain(|receiver| name.is_none() || receiver.stored_as == name);
         if receivers.is_empty() {

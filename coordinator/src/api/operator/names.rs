@@ -1,10 +1,11 @@
 //! Resolves names and ids that operators enter. A key or id always works, a name only while it is
-//! unique.
+//! unique. A name may be written in any letter case, by the rule of [`letter_case`].
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey, VmRole};
+use outrider_proto::letter_case::{self, AmbiguousName};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::{Vm, is_primary};
@@ -21,6 +22,8 @@ pub(crate) enum NameError {
     SimilarVm { name: String, similar: String },
     #[error("{} {what}s are named {name:?}: {}; use one of these ids instead of the name", .ids.len(), .ids.join(", "))]
     Ambiguous { what: &'static str, name: String, ids: Vec<String> },
+    #[error(transparent)]
+    AmbiguousCase(#[from] AmbiguousName),
     #[error("no protection group {0:?} is known; list the groups with `outrider group list`")]
     UnknownGroup(String),
     #[error("no recovery point {0:?} is known; list the points with `outrider point list`")]
@@ -47,14 +50,56 @@ pub(crate) enum NameError {
     Bad { what: &'static str, name: String },
 }
 
-/// The host of this name, or else the only one that differs in case.
+/// The known host of this name.
 pub(super) fn host(state: &State, name: &str) -> Result<String, NameError> {
-    let mut alike = state.hosts.keys().filter(|it| it.eq_ignore_ascii_case(name));
-    match (alike.next(), alike.next()) {
-        (Some(only), None) => Ok(only.clone()),
-        _ if state.hosts.contains_key(name) => Ok(name.to_owned()),
-        _ => Err(NameError::UnknownHost(name.to_owned())),
+    let name = host_spelling(state, name)?;
+    if state.hosts.contains_key(&name) { Ok(name) } else { Err(NameError::UnknownHost(name)) }
+}
+
+/// A host's name as the state spells it. Like the other spellings, it leaves an unknown name as it is.
+pub(super) fn host_spelling(state: &State, name: &str) -> Result<String, NameError> {
+    Ok(letter_case::resolve(name, state.hosts.keys())?)
+}
+
+pub(super) fn target_spelling(state: &State, name: &str) -> Result<String, NameError> {
+    let known_names = state.offsite.targets.values().map(|target| &target.settings.name);
+    Ok(letter_case::resolve(name, known_names)?)
+}
+
+pub(super) fn copy_policy_spelling(state: &State, name: &str) -> Result<String, NameError> {
+    let known_names = state.offsite.targets.values().flat_map(|target| target.policies.keys());
+    Ok(letter_case::resolve(name, known_names)?)
+}
+
+pub(super) fn receiver_spelling(state: &State, name: &str) -> Result<String, NameError> {
+    Ok(letter_case::resolve(name, state.receivers.keys())?)
+}
+
+/// A VM's name as the state spells it. The names in recovery points count too, so that the exact
+/// name of a lost VM never means another VM.
+pub(super) fn vm_spelling(state: &State, text: &str) -> Result<String, NameError> {
+    // This spares the search of all points.
+    if text.parse::<VmKey>().is_ok() || state.vms.values().any(|vm| vm.name == text) {
+        return Ok(text.to_owned());
     }
+
+    let name = text.strip_suffix(REPLICA).unwrap_or(text);
+    let suffix = &text[name.len()..];
+    Ok(letter_case::resolve(name, vm_names_like(state, name))? + suffix)
+}
+
+/// The names of VMs and in recovery points that differ from `name` at most in letter case.
+fn vm_names_like<'s>(state: &'s State, name: &'s str) -> impl Iterator<Item = &'s String> {
+    let is_alike = move |other: &str| letter_case::is_alike(other, name);
+    // A VM whose name changed only in case does not compete with itself.
+    let is_listed_alike = move |point: &Point| {
+        state.vms.get(state.workloads.current(&point.vm)).is_some_and(|vm| is_alike(&vm.name))
+    };
+
+    let listed_names = state.vms.values().map(|vm| &vm.name).filter(move |other| is_alike(other));
+    let points = state.points.values();
+    let points = points.filter(move |point| is_alike(&point.vm_name) && !is_listed_alike(point));
+    listed_names.chain(points.map(|point| &point.vm_name))
 }
 
 /// Checks that a name has 1 to 100 characters and no control characters.
@@ -96,6 +141,17 @@ pub(super) fn successor<'s>(state: &'s State, text: &str) -> Option<&'s VmKey> {
 
 /// All listed VMs that a name, key or GUID may refer to.
 pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
+    match vm_spelling(state, text) {
+        Ok(spelling) => vms_spelled(state, &spelling),
+        Err(_) => {
+            let names = letter_case::candidates(text, vm_names_like(state, text));
+            names.into_iter().flat_map(|name| vms_spelled(state, name)).collect()
+        }
+    }
+}
+
+/// Like [`vms`], for a name in exactly this letter case.
+pub(super) fn vms_spelled(state: &State, text: &str) -> Vec<VmKey> {
     if let Ok(key) = text.parse::<VmKey>()
         && state.vms.contains_key(&key)
     {
@@ -133,6 +189,7 @@ pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
 /// original VM, so they match only if there is no other VM. The same holds for VMs that are gone,
 /// for example after a restore under a new id.
 pub(super) fn vm(state: &State, text: &str) -> Result<VmKey, NameError> {
+    let text: &str = &vm_spelling(state, text)?;
     let mut all = vms(state, text);
     // Among the instances of one workload, its name means the current one.
     let named = all.clone();
@@ -154,6 +211,7 @@ pub(super) fn vm(state: &State, text: &str) -> Result<VmKey, NameError> {
 
 /// Like [`vm`], but matches only VMs that are gone.
 pub(super) fn vm_to_forget(state: &State, text: &str) -> Result<VmKey, NameError> {
+    let text: &str = &vm_spelling(state, text)?;
     let mut gone = vms(state, text);
     gone.retain(|key| !is_there(state, key));
     match one("VM", text, gone)? {
@@ -164,6 +222,7 @@ pub(super) fn vm_to_forget(state: &State, text: &str) -> Result<VmKey, NameError
 
 /// A VM whose history ended: one that is gone, or of which only recovery points are left.
 pub(super) fn former_vm(state: &State, text: &str) -> Result<VmKey, NameError> {
+    let text: &str = &vm_spelling(state, text)?;
     let gone = vms(state, text).into_iter().filter(|key| !is_there(state, key));
     let forgotten = state.points.values().filter(|point| {
         !state.vms.contains_key(&point.vm)
@@ -210,6 +269,7 @@ pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> 
 /// be lost is ambiguous while another VM of that name has a later point: that one may have been
 /// restored from it.
 pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameError> {
+    let text: &str = &vm_spelling(state, text)?;
     let mut keys = match vm(state, text) {
         Ok(key) if *state.workload_of(&key) != key && state.latest(&key).is_none() => {
             let current = state.workload_of(&key);
@@ -252,6 +312,11 @@ fn is_running_somewhere(state: &State, key: &VmKey) -> bool {
 /// The VMs whose recovery points have this name, key or GUID. Replicas count only if there is no
 /// other VM.
 pub(super) fn vms_of_points(state: &State, text: &str) -> Vec<VmKey> {
+    let name = text.strip_suffix(REPLICA).unwrap_or(text);
+    let suffix = &text[name.len()..];
+    let spellings = letter_case::candidates(name, vm_names_like(state, name));
+    let texts = Vec::from_iter(spellings.iter().map(|spelling| format!("{spelling}{suffix}")));
+
     let of = |fits: &dyn Fn(&Point) -> bool| -> BTreeSet<&VmKey> {
         state.points.values().filter(|point| fits(point)).map(|point| &point.vm).collect()
     };
@@ -259,11 +324,11 @@ pub(super) fn vms_of_points(state: &State, text: &str) -> Vec<VmKey> {
     let has_guid = |point: &Point| Some(point.vm.guid) == guid;
     let mut found = of(&|point| {
         Some(&point.vm) == key.as_ref()
-            || is_named(point, text)
+            || texts.iter().any(|text| is_named(point, text))
             || is_primary(&point.vm) && has_guid(point)
     });
     if found.is_empty() {
-        found = of(&|point| point.vm_name == text || has_guid(point));
+        found = of(&|point| texts.contains(&point.vm_name) || has_guid(point));
     }
     found.into_iter().cloned().collect()
 }
@@ -288,10 +353,13 @@ fn is_named(point: &Point, text: &str) -> bool {
 
 /// The single group that a name or id refers to.
 pub(super) fn group(state: &State, text: &str) -> Result<GroupId, NameError> {
-    let by_id = text.parse().ok().filter(|id| state.groups.contains_key(id));
-    by_id
-        .or_else(|| state.groups.iter().find(|(_, g)| g.name == text).map(|(id, _)| *id))
-        .ok_or_else(|| NameError::UnknownGroup(text.to_owned()))
+    if let Some(id) = text.parse().ok().filter(|id| state.groups.contains_key(id)) {
+        return Ok(id);
+    }
+
+    let name = letter_case::resolve(text, state.groups.values().map(|group| &group.name))?;
+    let found = state.groups.iter().find(|(_, group)| group.name == name);
+    found.map(|(id, _)| *id).ok_or(NameError::UnknownGroup(name))
 }
 
 /// Number of characters of an id that suffice, as terminals show them.
@@ -372,7 +440,8 @@ fn offsite_point(state: &State, id: &str) -> Option<NameError> {
 
 /// Why no point can be selected for a VM name.
 pub(super) fn no_points(state: &State, vm: &str) -> NameError {
-    let same_name = state.points.values().filter(|p| is_named(p, vm));
+    let spelling = vm_spelling(state, vm).unwrap_or_else(|_| vm.to_owned());
+    let same_name = state.points.values().filter(|p| is_named(p, &spelling));
     match same_name.max_by_key(|p| (p.number, p.committed_ms)) {
         Some(point) => {
             NameError::FormerPoints { name: vm.to_owned(), former: point.vm.to_string() }

@@ -64,7 +64,7 @@ pub(super) fn unknown_job(id: &dyn Display) -> Status {
 pub(super) fn named(error: NameError) -> Status {
     let code: &ErrorCode = match &error {
         NameError::UnknownVm(_) | NameError::SimilarVm { .. } => &error_code::UNKNOWN_VM,
-        NameError::Ambiguous { .. } => &error_code::AMBIGUOUS_NAME,
+        NameError::Ambiguous { .. } | NameError::AmbiguousCase(_) => &error_code::AMBIGUOUS_NAME,
         NameError::UnknownGroup(_) => &error_code::UNKNOWN_GROUP,
         NameError::UnknownPoint(_)
         | NameError::OffsitePoint { .. }

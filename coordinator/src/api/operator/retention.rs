@@ -9,6 +9,7 @@ mod verdicts;
 use std::time::Duration;
 
 use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmKey};
+use outrider_proto::letter_case;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_settings::retention::RetentionRule;
@@ -252,6 +253,9 @@ impl OperatorService {
             let ids = keeping.deleted.keys().chain(keeping.removing.keys());
             let mut points: Vec<rpc::KeptPoint> =
                 ids.filter_map(|id| seen.one(state, id)).collect();
+            let known_names = points.iter().filter_map(|kept| Some(&kept.point.as_ref()?.vm_name));
+            let known_names = known_names.chain(state.vms.values().map(|listed| &listed.name));
+            let vm = letter_case::resolve(&vm, known_names)?;
             points.retain(|kept| {
                 let point = kept.point.as_ref();
                 vm.is_empty()
@@ -261,8 +265,9 @@ impl OperatorService {
                     })
             });
             points.sort_by_key(|kept| kept.removed_after_unix_ms);
-            points
+            Ok(points)
         });
+        let points = points.map_err(named)?;
         Ok(rpc::KeptPoints { points, ..rpc::KeptPoints::default() })
     }
 

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::OperatorService;
 use crate::settings::export;
+use crate::spellings;
 
 /// One application of a document.
 struct Application<'s> {
@@ -41,7 +42,8 @@ impl OperatorService {
         &self,
         request: ApplySettingsRequest,
     ) -> Result<AppliedSettings, Status> {
-        let ApplySettingsRequest { settings, dry_run } = request;
+        let ApplySettingsRequest { mut settings, dry_run } = request;
+        spellings::convert_settings(&mut settings);
         let planned = self.read(State::clone);
         let mut run = Application {
             service: self,

@@ -7,6 +7,7 @@ use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::{plan, status, uncovered, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
+use outrider_proto::letter_case;
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
 use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
@@ -173,6 +174,11 @@ pub(super) fn checked(
 
 /// The key of a standby. Its original may be forgotten, or share its name with another VM.
 fn original(state: &State, text: &str) -> Result<VmKey, Status> {
+    let standby_names = state.standbys.vms.values().map(|standby| &standby.name);
+    let known_names = standby_names.chain(state.vms.values().map(|vm| &vm.name));
+    let text: &str =
+        &letter_case::resolve(text, known_names).map_err(|error| named(error.into()))?;
+
     let mut matching =
         state.standbys.vms.iter().filter(|(key, it)| it.name == text || key.to_string() == text);
     if let (Some((key, _)), None) = (matching.next(), matching.next()) {

@@ -17,13 +17,15 @@ use outrider_state::offsite::{CopyUpdate, OffsiteRefusal, Target, TargetChange, 
 use outrider_state::{Command, Outcome, Refusal, State};
 use tonic::Status;
 
-use super::OperatorService;
+use super::refusals::named;
+use super::{OperatorService, names};
 use crate::api::refused;
 
 impl OperatorService {
     fn target(&self, name: &str) -> Result<(TargetId, Target), Status> {
-        let found = self.read(|state| state.offsite.find(name).map(|(id, t)| (id, t.clone())));
-        found.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name.to_owned())))
+        let name = self.read(|state| names::target_spelling(state, name)).map_err(named)?;
+        let found = self.read(|state| state.offsite.find(&name).map(|(id, t)| (id, t.clone())));
+        found.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))
     }
 
     /// The state is read last, so that it has the findings of all jobs that are shown as ended.
@@ -171,7 +173,7 @@ impl OperatorService {
             let (id, old) = self.target(&r.target)?;
             let base = old.settings.clone();
             (id, old, base)
-        } else if self.target(&r.target).is_ok() {
+        } else if self.read(|state| state.offsite.find(&r.target).is_some()) {
             return Err(refusal(OffsiteRefusal::TargetExists(r.target)));
         } else {
             (TargetId::random(), Target::default(), settings::new(r.target, &r.url, &changes)?)

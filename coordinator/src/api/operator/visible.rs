@@ -85,6 +85,16 @@ impl VisibleState {
         super::group_named(&self.state, name)
     }
 
+    /// A copy policy's name as the state spells it.
+    pub fn copy_policy(&self, name: &str) -> Result<String, Status> {
+        names::copy_policy_spelling(&self.state, name).map_err(named)
+    }
+
+    /// A host's name as the state spells it.
+    pub fn host(&self, name: &str) -> Result<String, Status> {
+        names::host_spelling(&self.state, name).map_err(named)
+    }
+
     pub fn job(&self, id: &str) -> Result<JobId, Status> {
         let found = names::job(&self.state, id).map_err(named)?;
         found

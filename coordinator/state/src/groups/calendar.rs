@@ -69,7 +69,10 @@ impl Schedule {
 /// Why a schedule is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    #[error("time zone {0:?} is not known; write an IANA name such as Europe/Berlin or UTC")]
+    #[error(
+        "time zone {0:?} is not known; write an IANA name such as Europe/Berlin or UTC, or the Id \
+         that Get-TimeZone shows"
+    )]
     Zone(String),
     #[error("{text:?} is not a schedule: {why}")]
     Rule { text: String, why: String },

@@ -228,7 +228,8 @@ async fn set(
     keep: &KeepArgs,
 ) -> Result<Option<rpc::GroupRetention>, CommandError> {
     let rules = operator.retention_rules().await?;
-    let now = rules.into_iter().find(|g| g.group_name == group || g.group_id == group);
+    let name = crate::show::spelling(group, rules.iter().map(|rule| &rule.group_name))?;
+    let now = rules.into_iter().find(|g| g.group_name == name || g.group_id == group);
     let Some(rule) = keep.rule(now.and_then(|g| g.rule))? else { return Ok(None) };
     let request = rpc::SetRetentionRequest { group: group.to_owned(), rule: Some(rule) };
     Ok(Some(operator.set_retention(request).await?))

@@ -61,7 +61,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 fn past(text: &str) -> Result<u64, &'static str> {
     let local = || {
         Some(
-            text.parse::<jiff::civil::DateTime>()
+            outrider_proto::time_window::with_24_hour_clock(text)
+                .parse::<jiff::civil::DateTime>()
                 .ok()?
                 .to_zoned_datetime(TimeZone::system())
                 .ok()?

@@ -157,11 +157,7 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
 }
 
 async fn find(operator: &Operator, name: &str) -> Result<rpc::CopyPolicy, CommandError> {
-    show::one(
-        "target policy",
-        name,
-        all(operator).await?.into_iter().filter(|policy| policy.name == name),
-    )
+    show::named("target policy", name, all(operator).await?, |policy| &policy.name)
 }
 
 async fn all(operator: &Operator) -> Result<Vec<rpc::CopyPolicy>, CommandError> {

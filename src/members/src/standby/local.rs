@@ -116,7 +116,9 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
 }
 
 fn position(all: &[StandbyReport], vm: &str) -> Result<usize, CommandError> {
-    match Vec::from_iter((0..all.len()).filter(|at| all[*at].name == vm || all[*at].vm == vm))[..] {
+    let name = crate::show::spelling(vm, all.iter().map(|standby| &standby.name))?;
+    match Vec::from_iter((0..all.len()).filter(|at| all[*at].name == name || all[*at].vm == vm))[..]
+    {
         [at] => Ok(at),
         ref found => Err(CommandError::refused(format!(
             "this host has {} standbys of a VM called {vm:?}",

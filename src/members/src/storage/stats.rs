@@ -222,8 +222,9 @@ fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>,
     }
     let mut found = Vec::new();
     for name in names {
+        let name = crate::show::spelling(name, vms.iter().map(|vm| &vm.name))?;
         let before = found.len();
-        found.extend(vms.iter().filter(|vm| vm.name == *name && !vm.duplicate));
+        found.extend(vms.iter().filter(|vm| vm.name == name && !vm.duplicate));
         if found.len() == before {
             return Err(CommandError::refused(format!("no VM {name:?} is known"))
                 .hint("List the VMs with `outrider vm list`."));

@@ -28,11 +28,12 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
     let visible = call.visible();
     let (search, group) = (query.search.to_lowercase(), visible.group(&query.group).ok());
+    let host = visible.host(&query.host)?;
     let is = |wanted: &str, found: Option<&str>| wanted.is_empty() || found == Some(wanted);
     let found = visible.vms().filter(|(_, vm, protection)| {
         is(&query.condition, protection.map(|found| found.condition.as_str()))
             && is(&query.kind, protection.map(|found| found.kind.as_str()))
-            && is(&query.host, vm.host.as_deref())
+            && is(&host, vm.host.as_deref())
             && (query.group.is_empty()
                 || group.is_some() && group == protection.and_then(|found| found.group))
     });

@@ -53,6 +53,7 @@ impl OperatorService {
     ) -> Result<rpc::DistrustHostReply, Status> {
         let by = self.caller.name.clone();
         let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } = request;
+        let host = self.host_spelling(&host)?;
         let at_ms = self.leader.member().clock().unix_millis();
         if since_ms > at_ms {
             return Err(Status::invalid_argument(

@@ -18,6 +18,7 @@ use crate::api::operator::names;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named, refuse_replica};
 use crate::api::operator::retention::MAX_LOCK_MS;
+use crate::spellings;
 
 /// Maximum length of a group's remarks, characters.
 const MAX_REMARKS_CHARS: usize = 1_000;
@@ -171,9 +172,14 @@ fn protects_something(group: &Group) -> Result<(), Status> {
 fn validated_edit(
     state: &State,
     group: &Group,
-    changes: rpc::GroupChanges,
+    mut changes: rpc::GroupChanges,
     now_ms: u64,
 ) -> Result<GroupEdit, Status> {
+    for list in [&mut changes.rules, &mut changes.hours, &mut changes.first_full_hours] {
+        spellings::convert_times(list.iter_mut().flat_map(|list| &mut list.texts));
+    }
+    spellings::convert_zone(&mut changes.zone);
+
     let vm = |text: &String| -> Result<VmKey, Status> {
         let key = names::vm_at_work(state, text).map_err(named)?;
         refuse_replica(state, &key, text).map_or(Ok(key), Err)
@@ -286,6 +292,7 @@ fn test_restore_rule(
     if every_ms == 0 {
         return Ok(None);
     }
+    let host = names::host_spelling(state, &host).map_err(named)?;
     // A host that was removed since must not block edits of other settings.
     let is_new = now.is_none_or(|rule| rule.host != host);
     if is_new && !host.is_empty() && !state.hosts.contains_key(&host) {

@@ -39,7 +39,8 @@ impl OperatorService {
 
     /// Sets a host's limits. Its agent gets those of bandwidth with the leader's next announcements.
     pub async fn limit_host(&self, request: rpc::LimitHostRequest) -> Result<rpc::Host, Status> {
-        let host = request.host.clone();
+        let host = self.host_spelling(&request.host)?;
+        let request = rpc::LimitHostRequest { host: host.clone(), ..request };
         let changes = self.read(|state| limit_changes(state, request))?;
         if !self.read(|state| state.hosts.contains_key(&host)) {
             return Err(named(NameError::UnknownHost(host)));
@@ -58,7 +59,7 @@ impl OperatorService {
         r: rpc::RetireHostRequest,
     ) -> Result<rpc::RetireHostReply, Status> {
         let peer = self.caller.clone();
-        let host = r.host;
+        let host = self.host_spelling(&r.host)?;
         if r.cancel {
             self.propose(Change::KeepHost { host: host.clone() }).await?;
             tracing::info!(operator = peer.name, host, "the removal of a host was cancelled");

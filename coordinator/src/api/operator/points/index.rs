@@ -116,7 +116,9 @@ impl PointIndex {
         };
         match found {
             Ok(id) => Ok(id.and_then(|id| self.points.get(&id))),
-            Err(error @ NameError::Ambiguous { .. }) => Err(AmbiguousPoint(error.to_string())),
+            Err(error @ (NameError::Ambiguous { .. } | NameError::AmbiguousCase(_))) => {
+                Err(AmbiguousPoint(error.to_string()))
+            }
             Err(_) => Ok(None),
         }
     }

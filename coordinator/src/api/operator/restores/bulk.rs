@@ -25,7 +25,7 @@ impl OperatorService {
     /// Asks the hosts for their free space, and plans.
     async fn plan_many(&self, request: &rpc::RestoresRequest) -> Result<Plan, Status> {
         let mut request = request.clone();
-        for host in &mut request.hosts {
+        for host in request.hosts.iter_mut().chain(request.vms.iter_mut().map(|vm| &mut vm.host)) {
             if let Ok(known) = self.read(|state| super::names::host(state, host)) {
                 *host = known;
             }

@@ -31,10 +31,10 @@ pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, S
     let target = attach_to.as_ref().and_then(|key| state.vms.get(key));
     let host = match target {
         Some(vm) => {
-            let host = vm
-                .host
-                .clone()
-                .filter(|host| vm.is_workable() && (r.host.is_empty() || r.host == *host));
+            let host = vm.host.clone().filter(|host| {
+                vm.is_workable()
+                    && (r.host.is_empty() || names::host(state, &r.host).as_ref() == Ok(host))
+            });
             host.ok_or_else(|| {
                 Status::failed_precondition(format!(
                     "VM {:?} is not available on {}; see `outrider vm list`, and leave the host open",

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::PointId;
+use outrider_proto::letter_case;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
 use outrider_proto::{error_code, rpc};
@@ -144,11 +145,15 @@ fn with_unneeded_log(
 
 /// The points on a target, oldest first. Of the VMs with this name or id, unless it is empty.
 pub(super) fn list(state: &State, target: &Target, vm: &str) -> Vec<rpc::OffsitePoint> {
+    let copies = target.repositories.values().flat_map(|repository| repository.copies.values());
+    let listed_names = state.vms.values().map(|listed| &listed.name);
+    let spellings =
+        letter_case::candidates(vm, listed_names.chain(copies.map(|copy| &copy.vm_name)));
     // A VM may have been renamed since.
-    let keys = names::vms(state, vm);
+    let keys = Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
     let is_wanted = |copy: &OffsiteCopy| {
         vm.is_empty()
-            || copy.vm_name == vm
+            || spellings.contains(copy.vm_name.as_str())
             || keys.contains(&copy.vm)
             || vm.parse().as_ref() == Ok(&copy.vm)
     };

@@ -34,14 +34,14 @@ impl OperatorService {
         r: rpc::ConfirmCopyStopRequest,
     ) -> Result<rpc::CopyLoss, Status> {
         let state = self.read(State::clone);
-        if state.offsite.histories.values().all(|history| history.name != r.target) {
-            self.target(&r.target)?;
-        }
+        let is_past_name = state.offsite.histories.values().any(|history| history.name == r.target);
+        let name =
+            if is_past_name { r.target.clone() } else { self.target(&r.target)?.1.settings.name };
         let vms = r.vms.iter().map(|vm| names::vm(&state, vm).map_err(named));
         let vms = vms.collect::<Result<BTreeSet<_>, _>>()?;
         let mut stopped = state.stopped_copies();
         stopped.retain(|copy| {
-            (copy.target_name == r.target || r.target.parse() == Ok(copy.target))
+            r.target.parse().map_or(copy.target_name == name, |id: TargetId| id == copy.target)
                 && (vms.is_empty() || vms.contains(&copy.vm))
         });
         // Removed targets may have had the same name.
@@ -71,15 +71,18 @@ pub(super) fn command(state: &State, planned: PlannedChange) -> Result<Change, S
             Change::Group(Box::new(GroupChange::Delete { id }))
         }
         PlannedChange::RemoveTarget(name) => {
+            let name = names::target_spelling(state, &name).map_err(named)?;
             let target = state.offsite.find(&name);
             let (id, _) = target.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))?;
             TargetChange::Remove.of(id)
         }
         PlannedChange::RemovePolicy(name) => {
+            let name = names::copy_policy_spelling(state, &name).map_err(named)?;
             let (id, ..) = policy(&name)?;
             TargetChange::RemovePolicy { name }.of(id)
         }
         PlannedChange::MovePolicy(rpc::CopyPolicyMove { policy: name, group }) => {
+            let name = names::copy_policy_spelling(state, &name).map_err(named)?;
             let (id, _, old) = policy(&name)?;
             let group = Some(names::group(state, &group).map_err(named)?);
             let settings = CopyPolicySettings { group, ..old.settings.clone() };

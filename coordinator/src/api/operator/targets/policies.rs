@@ -12,7 +12,7 @@ use outrider_state::offsite::{
 use outrider_state::points::Point;
 use tonic::Status;
 
-use super::settings::{invalid, non_empty};
+use super::settings::{invalid, timed_rules};
 use super::{losses, refusal, view};
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
@@ -28,7 +28,13 @@ impl OperatorService {
         &self,
         r: rpc::ChangeCopyPolicyRequest,
     ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
-        let (before, now, name) = (self.read(State::clone), self.now(), r.policy);
+        let (before, now) = (self.read(State::clone), self.now());
+        // Only a new policy names its target.
+        let name = if r.target.is_empty() {
+            names::copy_policy_spelling(&before, &r.policy).map_err(named)?
+        } else {
+            r.policy
+        };
         let (id, target, old) = match (before.offsite.find_policy(&name), r.target.is_empty()) {
             (Some((id, target, policy)), true) => (id, target.clone(), Some(policy)),
             (None, true) => return Err(refusal(OffsiteRefusal::UnknownPolicy(name))),
@@ -136,7 +142,7 @@ fn changed(
         CopySelection::parse(&text)
             .ok_or_else(|| invalid("a copy policy selects `all` or `latest`"))
     };
-    let schedule = changes.schedule.map_or_else(|| old.schedule.clone(), non_empty);
+    let schedule = changes.schedule.map_or_else(|| old.schedule.clone(), timed_rules);
     let settings = CopyPolicySettings {
         group: old.group,
         from_ms: if schedule == old.schedule { old.from_ms } else { now },

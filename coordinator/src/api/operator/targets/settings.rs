@@ -8,6 +8,8 @@ use jiff::tz::TimeZone;
 use outrider_proto::ids::TargetId;
 use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl};
+use outrider_proto::time_window::with_24_hour_clock;
+use outrider_proto::time_zone::iana_name;
 use outrider_settings::target::TargetCredentials;
 use outrider_state::levels::CLOUD_IDENTITIES;
 use outrider_state::offsite::bandwidth::BandwidthRule;
@@ -106,8 +108,8 @@ pub(super) fn changed(
         node: given.node.unwrap_or(old.node),
         immutable_for_ms: given.immutable_for_ms.unwrap_or(old.immutable_for_ms),
         min_billed_age_ms: given.min_billed_age_ms.unwrap_or(old.min_billed_age_ms),
-        bandwidth: given.bandwidth.map_or(old.bandwidth, non_empty),
-        zone: given.zone.unwrap_or(old.zone),
+        bandwidth: given.bandwidth.map_or(old.bandwidth, timed_rules),
+        zone: given.zone.map_or(old.zone, |zone| iana_name(&zone).to_owned()),
         verify_every_ms: given.verify_every_ms.unwrap_or(old.verify_every_ms),
         verify_percent: percent(given.verify_percent.unwrap_or(old.verify_percent))?,
         pull_from,
@@ -129,7 +131,8 @@ pub(super) fn changed(
     if !settings.zone.is_empty() && TimeZone::get(&settings.zone).is_err() {
         let zone = &settings.zone;
         return Err(invalid(format!(
-            "time zone {zone:?} is not known; write an IANA name such as Europe/Berlin"
+            "time zone {zone:?} is not known; write an IANA name such as Europe/Berlin, or the Id \
+             that Get-TimeZone shows"
         )));
     }
     if settings.proxy.contains('@') {
@@ -258,8 +261,10 @@ pub(super) fn percent(percent: u32) -> Result<u32, Status> {
     }
 }
 
-pub(super) fn non_empty(list: rpc::Texts) -> Vec<String> {
-    list.texts.into_iter().filter(|text| !text.trim().is_empty()).collect()
+/// Rules with times of day, as they are stored. Empty ones are dropped.
+pub(super) fn timed_rules(list: rpc::Texts) -> Vec<String> {
+    let rules = list.texts.iter().filter(|text| !text.trim().is_empty());
+    rules.map(|rule| with_24_hour_clock(rule)).collect()
 }
 
 pub(super) fn invalid(problem: impl Display) -> Status {

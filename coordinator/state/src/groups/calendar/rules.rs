@@ -10,7 +10,7 @@
 //! ```
 
 use jiff::civil::{Date, Time, Weekday};
-use outrider_proto::time_window::{index, tidy, time, week, weekday};
+use outrider_proto::time_window::{TimeWindowError, index, tidy, time, week, weekday};
 
 use crate::facts::BackupKind;
 
@@ -118,6 +118,9 @@ fn when(words: &[&str]) -> Result<Recurrence, String> {
     };
     if !last.contains(':') {
         return match words {
+            [.., hour, half @ ("am" | "pm")] => {
+                Err(TimeWindowError::Time(format!("{hour} {half}")).to_string())
+            }
             ["every", interval @ ..] if !interval.is_empty() => every(&interval.join(" ")),
             _ => {
                 Err("it names no time of day; write for example `mon-fri at 22:00`, or `every 4h`"
