@@ -4,6 +4,7 @@
 mod fetch;
 mod production;
 mod recovery;
+mod retention;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -102,10 +102,9 @@ impl State {
             target.is_queued(id) || target.retrievals.get(id).is_some_and(|r| r.end.is_none())
         };
         let copies = repository.copies.iter().filter(|(id, _)| !is_in_use(id));
-        copies
-            .filter(|(id, copy)| copy.deleted || has_expired(id, copy))
-            .map(|(id, _)| *id)
-            .collect()
+        let expired = copies.filter(|(id, copy)| copy.deleted || has_expired(id, copy));
+        let expired = BTreeSet::from_iter(expired.map(|(id, _)| *id));
+        &expired - &self.window_openers_in(repository, &expired)
     }
 
     /// Sorts the copies that have a commit number or a listed point. The others keep their places.

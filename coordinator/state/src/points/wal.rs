@@ -1,6 +1,6 @@
 //! Databases in the catalogue and on targets, and which WAL their base backups need.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use outrider_postgres::{
@@ -63,11 +63,50 @@ impl State {
 
     /// What the fabric has of a database, given by either of its keys, intact and trusted.
     pub fn database(&self, vm: &VmKey) -> WalArchive {
-        self.database_of(vm, |it| {
-            self.missing(&it.id) == 0
-                && self.intact_files(&it.id).is_none()
-                && self.suspicion(it).is_none()
+        self.database_of(vm, |point| self.is_replayable(point))
+    }
+
+    fn is_replayable(&self, point: &Point) -> bool {
+        self.missing(&point.id) == 0
+            && self.intact_files(&point.id).is_none()
+            && self.suspicion(point).is_none()
+    }
+
+    /// Those of a workload's `expiring` points that a recovery window in the fabric needs.
+    pub(crate) fn window_openers(
+        &self,
+        vm: &VmKey,
+        expiring: &BTreeSet<PointId>,
+    ) -> BTreeSet<PointId> {
+        if expiring.is_empty() || self.log_key(vm).is_none() {
+            return BTreeSet::new();
+        }
+        WalArchive::window_openers(expiring, |removed| {
+            self.database_of(vm, |point| self.is_replayable(point) && !removed.contains(&point.id))
         })
+    }
+
+    /// Those of the `expiring` copies that a recovery window in their repository needs.
+    pub(crate) fn window_openers_in(
+        &self,
+        repository: &Repository,
+        expiring: &BTreeSet<PointId>,
+    ) -> BTreeSet<PointId> {
+        let mut bases_by_database = BTreeMap::<&VmKey, BTreeSet<PointId>>::new();
+        for (id, copy) in expiring.iter().filter_map(|id| Some((id, repository.copies.get(id)?))) {
+            if !copy.vm.profile().has_disks && !copy.vm.is_log() {
+                bases_by_database.entry(&copy.vm).or_default().insert(*id);
+            }
+        }
+
+        let openers = bases_by_database.iter().flat_map(|(vm, bases)| {
+            WalArchive::window_openers(bases, |removed| {
+                let is_usable =
+                    |id: &PointId| !self.verdict(id).is_suspect() && !removed.contains(id);
+                self.database_in(repository, vm, is_usable)
+            })
+        });
+        openers.collect()
     }
 
     pub fn database_of(&self, vm: &VmKey, is_usable: impl Fn(&Point) -> bool) -> WalArchive {

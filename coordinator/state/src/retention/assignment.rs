@@ -93,7 +93,16 @@ impl State {
                 },
             )
         };
-        candidates.iter().zip(verdicts).map(|(point, verdict)| spared(point.id, verdict)).collect()
+        let verdicts = candidates.iter().zip(verdicts);
+        let mut verdicts =
+            Vec::from_iter(verdicts.map(|(point, verdict)| spared(point.id, verdict)));
+
+        let expiring = verdicts.iter().filter(|(_, verdict)| *verdict == RetentionVerdict::Expire);
+        let openers = self.window_openers(vm, &expiring.map(|(id, _)| *id).collect());
+        for (_, verdict) in verdicts.iter_mut().filter(|(id, _)| openers.contains(id)) {
+            *verdict = RetentionVerdict::Keep(vec![KeepReason::OpensWindow]);
+        }
+        verdicts
     }
 
     /// The points that nothing keeps.

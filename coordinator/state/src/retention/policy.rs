@@ -57,6 +57,8 @@ pub enum KeepReason {
     /// The point dates from before its VM joined the group, and no operator has accepted the group's
     /// policy for it.
     FormerPolicy,
+    /// The point is the only base backup from which some retained WAL can be replayed.
+    OpensWindow,
     Newest(u32),
     Cycle(u32),
     Of(Period, u32),
@@ -119,6 +121,9 @@ impl fmt::Display for KeepReason {
             Self::FormerPolicy => f.write_str(
                 "it keeps its former retention policy, because the VM changed its group; `outrider group retention accept` \
                  applies the new one",
+            ),
+            Self::OpensWindow => f.write_str(
+                "no other base backup leads to the WAL after it, and older base backups are kept",
             ),
             Self::Newest(count) => write!(f, "it is among the newest {count}"),
             Self::Cycle(count) => {

@@ -249,3 +249,32 @@ fn a_target_shows_and_keeps_the_intact_files_of_a_damaged_run() {
     assert_eq!(windows(&s), [(1, 60)]);
     assert!(!s.expired().contains(&runs[99]));
 }
+
+#[test]
+fn each_place_keeps_the_base_backup_behind_a_gap_while_it_keeps_an_older_one() {
+    let mut s = scene();
+    s.set_policy("p", keeping(3));
+    let back_up = |s: &mut Scene, segment: u64| {
+        archive(s, segment);
+        let base = base_backup(s, segment);
+        archive(s, segment + 1);
+        base
+    };
+    let before_gap = back_up(&mut s, 1);
+    s.w.now += DAY_MS;
+    let behind_gap = [10, 12, 14, 16, 18].map(|segment| back_up(&mut s, segment));
+    assert_eq!(windows(&s), [(1, 2), (10, 19), (1, 2), (10, 19)]);
+
+    let expiring_bases = |s: &Scene| {
+        let is_base = |id: &PointId| *id == before_gap || behind_gap.contains(id);
+        let in_fabric = s.w.state.expired(s.w.now).into_iter().filter(is_base);
+        [BTreeSet::from_iter(in_fabric), s.expired().into_iter().filter(is_base).collect()]
+    };
+    assert_eq!(expiring_bases(&s), [[behind_gap[1]].into(), [behind_gap[1]].into()]);
+
+    for segment in [20, 22, 24] {
+        s.w.now += DAY_MS;
+        back_up(&mut s, segment);
+    }
+    assert_eq!(expiring_bases(&s).map(|bases| bases.len()), [6, 6]);
+}
