@@ -66,7 +66,7 @@ pub struct SegmentRun {
     pub promotion: Option<Promotion>,
     /// All commits up to this time are in the first segment, or before it.
     pub first_ms: u64,
-    /// The same for the last segment.
+    /// The same for the last segment. See also [`Self::is_opaque`].
     pub until_ms: u64,
     /// The same for each segment but the last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -266,7 +266,13 @@ impl SegmentRun {
 
     /// Whether it is one segment that a crashed server has not written to its end.
     pub(crate) fn is_unfinished(&self) -> bool {
-        matches!(self.segments[..], [(_, (1.., 0))])
+        matches!(self.segments[..], [(_, (1.., 0))]) && !self.is_opaque()
+    }
+
+    /// Whether its records were not read, because their format is unknown. Such a run has the time
+    /// of its first file, and no time up to which it is complete. So it is in no window.
+    pub(crate) fn is_opaque(&self) -> bool {
+        self.first_ms != 0 && self.until_ms == 0
     }
 
     /// Whether it has that segment as the same server has finished it, with all of its commits.
@@ -281,6 +287,7 @@ impl SegmentRun {
     pub fn extended(&self, next: &Self) -> Option<Self> {
         let fits = self.segments.len() + next.segments.len() <= MAX_RUN_SEGMENTS
             && (self.system, self.segment_bytes) == (next.system, next.segment_bytes)
+            && self.is_opaque() == next.is_opaque()
             && next.start == WalPosition { lsn: self.end(), ..self.start };
         let mut pauses = Vec::from_iter(self.pauses_since(0));
         next.continue_pauses(&mut pauses, self.until_ms);

@@ -19,4 +19,4 @@ pub use entry::{
     SegmentLink, SegmentRun, fingerprint,
 };
 pub use files::{InvalidWalFile, WalFile, WalPosition, history_text, parse_history, segment_name};
-pub use records::{HEAD_BYTES, WalScanner};
+pub use records::{ConsistencyPoint, HEAD_BYTES, WalScanner};

@@ -1,11 +1,17 @@
 //! Follows the records of WAL segments, for their links and the times of commits. The layouts are
-//! those of `xlog_internal.h` and `xlogrecord.h`, which are the same since PostgreSQL 12.
+//! those of `xlog_internal.h` and `xlogrecord.h`, which are the same from PostgreSQL 12 to 18.
+
+#[cfg(test)]
+mod tests;
 
 use crate::entry::{fingerprint, joined, truncate};
+use crate::files::is_label_of_replica;
 use crate::{ClockStep, Promotion, SegmentRun, WalPosition};
 
 /// The size of a page. A segment's link has a hash of the first one.
 pub const HEAD_BYTES: usize = 8192;
+/// `xlp_magic` of PostgreSQL 12 to 18. Any other version may lay its records out differently.
+const KNOWN_MAGICS: [u16; 7] = [0xD101, 0xD106, 0xD10D, 0xD110, 0xD113, 0xD116, 0xD118];
 const RECORD_HEADER: usize = 24;
 /// Covers the time in each record that is looked at.
 const KEPT_BYTES: usize = 128;
@@ -21,6 +27,32 @@ const TABLESPACE: u8 = 5;
 /// 2000-01-01 in Unix microseconds.
 const EPOCH_US: u64 = 946_684_800_000_000;
 
+/// Where the recovery of a base backup becomes consistent. PostgreSQL refuses to stop before that.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ConsistencyPoint {
+    /// Before the next record.
+    #[default]
+    Reached,
+    /// At this LSN, which the control file in a replica's backup names.
+    At(u64),
+    /// Behind the record that ends the backup with this start LSN.
+    EndOfBackup(u64),
+}
+
+impl ConsistencyPoint {
+    /// Takes the `backup_label` and the `global/pg_control` of a base backup.
+    #[must_use]
+    pub fn of_backup(label: &str, control: &[u8]) -> Option<Self> {
+        /// The offset of `minRecoveryPoint` in `ControlFileData`.
+        const MIN_RECOVERY_POINT: usize = 136;
+
+        if is_label_of_replica(label) {
+            return Some(Self::At(u64_at(control, MIN_RECOVERY_POINT)));
+        }
+        WalPosition::of_label(label).map(|start| Self::EndOfBackup(start.lsn))
+    }
+}
+
 /// Reads consecutive segments, in pieces of any size.
 #[derive(Debug, Default)]
 pub struct WalScanner {
@@ -31,10 +63,17 @@ pub struct WalScanner {
     /// A moment, Unix microseconds.
     pub target_us: u64,
     /// LSN of the first record behind the last transaction that has ended or was prepared by that
-    /// moment; 0: there is none yet.
+    /// moment, and behind the consistency point; 0: there is none yet.
     pub behind_target: u64,
-    /// The folders outside the data folder to which replaying the log writes.
-    pub tablespaces: Vec<String>,
+    /// Of the base backup that the log continues.
+    pub consistency: ConsistencyPoint,
+    /// The base backup needs a commit that is later than the moment.
+    pub is_base_too_new: bool,
+    /// The folders outside the data folder to which replaying the log writes, each with the LSN of
+    /// the record that creates it.
+    pub tablespaces: Vec<(u64, String)>,
+    /// No record of the current segment is read, because its version or page size is unknown.
+    pub is_unknown_format: bool,
     /// The rest of the segment is unused.
     pub(crate) is_switched: bool,
     /// The rest of the segment is not a log.
@@ -116,7 +155,9 @@ impl WalScanner {
             (self.run.system, self.run.start.lsn) = (u64_at(page, 24), address);
             self.run.segment_bytes = u32_at(page, 32).into();
             (self.position, self.head) = (address, fingerprint(page) as u32);
-            (self.is_switched, self.is_lost) = (false, u32_at(page, 36) as usize != HEAD_BYTES);
+            self.is_unknown_format = !KNOWN_MAGICS.contains(&u16::from_ne_bytes(bytes(page, 0)))
+                || u32_at(page, 36) as usize != HEAD_BYTES;
+            (self.is_switched, self.is_lost) = (false, self.is_unknown_format);
         }
         self.is_lost |= !self.is_switched && address != self.position;
         self.position = self.position.wrapping_add(HEAD_BYTES as u64);
@@ -153,9 +194,15 @@ impl WalScanner {
         }
         self.previous.get_or_insert(previous);
         self.last_record = self.started;
-        if self.behind_target == 0 {
+
+        if matches!(self.consistency, ConsistencyPoint::At(lsn) if lsn <= self.started) {
+            self.consistency = ConsistencyPoint::Reached;
+        }
+        let is_consistent = self.consistency == ConsistencyPoint::Reached;
+        if self.behind_target == 0 && is_consistent {
             self.behind_target = self.started;
         }
+
         let was_shut_down = std::mem::take(&mut self.was_shut_down);
         let data = main_data(&self.kept);
         let time_us = || u64_at(data, 0).wrapping_add(EPOCH_US);
@@ -166,6 +213,8 @@ impl WalScanner {
                 self.last_commit_us = self.last_commit_us.max(time_us());
                 if self.last_commit_us <= self.target_us {
                     self.behind_target = 0;
+                } else if !is_consistent {
+                    self.is_base_too_new = true;
                 }
                 let (at_ms, lsn) = (time_us().div_ceil(1000), self.run.start.lsn);
                 let last_ms = self.run.commits.map_or(0, |it| it.1);
@@ -201,6 +250,9 @@ impl WalScanner {
                 promoted_ms = Some(u64_at(data, 64).saturating_add(1).saturating_mul(1000));
             }
             (XLOG, 4) => self.is_switched = true,
+            (XLOG, 5) if self.consistency == ConsistencyPoint::EndOfBackup(u64_at(data, 0)) => {
+                self.consistency = ConsistencyPoint::Reached;
+            }
             // The end of a recovery.
             (XLOG, 9) => promoted_ms = Some(time_us().div_ceil(1000)),
             // No recovery gets past `wal_level = minimal`, and no record has an odd LSN.
@@ -208,7 +260,8 @@ impl WalScanner {
             (TABLESPACE, 0) => {
                 // A path that is longer than what is kept may be anywhere.
                 let path = std::ffi::CStr::from_bytes_until_nul(data.get(4..).unwrap_or_default());
-                self.tablespaces.push(path.unwrap_or(c"/").to_string_lossy().into_owned());
+                let path = path.unwrap_or(c"/").to_string_lossy().into_owned();
+                self.tablespaces.push((self.started, path));
             }
             _ => {}
         }

@@ -388,6 +388,29 @@ fn files_without_entries_are_one_log_with_later_ones() {
 }
 
 #[test]
+fn a_log_of_an_unknown_format_is_fetched_but_is_a_fault_and_in_no_window() {
+    let (mut s, _) = scene();
+    let mut upgraded = initdb(2);
+    for _ in 0..2 {
+        let segments = vec![(s.now_ms + 10, (9, 0))];
+        upgraded = Server { segments, until_ms: 0, commits: None, ..s.next(&upgraded) };
+        s.add(LogEntry::Run(upgraded.clone()));
+    }
+    assert_eq!((s.fault(), s.windows()), (Some(ArchiveFault::UnknownFormat), vec![(10, 20)]));
+
+    let start = WalPosition { timeline: 1, lsn: SEGMENT };
+    s.add(LogEntry::Base(BaseBackup {
+        system: 2,
+        start,
+        label: 50,
+        anchor: None,
+        consistent_ms: 50,
+    }));
+    assert_eq!((s.fault(), s.windows()), (Some(ArchiveFault::UnknownFormat), vec![(10, 20)]));
+    assert_eq!([1, 2].map(|segment| s.fetch(1, segment, 50)), [Ok(Some(30)), Ok(Some(40))]);
+}
+
+#[test]
 fn other_files_are_refused() {
     for name in [
         "",

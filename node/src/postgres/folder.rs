@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use outrider_postgres::{RecoveryPlan, TAR_BLOCK, WalScanner, history_text};
+use outrider_postgres::{ConsistencyPoint, RecoveryPlan, TAR_BLOCK, WalScanner, history_text};
 use outrider_process::io::fs::FsError;
 use outrider_proto::ids::PointId;
 use tokio::fs;
@@ -31,6 +31,18 @@ pub enum FolderError {
     InUse(PathBuf),
     #[error("{} is not empty: name a new or an empty folder", .0.display())]
     NotEmpty(PathBuf),
+    #[error("WAL file {0} has an invalid record: name an earlier time")]
+    InvalidRecord(String),
+    #[error(
+        "WAL file {0} is of an unknown PostgreSQL version: upgrade Outrider, or recover by hand \
+         with `outrider postgres fetch`"
+    )]
+    UnknownFormat(String),
+    #[error(
+        "the base backup has commits after that time, so the clocks of the servers differ: name a \
+         later time, or an earlier base backup with --point"
+    )]
+    BaseTooNew,
     #[error(transparent)]
     Io(#[from] FsError),
 }
@@ -69,7 +81,7 @@ pub struct DataFolder {
     pub wal_files: u64,
     /// Replaying them creates tablespaces in these folders, as on the original server.
     pub tablespaces: Vec<String>,
-    /// The base backup has no `postgresql.conf`.
+    /// The base backup has no `postgresql.conf`, or only the one that an earlier recovery wrote.
     pub lacks_configuration: bool,
     /// What the reader has failed at.
     pub unread: Option<UnreadPart>,
@@ -136,6 +148,9 @@ impl DataFolder {
 
         let (mut log, mut timeline) = (WalScanner::default(), plan.base_timeline);
         log.target_us = target.time.map_or(u64::MAX, |it| it.as_microsecond().cast_unsigned());
+        if !plan.is_base_complete {
+            log.consistency = self.consistency_point().await.map_err(failed)?;
+        }
         // A crashed server has not written its last file to the end.
         let last_file = plan.log.last().and_then(|part| part.files().last());
         'log: for part in &plan.log {
@@ -156,29 +171,34 @@ impl DataFolder {
                 self.wal_files += 1;
                 // The new timeline descends from that of the file in which the recovery stops.
                 let stops_earlier = stop != 0 && stop == log.behind_target;
-                if !(stops_earlier && plan.is_base_complete && target.time.is_some()) {
+                if !(stops_earlier && target.time.is_some()) {
                     timeline = part.start.timeline;
                 }
                 log.end_segment(timeline);
+                check_log(&log, &name, last_file.as_ref() == Some(&name))?;
                 if log.last_commit_us > log.target_us {
                     break 'log;
                 }
-                if log.is_lost && last_file.as_ref() != Some(&name) {
-                    let why =
-                        format!("WAL file {name} has an invalid record: name an earlier time");
-                    return Err(failed(io::Error::other(why)));
-                }
             }
         }
-        self.tablespaces.clone_from(&log.tablespaces);
+
+        let stop = StopPoint::choose(&log, target, plan);
+        let replayed = log.tablespaces.iter().filter(|(lsn, _)| stop.replays(*lsn));
+        self.tablespaces = replayed.map(|(_, path)| path.clone()).collect();
         self.write_histories(plan, timeline).await.map_err(failed)?;
         let timeline = if timeline == plan.base_timeline {
             "current".to_owned()
         } else {
             timeline.to_string()
         };
-        let stop = stop_setting(&log, target.time, plan);
-        self.configure(&stop, &timeline, target.keeps_archiving).await.map_err(failed)
+        self.configure(&stop.setting(), &timeline, target.keeps_archiving).await.map_err(failed)
+    }
+
+    async fn consistency_point(&self) -> io::Result<ConsistencyPoint> {
+        let label = fs::read(self.path.join("backup_label")).await?;
+        let control = fs::read(self.path.join(PENDING_CONTROL)).await?;
+        ConsistencyPoint::of_backup(&String::from_utf8_lossy(&label), &control)
+            .ok_or_else(|| io::Error::other("the label of the base backup has no start position"))
     }
 
     async fn create(&mut self) -> io::Result<()> {
@@ -202,11 +222,7 @@ impl DataFolder {
     /// Takes only files and folders, so nothing is written outside.
     async fn unpack(&mut self, tar: impl AsyncRead + Unpin) -> io::Result<()> {
         let (mut tar, mut block) = (BufReader::with_capacity(BUFFER_BYTES, tar), [0; TAR_BLOCK]);
-        while tar.read(&mut block[..1]).await? > 0 {
-            tar.read_exact(&mut block[1..]).await?;
-            if block == [0; TAR_BLOCK] {
-                continue;
-            }
+        while read_header(&mut tar, &mut block).await? {
             let header = tar::Header::from_byte_slice(&block);
             let (kind, size) = (header.entry_type(), header.entry_size()?);
             let name: PathBuf =
@@ -297,7 +313,10 @@ impl DataFolder {
         lines.push(if archives { include.as_bytes() } else { own.as_bytes() });
         fs::write(auto, lines.join(&b'\n')).await?;
         // Debian keeps these outside the data folder.
-        self.lacks_configuration = !self.path.join("postgresql.conf").exists();
+        self.lacks_configuration = match fs::read(self.path.join("postgresql.conf")).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            content => content? == PLAIN_CONF.as_bytes(),
+        };
         for (name, content) in [
             ("postgresql.conf", PLAIN_CONF),
             ("pg_hba.conf", "local all all peer\n"),
@@ -340,23 +359,75 @@ impl Drop for DataFolder {
     }
 }
 
-/// With a target time, PostgreSQL needs a later commit, and replays all that comes before that: the
-/// whole of a `DROP DATABASE`, for example. So a record is named wherever that is known to work.
-fn stop_setting(log: &WalScanner, time: Option<jiff::Timestamp>, plan: &RecoveryPlan) -> String {
-    let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
-    match time {
-        _ if plan.is_log_behind => String::new(),
+/// Where PostgreSQL ends its recovery. With a target time, it would need a later commit, and replay all
+/// that comes before that: the whole of a `DROP DATABASE`, for example. So a record is named instead.
+#[derive(Debug, Clone, Copy)]
+enum StopPoint {
+    EndOfLog,
+    Before(u64),
+    After(u64),
+    Consistency,
+}
+
+impl StopPoint {
+    fn choose(log: &WalScanner, target: RecoveryTarget, plan: &RecoveryPlan) -> Self {
         // Only checksums show which record is the last complete one.
-        _ if log.is_lost && log.last_commit_us <= log.target_us => String::new(),
-        Some(_) if plan.is_base_complete && log.behind_target != 0 => {
-            at(log.behind_target) + "\nrecovery_target_inclusive = off"
+        let is_end_unknown = log.is_lost && log.last_commit_us <= log.target_us;
+        if plan.is_log_behind || is_end_unknown {
+            Self::EndOfLog
+        } else if target.time.is_some() && log.behind_target != 0 {
+            Self::Before(log.behind_target)
+        } else if log.last_record != 0 {
+            Self::After(log.last_record)
+        } else {
+            Self::Consistency
         }
-        Some(time) if log.last_commit_us > log.target_us => {
-            format!("recovery_target_time = '{}'", time.strftime("%F %T%.6f+00"))
-        }
-        _ if log.last_record != 0 => at(log.last_record),
-        _ => "recovery_target = 'immediate'".to_owned(),
     }
+
+    fn replays(self, lsn: u64) -> bool {
+        !matches!(self, Self::Before(stop) if stop <= lsn)
+    }
+
+    fn setting(self) -> String {
+        let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
+        match self {
+            Self::EndOfLog => String::new(),
+            Self::Before(lsn) => at(lsn) + "\nrecovery_target_inclusive = off",
+            Self::After(lsn) => at(lsn),
+            Self::Consistency => "recovery_target = 'immediate'".to_owned(),
+        }
+    }
+}
+
+/// Whether a recovery gets through the file that `log` has read last, or stops in it.
+fn check_log(log: &WalScanner, file: &str, is_last_file: bool) -> Result<(), FolderError> {
+    if log.is_unknown_format {
+        return Err(FolderError::UnknownFormat(file.to_owned()));
+    }
+    if log.is_base_too_new {
+        return Err(FolderError::BaseTooNew);
+    }
+    if log.is_lost && !is_last_file && log.last_commit_us <= log.target_us {
+        return Err(FolderError::InvalidRecord(file.to_owned()));
+    }
+    Ok(())
+}
+
+/// Skips zeros up to the next header, and returns whether there is one. PostgreSQL 13 and 14 do not pad
+/// their last member, so the zeros at the end of their tars fill no whole number of blocks.
+async fn read_header(
+    tar: &mut (impl AsyncRead + Unpin),
+    header: &mut [u8; TAR_BLOCK],
+) -> io::Result<bool> {
+    let mut block = Vec::with_capacity(TAR_BLOCK);
+    while (&mut *tar).take(TAR_BLOCK as u64).read_to_end(&mut block).await? > 0 {
+        if block.iter().any(|byte| *byte != 0) {
+            *header = block.try_into().map_err(|_| io::ErrorKind::UnexpectedEof)?;
+            return Ok(true);
+        }
+        block.clear();
+    }
+    Ok(false)
 }
 
 /// Comments out the settings that would lead a server to the files of the original one.
@@ -405,4 +476,54 @@ fn pass_to(folder: &Path, user: &str) -> io::Result<()> {
 #[cfg(not(unix))]
 fn pass_to(_folder: &Path, _user: &str) -> io::Result<()> {
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A tar that ends with the last byte of its last member.
+    fn unpadded_tar(members: &[(&str, &str)]) -> Vec<u8> {
+        let mut tar = Vec::new();
+        for (name, content) in members {
+            let mut header = tar::Header::new_ustar();
+            header.set_path(name).expect("a short name");
+            header.set_size(content.len() as u64);
+            if name.ends_with('/') {
+                header.set_entry_type(tar::EntryType::Directory);
+            }
+            tar.resize(tar.len().next_multiple_of(TAR_BLOCK), 0);
+            tar.extend(header.as_bytes());
+            tar.extend(content.as_bytes());
+        }
+        tar
+    }
+
+    #[tokio::test]
+    async fn a_tar_may_end_with_any_number_of_zeros_but_not_within_a_header() {
+        let tar = unpadded_tar(&[("backup_manifest", "{}")]);
+        for (end, is_complete) in
+            [(vec![0; 1024], true), (vec![0; 1534], true), (vec![1; 600], false)]
+        {
+            let parent = tempfile::tempdir().expect("a folder");
+            let mut folder = DataFolder::check(parent.path()).expect("it is empty");
+            let unpacked = folder.unpack(&[&tar[..], &end].concat()[..]).await;
+            assert_eq!(unpacked.is_ok(), is_complete, "{} bytes", end.len());
+        }
+    }
+
+    #[tokio::test]
+    async fn the_configuration_of_an_earlier_recovery_counts_as_missing() {
+        for (content, is_missing) in [(PLAIN_CONF, true), ("archive_mode = on\n", false)] {
+            let mut tar =
+                unpadded_tar(&[("postgresql.conf", content), ("global/", ""), (CONTROL, "")]);
+            tar.extend([0; 1024]);
+
+            let parent = tempfile::tempdir().expect("a folder");
+            let mut folder = DataFolder::check(parent.path()).expect("it is empty");
+            folder.unpack(&tar[..]).await.expect("unpacked");
+            folder.configure("", "current", true).await.expect("configured");
+            assert_eq!(folder.lacks_configuration, is_missing);
+        }
+    }
 }

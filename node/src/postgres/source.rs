@@ -85,6 +85,9 @@ fn segment(
         DiskId::from_bytes(*scanner.hash().as_bytes().first_chunk().expect("a hash is longer"));
     let mut run =
         SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
+    if scanner.is_unknown_format {
+        run.first_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    }
     // A primary confirms no later commit before it has written the end of this segment. In a
     // copy of its folder, the time of the file is that of the copying.
     if !scanner.is_lost && server.is_some_and(is_running_primary) {

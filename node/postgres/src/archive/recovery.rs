@@ -67,6 +67,8 @@ impl LogPart {
 pub enum ArchiveFault {
     #[error("has no base backup that is an intact, uncompressed tar of `pg_basebackup`")]
     NoBase,
+    #[error("has a newest backup that is not a full, uncompressed tar of `pg_basebackup`")]
+    UnusableBase,
     #[error("has no archived WAL that continues its newest base backup")]
     NotContinued,
     #[error("has a gap in its log that no recovery gets past: {0}")]
@@ -82,6 +84,8 @@ pub enum ArchiveFault {
     StaleBase,
     #[error("gets WAL from cluster {found}, and its newest base backup is of cluster {expected}")]
     OtherCluster { found: u64, expected: u64 },
+    #[error("has WAL of an unknown PostgreSQL version, which is stored but has no recovery window")]
+    UnknownFormat,
 }
 
 impl ArchiveFault {
@@ -95,10 +99,16 @@ impl ArchiveFault {
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::NoBase => "let its stream run `pg_basebackup -D - -Ft -X fetch`",
+            Self::NoBase | Self::UnusableBase => {
+                "let its stream run `pg_basebackup -D - -Ft -X fetch`"
+            }
             Self::StaleBase => "stop that server, or commit on it if it is production again",
             _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
             Self::ClockSetBack => "check the server's clock",
+            Self::UnknownFormat => {
+                "until a release of Outrider knows that version, recover it by hand with \
+                 `outrider postgres fetch`; upgrade to that release"
+            }
             Self::Gap(_) => {
                 "if a server still has that file, run `outrider postgres archive --name NAME FILE` \
                  there; otherwise check `archive_command`"
@@ -273,6 +283,16 @@ impl WalArchive {
         points
     }
 
+    /// Whether a branch ends in an unknown format, and continues a base backup or is newer.
+    fn has_opaque_log_after(&self, base: &PlacedBase) -> bool {
+        self.branches.iter().enumerate().any(|(at, branch)| {
+            branch.pieces.last().map(Piece::run).is_some_and(|run| {
+                run.is_opaque()
+                    && (run.first_ms > base.backup.consistent_ms || self.leads_to(base, at))
+            })
+        })
+    }
+
     /// Why the log does not lead from the newest base backup to one end.
     #[must_use]
     pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
@@ -280,6 +300,9 @@ impl WalArchive {
             return Some(ArchiveFault::StaleBase);
         }
         let Some(newest) = self.bases.last() else { return Some(ArchiveFault::NoBase) };
+        if self.has_opaque_log_after(newest) {
+            return Some(ArchiveFault::UnknownFormat);
+        }
         let timeline = newest.backup.start.timeline;
         let is_new = timeline > 1
             && self.histories.iter().all(|it| it.1 != timeline)
