@@ -157,6 +157,7 @@ impl Agent {
             commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
             streams: Arc::new(StreamSources {
                 configured: config.streams.clone(),
+                watch: ArchiveWatch::load(&config.state_dir()),
                 ..StreamSources::default()
             }),
             config,
@@ -242,15 +243,13 @@ async fn run_agent(
     let agent = Agent::assemble(config, environment, metrics)?;
     tasks.spawn("bandwidth", agent.bandwidth.clone().watch(tasks.token()));
     let (sources, leader_timeout) = (agent.streams.clone(), agent.config.jobs.coordinator_wait);
-    let watch = ArchiveWatch::load(&agent.config.state_dir());
     StreamServer {
-        stalls: parking_lot::Mutex::default(),
+        reports: parking_lot::Mutex::default(),
         open_run: parking_lot::Mutex::default(),
         sources,
         leader,
         leader_timeout,
         agent: agent.clone(),
-        watch,
     }
     .start(agent.config.socket.as_deref(), &tasks);
     late_hooks::resume(&agent, &tasks).await;

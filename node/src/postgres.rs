@@ -3,15 +3,18 @@
 //! | file | job |
 //! | --- | --- |
 //! | `source` | describes a file that a server archives |
-//! | `watch` | notices that a server has stopped to archive |
+//! | `server` | tells from its data folder what a server is doing |
+//! | `watch` | notices that no running primary archives |
 //! | `folder` | prepares a data folder for a recovery |
 //! | `test_restore` | lets PostgreSQL recover such a folder |
 
 mod folder;
+mod server;
 mod source;
 pub(crate) mod test_restore;
 pub(crate) mod watch;
 
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPart};
+pub use server::{is_standby, is_stopping, packaged_programs};
 pub(crate) use source::ScannedFile;
 pub use source::{WalSource, base_label, insists_on_target};

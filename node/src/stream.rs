@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use outrider_postgres::{InvalidWalFile, LogEntry};
+use outrider_postgres::{InvalidWalFile, LogEntry, UnusableBase};
 use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::OpenStreamReply;
 use outrider_proto::source::check_stream_name;
@@ -33,6 +33,7 @@ use tokio::sync::{Mutex, RwLock, oneshot};
 
 pub use self::protocol::{Failure, StoredStream};
 pub use self::socket::DEFAULT_SOCKET;
+use crate::postgres::watch::ArchiveWatch;
 
 /// How long a new job waits for others to end. If its own stream is still busy, it is tried again.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -97,6 +98,11 @@ pub enum StreamError {
     Changed(String),
     #[error("the base backup ends before its last file; check the command that writes it")]
     CutOff,
+    #[error(
+        "the database cannot be recovered from this backup, because {0}; let its stream run \
+         `pg_basebackup -D - -Ft -X fetch`, and give other backups a stream of their own"
+    )]
+    UnusableBase(UnusableBase),
     #[error("the database was not recovered: {0}")]
     Recovery(String),
 }
@@ -108,6 +114,7 @@ pub type StreamInput = BoxStream<'static, Result<Bytes, StreamError>>;
 #[derive(Default)]
 pub struct StreamSources {
     pub(crate) configured: BTreeMap<String, StreamConfig>,
+    pub(crate) watch: ArchiveWatch,
     /// By the id of their job. Locked while a job is created, because its lease may arrive before its id.
     pub(crate) pushed: Mutex<HashMap<String, PushedStream>>,
     /// Shared by the jobs that have answered their senders, and still occupy their streams.

@@ -1,7 +1,7 @@
 //! The backup of a stream. It has no checkpoint and no base, and an interrupted attempt starts over.
 
 use futures::FutureExt;
-use outrider_postgres::{BaseScanner, LogEntry, WalPosition};
+use outrider_postgres::{BaseScanner, LogEntry, UnusableBase, WalPosition};
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::manifest::{Manifest, StreamManifest};
 use outrider_proto::rpc::{self, Consistency};
@@ -117,8 +117,19 @@ async fn store(
     let (id, position, file_name, entry) = match wal_file {
         None if base.is_cut_off() => return Err(StreamError::CutOff.into()),
         None => {
-            let entry = base.finish(began_ms, context.clock.unix_millis()).map(LogEntry::Base);
-            (DiskId(vm.guid.0), WalPosition::of_base_backup(&head), message.vm_name.clone(), entry)
+            let backup = base.finish(began_ms, context.clock.unix_millis());
+            if let Err(flaw) = &backup
+                && context.streams.watch.is_database(&message.vm_name).await
+            {
+                return Err(StreamError::UnusableBase(flaw.clone()).into());
+            }
+
+            // The coordinators take any point with a position for a base backup.
+            let position = match backup {
+                Ok(_) | Err(UnusableBase::OtherContent) => WalPosition::of_base_backup(&head),
+                Err(_) => None,
+            };
+            (DiskId(vm.guid.0), position, message.vm_name.clone(), backup.ok().map(LogEntry::Base))
         }
         Some(WalUpload { name, entry, id, reply }) => {
             let position = WalPosition::of_file(&name, &head, size).map_err(StreamError::Wal)?;

@@ -13,6 +13,8 @@ use outrider_proto::ids::DiskId;
 use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
+use super::server::is_running_primary;
+
 const READ_BYTES: usize = 256 << 10;
 
 /// A file for the archive.
@@ -85,14 +87,14 @@ fn segment(
         DiskId::from_bytes(*scanner.hash().as_bytes().first_chunk().expect("a hash is longer"));
     let mut run =
         SegmentRun { start, segment_bytes: metadata.len(), ..scanner.end_segment(timeline) };
+    let written_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     if scanner.is_unknown_format {
-        run.first_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        run.first_ms = written_ms;
     }
     // A primary confirms no later commit before it has written the end of this segment. In a
     // copy of its folder, the time of the file is that of the copying.
     if !scanner.is_lost && server.is_some_and(is_running_primary) {
-        let written = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
-        run.until_ms = run.until_ms.max(written.as_millis() as u64);
+        run.until_ms = run.until_ms.max(written_ms);
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         if let Some(step) = ClockStep::between(start.lsn, run.until_ms, now_ms) {
             run.steps.push(step);
@@ -118,22 +120,6 @@ pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
     let mut page = Vec::with_capacity(HEAD_BYTES);
     File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut page)?;
     Ok(page)
-}
-
-/// A crash leaves the file with the process id behind, which only Linux shows here.
-pub(super) fn is_running_primary(folder: &Path) -> bool {
-    let file = folder.join("postmaster.pid");
-    let text = if file.is_file() { head(&file).unwrap_or_default() } else { Vec::new() };
-    let text = String::from_utf8_lossy(&text);
-    let [pid, own, ..] = Vec::from_iter(text.lines())[..] else { return false };
-    let runs = |pid: u32| !cfg!(target_os = "linux") || Path::new(&format!("/proc/{pid}")).exists();
-    pid.parse().is_ok_and(runs)
-        && Path::new(own).canonicalize().ok() == folder.canonicalize().ok()
-        && !is_replica(folder)
-}
-
-pub(super) fn is_replica(folder: &Path) -> bool {
-    ["standby.signal", "recovery.signal"].iter().any(|name| folder.join(name).exists())
 }
 
 /// Identifies the base backup that is being recovered in the working directory; 0: none.

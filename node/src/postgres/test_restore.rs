@@ -14,7 +14,7 @@ use outrider_repository::read_stream;
 use tokio::io::AsyncWrite;
 
 use super::folder::{AUTO_CONF, PLAIN_CONF, SETTINGS};
-use super::{DataFolder, FolderError, PointReader, RecoveryTarget};
+use super::{DataFolder, FolderError, PointReader, RecoveryTarget, packaged_programs};
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
@@ -137,10 +137,10 @@ async fn recover(
 
 /// The server of a version: where packages put it, or beside the stream's command.
 fn program(version: u32, config: &StreamConfig) -> Option<PathBuf> {
-    let packaged =
-        [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
+    let packaged = packaged_programs(version);
     let beside = config.command.first().and_then(|it| Path::new(it).parent());
-    let folders = packaged.iter().map(Path::new).chain(beside).chain([Path::new("/usr/bin")]);
+    let folders =
+        packaged.iter().map(PathBuf::as_path).chain(beside).chain([Path::new("/usr/bin")]);
     let name = format!("postgres{}", std::env::consts::EXE_SUFFIX);
     folders.map(|folder| folder.join(&name)).find(|path| path.is_file())
 }

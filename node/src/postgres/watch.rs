@@ -1,168 +1,349 @@
-//! Tells a server that does not archive from one that is idle. Only its data folder shows that.
+//! Notices that no running primary archives. An idle server sends no file either, so only the data
+//! folder shows the difference.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_postgres::LogEntry;
+use outrider_postgres::{LogEntry, segment_name};
 use outrider_process::runtime::blocking;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::WalSource;
-use super::source::{head, is_replica, is_running_primary};
+use super::server::{is_running, is_running_primary};
+use super::source::head;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long WAL may wait.
+/// How long WAL may wait, or a primary may be absent.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const FILE_NAME: &str = "postgres.json";
+const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 /// The server that has archived last, for each stream.
+#[derive(Default)]
 pub(crate) struct ArchiveWatch {
     file: PathBuf,
+    loaded_at: Option<Instant>,
     servers: Mutex<BTreeMap<String, WatchedServer>>,
+}
+
+/// What the coordinators learn about a database.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ArchiveReport {
+    /// Why its WAL is not archived. Empty: it is.
+    pub(crate) why: String,
+    /// The name of a segment on the timeline of the running primary. Empty: none is known to run.
+    pub(crate) primary_file: String,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 struct WatchedServer {
     folder: PathBuf,
+    #[serde(flatten)]
+    progress: ArchiveProgress,
     /// That of the server that had archived before, if it was still running.
     #[serde(default)]
     earlier: Option<PathBuf>,
-    /// The end of the first segment that is not archived.
-    next_end: u64,
+    #[serde(default)]
+    earlier_progress: Option<ArchiveProgress>,
     #[serde(skip)]
     behind_since: Option<Instant>,
 }
 
+/// How far a server has archived. A 0 stands for unknown.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct ArchiveProgress {
+    system: u64,
+    timeline: u32,
+    /// The end of the first segment that is not archived.
+    next_end: u64,
+}
+
 impl ArchiveWatch {
-    /// A lost file costs only the alarm, until the next segment.
+    /// Without the file, a database is not protected until its next segment.
     pub(crate) fn load(state_dir: &Path) -> Self {
         let file = state_dir.join(FILE_NAME);
         let servers = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default());
-        Self { file, servers: Mutex::new(servers.unwrap_or_default()) }
+        let servers = Mutex::new(servers.unwrap_or_default());
+        Self { file, loaded_at: Some(Instant::now()), servers }
+    }
+
+    /// Whether a server that has archived to this stream still has its data folder.
+    pub(crate) async fn is_database(&self, name: &str) -> bool {
+        let Some(server) = self.server(name) else { return false };
+        let exists = move || server.folders().any(|(folder, _)| folder.join("global").exists());
+        blocking::spawn(exists).await.unwrap_or(true)
     }
 
     /// Marks the segment of a server that has started to archive beside another one.
     pub(crate) async fn mark(&self, name: &str, source: &mut WalSource) {
-        if let (Some(own), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry)
-            && cfg!(target_os = "linux")
-            && let Some(first) = self.first_folder(name).filter(|first| first != own)
-        {
-            run.is_beside =
-                blocking::spawn(move || is_running_primary(&first)).await.unwrap_or(false);
+        if let (Some(folder), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry) {
+            run.is_beside = self.primary_beside(name, folder).await.is_some();
         }
     }
 
-    fn first_folder(&self, name: &str) -> Option<PathBuf> {
-        self.servers.lock().get(name).map(|it| it.earlier.as_ref().unwrap_or(&it.folder).clone())
+    /// The server that has archived first, if that is another one and still runs.
+    async fn primary_beside(&self, name: &str, own: &Path) -> Option<(PathBuf, ArchiveProgress)> {
+        let server = self.server(name).filter(|_| cfg!(target_os = "linux"))?;
+        let (folder, progress) = server.folders().next().filter(|(first, _)| *first != own)?;
+
+        let folder = folder.to_owned();
+        let running = move || is_running_primary(&folder).then_some((folder, progress));
+        blocking::spawn(running).await.ok()?
+    }
+
+    fn server(&self, name: &str) -> Option<WatchedServer> {
+        self.servers.lock().get(name).cloned()
     }
 
     pub(crate) async fn archived(&self, name: &str, source: WalSource) {
-        let run = source.entry.as_ref().and_then(|entry| entry.run());
-        let Some((folder, run)) = source.server.zip(run) else { return };
-        let next_end = run.end().saturating_add(run.segment_bytes);
-        let earlier = self.first_folder(name).filter(|_| run.is_beside);
+        let progress = source.entry.as_ref().and_then(ArchiveProgress::after);
+        let Some((folder, progress)) = source.server.zip(progress) else { return };
+        let (earlier, earlier_progress) = self.primary_beside(name, &folder).await.unzip();
+        let server =
+            WatchedServer { folder, progress, earlier, earlier_progress, behind_since: None };
+
         let content = {
             let mut servers = self.servers.lock();
-            servers.insert(
-                name.to_owned(),
-                WatchedServer { folder, earlier, next_end, behind_since: None },
-            );
+            servers.insert(name.to_owned(), server);
             serde_json::to_vec(&*servers).unwrap_or_default()
         };
         if let Err(error) = tokio::fs::write(&self.file, content).await {
-            tracing::warn!(%error, "after a restart, stopped archiving is not noticed");
+            tracing::warn!(%error, "after a restart, the database's server is not watched");
         }
     }
 
     /// Whether a file has waited too long, even if others get through.
     pub(crate) async fn is_overdue(&self, name: &str) -> bool {
-        let server = self.servers.lock().get(name).cloned();
-        let waited = blocking::spawn(move || server?.longest_wait()).await.ok().flatten();
-        waited >= Some(STALL_TIMEOUT)
+        let server = self.server(name);
+        let waited = blocking::spawn(move || longest_wait(server?.primary()?.0));
+        waited.await.ok().flatten() >= Some(STALL_TIMEOUT)
     }
 
-    /// For each stream, why it does not archive; empty if it does. Undecided ones are left out.
-    pub(crate) async fn poll(&self) -> Vec<(String, String)> {
-        let (servers, mut found) = (self.servers.lock().clone(), Vec::new());
-        for (name, server) in servers {
-            let lag = blocking::spawn(move || server.lag()).await.ok().flatten();
+    /// The report on a stream to which no server has archived, once there was time for that.
+    pub(crate) fn missing_server(&self, name: &str) -> Option<ArchiveReport> {
+        let is_due = self.loaded_at?.elapsed() >= STALL_TIMEOUT && self.server(name).is_none();
+        is_due.then(|| ArchiveReport {
+            why: "its agent has not seen a server archive a file".to_owned(),
+            primary_file: String::new(),
+        })
+    }
+
+    /// The report on each stream with a server. A fault is left out until it has lasted.
+    pub(crate) async fn poll(&self) -> Vec<(String, ArchiveReport)> {
+        let watched = self.servers.lock().clone();
+        let mut reports = Vec::new();
+        for (name, server) in watched {
+            let Ok(report) = blocking::spawn(move || server.examine()).await else { continue };
             let is_overdue = self.is_overdue(&name).await;
+
             let mut servers = self.servers.lock();
             let Some(WatchedServer { behind_since, .. }) = servers.get_mut(&name) else { continue };
-            *behind_since = lag.as_ref().map(|_| behind_since.unwrap_or_else(Instant::now));
+            let is_behind = !report.why.is_empty();
+            *behind_since = is_behind.then(|| behind_since.unwrap_or_else(Instant::now));
             if is_overdue || behind_since.is_none_or(|since| since.elapsed() >= STALL_TIMEOUT) {
-                found.push((name, lag.unwrap_or_default()));
+                reports.push((name, report));
             }
         }
-        found
+        reports
     }
 }
 
 impl WatchedServer {
-    /// `None`: no file waits.
-    fn longest_wait(&self) -> Option<Duration> {
-        let files = std::fs::read_dir(self.folder.join("pg_wal/archive_status")).ok()?.flatten();
-        let ready = files.filter(|file| file.path().extension().is_some_and(|it| it == "ready"));
-        let oldest = ready.filter_map(|file| file.metadata().ok()?.modified().ok()).min()?;
-        Some(oldest.elapsed().unwrap_or_default())
+    /// The server that has archived first comes first.
+    fn folders(&self) -> impl Iterator<Item = (&Path, ArchiveProgress)> {
+        let earlier_progress = self.earlier_progress.unwrap_or_default();
+        let earlier = self.earlier.as_deref().map(|folder| (folder, earlier_progress));
+        earlier.into_iter().chain([(self.folder.as_path(), self.progress)])
     }
 
-    fn lag(&self) -> Option<String> {
-        let (folder, control) = (&self.folder, self.folder.join("global/pg_control"));
-        if !folder.join("postmaster.pid").exists() || is_replica(folder) || !control.is_file() {
-            return None;
-        }
-        if self.longest_wait().is_some() {
-            return Some(format!("files wait in {}", folder.join("pg_wal").display()));
-        }
-        let checkpoint = u64::from_ne_bytes(*head(&control).ok()?.get(32..)?.first_chunk()?);
-        (checkpoint >= self.next_end).then(|| {
-            format!("`archive_mode` or `archive_command` of {} has changed", folder.display())
-        })
+    /// Production comes before a copy that runs beside it.
+    fn primary(&self) -> Option<(&Path, ArchiveProgress)> {
+        self.folders().find(|(folder, _)| is_running_primary(folder))
     }
+
+    fn examine(&self) -> ArchiveReport {
+        let Some((folder, progress)) = self.primary() else {
+            return ArchiveReport { why: self.why_no_primary(), primary_file: String::new() };
+        };
+
+        let why = match head(&folder.join("global/pg_control")) {
+            _ if longest_wait(folder).is_some() => {
+                format!("files wait in {}", folder.join("pg_wal").display())
+            }
+            Ok(control) if progress.is_passed_by(&control) => {
+                format!("`archive_mode` or `archive_command` of {} has changed", folder.display())
+            }
+            Ok(_) => String::new(),
+            Err(error) => format!("its agent cannot read {}: {error}", folder.display()),
+        };
+        let primary_file = match progress.timeline {
+            0 => String::new(),
+            timeline => segment_name(timeline, 0, MAX_SEGMENT_BYTES),
+        };
+        ArchiveReport { why, primary_file }
+    }
+
+    fn why_no_primary(&self) -> String {
+        let folder = self.folder.display();
+        let state = match std::fs::read_dir(&self.folder) {
+            Err(error) => format!("its agent cannot read {folder}: {error}"),
+            Ok(_) if is_running(&self.folder) => format!("the server in {folder} is a replica"),
+            Ok(_) => format!("the server in {folder} has stopped"),
+        };
+        format!("no agent sees a running primary that archives ({state})")
+    }
+}
+
+impl ArchiveProgress {
+    /// A promoted server archives its history file at once, and its first segment much later.
+    fn after(entry: &LogEntry) -> Option<Self> {
+        match entry {
+            LogEntry::Run(run) => Some(Self {
+                system: run.system,
+                timeline: run.start.timeline,
+                next_end: run.end().saturating_add(run.segment_bytes),
+            }),
+            LogEntry::History { timeline, switches } => Some(Self {
+                system: 0,
+                timeline: *timeline,
+                next_end: switches.last()?.lsn.saturating_add(MAX_SEGMENT_BYTES),
+            }),
+            LogEntry::Base(_) => None,
+        }
+    }
+
+    /// Whether the last checkpoint in a `pg_control` shows WAL that should have been archived: of
+    /// another cluster, of a later timeline, or behind the next segment.
+    fn is_passed_by(self, control: &[u8]) -> bool {
+        let field = |offset: usize| control.get(offset..).unwrap_or_default();
+        let system = field(0).first_chunk().copied().map_or(0, u64::from_ne_bytes);
+        let checkpoint = field(32).first_chunk().copied().map_or(0, u64::from_ne_bytes);
+        let timeline = field(48).first_chunk().copied().map_or(0, u32::from_ne_bytes);
+
+        (self.system != 0 && system != self.system)
+            || (self.timeline != 0 && timeline > self.timeline)
+            || (self.next_end != 0 && checkpoint >= self.next_end)
+    }
+}
+
+/// `None`: no file waits.
+fn longest_wait(folder: &Path) -> Option<Duration> {
+    let files = std::fs::read_dir(folder.join("pg_wal/archive_status")).ok()?.flatten();
+    let ready = files.filter(|file| file.path().extension().is_some_and(|end| end == "ready"));
+    let oldest = ready.filter_map(|file| file.metadata().ok()?.modified().ok()).min()?;
+    Some(oldest.elapsed().unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
-    use outrider_postgres::SegmentRun;
+    use outrider_postgres::{SegmentRun, WalPosition};
+    use tempfile::TempDir;
 
     use super::*;
 
+    const CONTROL: &str = "global/pg_control";
+
+    fn control(system: u64, checkpoint: u64, timeline: u32) -> Vec<u8> {
+        let mut control = vec![0; 52];
+        control[..8].copy_from_slice(&system.to_ne_bytes());
+        control[32..40].copy_from_slice(&checkpoint.to_ne_bytes());
+        control[48..].copy_from_slice(&timeline.to_ne_bytes());
+        control
+    }
+
+    /// The data folder of an idle primary that has archived its first segment of 1,024 bytes.
+    async fn primary(watch: &ArchiveWatch) -> TempDir {
+        let folder = tempfile::tempdir().expect("a folder");
+        let lock = format!("{}\n{}\n", std::process::id(), folder.path().display());
+        write(&folder, "postmaster.pid", lock.as_bytes());
+        write(&folder, CONTROL, &control(7, 2047, 1));
+        write(&folder, "pg_wal/archive_status/0.done", b"");
+
+        let run = SegmentRun {
+            system: 7,
+            start: WalPosition { timeline: 1, lsn: 0 },
+            segment_bytes: 1024,
+            segments: vec![Default::default()],
+            ..SegmentRun::default()
+        };
+        let entry = Some(LogEntry::Run(run));
+        let source = WalSource { entry, server: Some(folder.path().into()), scanned: None };
+        watch.archived("main", source).await;
+        folder
+    }
+
+    fn write(folder: &TempDir, name: &str, content: &[u8]) {
+        let path = folder.path().join(name);
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+        std::fs::write(path, content).expect("written");
+    }
+
+    async fn reasons(watch: &ArchiveWatch) -> Vec<String> {
+        watch.poll().await.into_iter().map(|(_, report)| report.why).collect()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_idle_server_is_fine_and_one_that_writes_without_archiving_is_not() {
-        let checkpoint_at = |lsn: u64| [&[0; 32][..], &lsn.to_ne_bytes()].concat();
-        for (file, why) in
-            [("pg_wal/archive_status/1.ready", "wait"), ("global/pg_control", "mode")]
-        {
-            let dir = tempfile::tempdir().expect("a folder");
-            let write = |name: &str, lsn| {
-                let path = dir.path().join(name);
-                std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
-                std::fs::write(path, checkpoint_at(lsn)).expect("written");
-            };
-            for name in ["postmaster.pid", "global/pg_control", "pg_wal/archive_status/0.done"] {
-                write(name, 2047);
-            }
-            let segments = vec![Default::default()];
-            let run = SegmentRun { segment_bytes: 1024, segments, ..SegmentRun::default() };
-            let source = WalSource {
-                entry: Some(LogEntry::Run(run)),
-                server: Some(dir.path().into()),
-                scanned: None,
-            };
-            ArchiveWatch::load(dir.path()).archived("main", source).await;
-            let watch = ArchiveWatch::load(dir.path());
-            assert_eq!(watch.poll().await, [("main".to_owned(), String::new())]);
-            write(file, 2048);
+        for (file, content, why) in [
+            ("pg_wal/archive_status/1.ready", Vec::new(), "wait"),
+            (CONTROL, control(7, 2048, 1), "mode"),
+            (CONTROL, control(7, 100, 2), "mode"),
+            (CONTROL, control(8, 100, 1), "mode"),
+        ] {
+            let state = tempfile::tempdir().expect("a folder");
+            let folder = primary(&ArchiveWatch::load(state.path())).await;
+            let watch = ArchiveWatch::load(state.path());
+            assert_eq!(reasons(&watch).await, [""]);
+
+            write(&folder, file, &content);
             assert_eq!(watch.poll().await, []);
             tokio::time::advance(STALL_TIMEOUT).await;
-            assert!(watch.poll().await[0].1.contains(why));
-            let old = std::fs::File::create(dir.path().join("pg_wal/archive_status/2.ready"));
-            old.and_then(|it| it.set_modified(std::time::UNIX_EPOCH)).expect("dated");
-            assert!(ArchiveWatch::load(dir.path()).poll().await[0].1.contains("wait"));
+            assert!(reasons(&watch).await[0].contains(why));
+
+            let old = std::fs::File::create(folder.path().join("pg_wal/archive_status/2.ready"));
+            old.and_then(|file| file.set_modified(std::time::UNIX_EPOCH)).expect("dated");
+            assert!(reasons(&ArchiveWatch::load(state.path())).await[0].contains("wait"));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_database_needs_a_running_primary() {
+        for (file, why) in [("postmaster.pid", "has stopped"), ("standby.signal", "is a replica")] {
+            let state = tempfile::tempdir().expect("a folder");
+            let watch = ArchiveWatch::load(state.path());
+            let folder = primary(&watch).await;
+            assert_eq!(watch.poll().await[0].1.primary_file, "000000010000000000000000");
+
+            write(&folder, file, b"");
+            assert_eq!((watch.poll().await, watch.missing_server("other")), (vec![], None));
+            tokio::time::advance(STALL_TIMEOUT).await;
+            let (_, report) = watch.poll().await.remove(0);
+            assert!(report.why.contains(why) && report.primary_file.is_empty(), "{report:?}");
+            assert!(
+                watch.missing_server("other").is_some() && watch.missing_server("main").is_none()
+            );
+
+            drop(folder);
+            assert!(reasons(&watch).await[0].contains("cannot read"));
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test(start_paused = true)]
+    async fn production_is_still_watched_after_a_copy_has_archived_beside_it() {
+        let state = tempfile::tempdir().expect("a folder");
+        let watch = ArchiveWatch::load(state.path());
+        let production = primary(&watch).await;
+        drop(primary(&watch).await);
+        assert_eq!(reasons(&watch).await, [""]);
+
+        write(&production, CONTROL, &control(7, 2048, 1));
+        assert_eq!(watch.poll().await, []);
+        tokio::time::advance(STALL_TIMEOUT).await;
+        assert!(reasons(&watch).await[0].contains("mode"));
     }
 }

@@ -18,7 +18,7 @@ use outrider_proto::rpc::streams_client::StreamsClient;
 use outrider_proto::{error_code, rpc};
 use outrider_repository::{OpenPoint, read_stream_into, stream_chunks};
 use parking_lot::Mutex;
-use tokio::io::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +27,7 @@ use super::socket::{Connection, Listener, is_trusted};
 use super::{Failure, StoredStream, StreamError, StreamInput, StreamSources, passed_file};
 use crate::agent::Agent;
 use crate::postgres::WalSource;
-use crate::postgres::watch::{self, ArchiveWatch};
+use crate::postgres::watch::{self, ArchiveReport};
 
 const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,15 +36,17 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Coordinators that were recovered may not know a stream.
 const LISTING_INTERVAL: Duration = Duration::from_secs(300);
+/// An unchanged report is repeated, because recovered coordinators may have forgotten it. A primary's
+/// must also arrive several times before the agent of a replica misses a primary.
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(crate) struct StreamServer {
     pub(crate) sources: Arc<StreamSources>,
     pub(crate) leader: Arc<LeaderClient>,
     pub(crate) leader_timeout: Duration,
     pub(crate) agent: Arc<Agent>,
-    pub(crate) watch: ArchiveWatch,
-    /// What was last reported for each stream.
-    pub(crate) stalls: Mutex<HashMap<String, String>>,
+    /// What was last reported for each database, and when.
+    pub(crate) reports: Mutex<HashMap<String, (ArchiveReport, Instant)>>,
     /// The run that was read last, for a few seconds: the next file needs no new connection.
     pub(crate) open_run: Mutex<Option<(OpenPoint, Option<StreamManifest>)>>,
 }
@@ -59,7 +61,11 @@ impl StreamServer {
         let (server, stop) = (Arc::new(self), tasks.token());
         tasks.spawn("streams", async move {
             stop.run_until_cancelled(async {
-                tokio::join!(server.keep_listed(), server.report_stalls(), server.accept(listener))
+                tokio::join!(
+                    server.keep_listed(),
+                    server.watch_archiving(),
+                    server.accept(listener)
+                )
             })
             .await;
         });
@@ -72,29 +78,43 @@ impl StreamServer {
                 if let Err(error) = self.open(name, Default::default()).await {
                     tracing::warn!(stream = name, %error, "the coordinators do not list the stream, so no group backs it up");
                 }
+                // The coordinators ignore this for a stream that has no WAL.
+                if let Some(report) = self.sources.watch.missing_server(name) {
+                    self.report(name.clone(), report).await;
+                }
             }
             sleep(pause).await;
             pause = LISTING_INTERVAL.min(pause * 2);
         }
     }
 
-    async fn report_stalls(&self) {
+    async fn watch_archiving(&self) {
         loop {
             sleep(watch::POLL_INTERVAL).await;
             *self.open_run.lock() = None;
-            for (name, why) in self.watch.poll().await {
-                self.report_stall(name, why).await;
+            for (name, report) in self.sources.watch.poll().await {
+                self.report(name, report).await;
             }
         }
     }
 
-    /// An empty `why` ends a stall.
-    async fn report_stall(&self, name: String, why: String) {
-        let request = rpc::OpenStreamRequest { stalled: Some(why.clone()), ..Default::default() };
-        // Coordinators that were recovered may have forgotten a stall.
-        let is_news = !why.is_empty() || self.stalls.lock().get(&name) != Some(&why);
-        if is_news && self.open(&name, request).await.is_ok() {
-            self.stalls.lock().insert(name, why);
+    async fn report(&self, name: String, report: ArchiveReport) {
+        let is_known = self
+            .reports
+            .lock()
+            .get(&name)
+            .is_some_and(|(last, sent)| *last == report && sent.elapsed() < REPORT_INTERVAL);
+        if is_known {
+            return;
+        }
+
+        let request = rpc::OpenStreamRequest {
+            stalled: Some(report.why.clone()),
+            wal_file: report.primary_file.clone(),
+            ..Default::default()
+        };
+        if self.open(&name, request).await.is_ok() {
+            self.reports.lock().insert(name, (report, Instant::now()));
         }
     }
 
@@ -117,11 +137,11 @@ impl StreamServer {
 
     async fn serve(self: Arc<Self>, mut connection: Connection) -> io::Result<()> {
         let request = self.request(&mut connection).await;
-        let (from, mut to) = tokio::io::split(connection);
+        let (mut from, mut to) = tokio::io::split(connection);
         match request {
             Ok((Request::Backup { name, wal_file, source }, file)) => {
                 let mut source = *source.unwrap_or_default();
-                self.watch.mark(&name, &mut source).await;
+                self.sources.watch.mark(&name, &mut source).await;
                 let input = match (source.scanned, file) {
                     (None, _) => input(from),
                     (Some(scanned), Some(file)) => {
@@ -135,10 +155,11 @@ impl StreamServer {
                 };
                 let stored = Box::pin(self.back_up(&name, &wal_file, &source, input)).await;
                 if stored.is_ok() && source.server.is_some() {
-                    self.watch.archived(&name, source).await;
-                    let is_clear = self.stalls.lock().get(&name).is_some_and(String::is_empty);
-                    if !is_clear && !self.watch.is_overdue(&name).await {
-                        Box::pin(self.report_stall(name, String::new())).await;
+                    self.sources.watch.archived(&name, source).await;
+                    let is_clear =
+                        self.reports.lock().get(&name).is_some_and(|(last, _)| last.why.is_empty());
+                    if !is_clear && !self.sources.watch.is_overdue(&name).await {
+                        Box::pin(self.report(name, ArchiveReport::default())).await;
                     }
                 }
                 write_message(&mut to, stored).await
@@ -162,8 +183,13 @@ impl StreamServer {
                     point_id,
                     log_query,
                 };
-                let restored = Box::pin(self.restore(request, &mut to, file)).await;
-                write_message(&mut to, restored).await
+                tokio::select! {
+                    restored = Box::pin(self.restore(request, &mut to, file)) => {
+                        write_message(&mut to, restored).await
+                    }
+                    // The program has given up. In a long outage, such requests would use up the connections.
+                    closed = from.read_u8() => closed.map(drop),
+                }
             }
             Err(failure) => write_message(&mut to, Err::<(), _>(failure)).await,
         }

@@ -242,12 +242,11 @@ impl<'s> ProtectionEvaluator<'s> {
             flaws::failed_test(self.state, key, point, self.now_ms),
             flaws::mismatched(self.state, point, || subject.back_up()),
             flaws::incomplete(point, self.missing_disks(subject, point), accept),
-            super::wal::stopped(self.state, key),
             super::wal::without_agent(self.state, key, self.silent_hosts),
-            subject
-                .database
-                .as_ref()
-                .and_then(|it| super::wal::fault(it, &subject.back_up(), self.now_ms)),
+            super::wal::stopped(self.state, key),
+            subject.database.as_ref().and_then(|archive| {
+                super::wal::fault(archive, point, &subject.back_up(), self.now_ms)
+            }),
         ];
         all.into_iter().flatten().collect()
     }

@@ -1,9 +1,10 @@
 //! Judges the log of a database: whether it leads from the newest base backup to the present.
 
-use outrider_postgres::WalArchive;
+use outrider_postgres::{ArchiveFault, WalArchive};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
+use outrider_state::points::Point;
 
 use super::{Condition, Finding};
 use crate::alarm::AlarmCode;
@@ -28,8 +29,16 @@ pub(super) fn without_agent(state: &State, database: &VmKey, silent: &[String]) 
     })
 }
 
-pub(super) fn fault(archive: &WalArchive, back_up: &str, now_ms: u64) -> Option<Finding> {
-    let fault = archive.fault(now_ms)?;
+/// `newest` is the newest point of the database's stream. An agent stores any stream if it does not
+/// know the database's server.
+pub(super) fn fault(
+    archive: &WalArchive,
+    newest: &Point,
+    back_up: &str,
+    now_ms: u64,
+) -> Option<Finding> {
+    let unusable = newest.log_entry().is_none().then_some(ArchiveFault::UnusableBase);
+    let fault = archive.fault(now_ms).or(unusable)?;
     let next = format!("{}, then make a base backup: {back_up}", fault.remedy());
     let code = if fault.is_fork() { AlarmCode::WalFork } else { AlarmCode::WalGap };
     Some(Finding::new(Condition::Incomplete, fault.to_string(), next).alarm(code))

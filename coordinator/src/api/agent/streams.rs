@@ -149,13 +149,16 @@ impl Streams for AgentService {
         }
         self.prove().await?;
         let mut key = self.stream_key(&host, &name)?;
-        if !is_wal && stalled.is_some() && self.read(|it| !it.vms.contains_key(&key.wal_archive()))
-        {
+        if stalled.is_some() && self.read(|state| !state.vms.contains_key(&key.wal_archive())) {
             return Ok(Response::new(rpc::OpenStreamReply::default()));
         }
         let report = VmReport::of_stream(key.clone(), name.clone(), !has_command);
-        let leads = start_job && !self.read(|it| is_former_primary(it, &key, &host, &request));
-        self.list_stream(&host, report, leads).await?;
+
+        // A report that names a WAL file comes from an agent that sees a running primary.
+        let sees_primary = stalled.is_some() && is_wal;
+        let leads = (start_job || sees_primary)
+            && !self.read(|state| is_former_primary(state, &key, &host, &request));
+        self.list_stream(&host, report, start_job && leads).await?;
         if is_wal || stalled.is_some() {
             key = key.wal_archive();
             let mut report = VmReport::of_stream(key.clone(), name + WAL_SUFFIX, true);
@@ -166,7 +169,10 @@ impl Streams for AgentService {
             });
             let notes = stalled.or(known).unwrap_or_default();
             report.traits.notes = notes.chars().take(MAX_NOTE_CHARS).collect();
-            self.list_stream(&host, report, start_job).await?;
+
+            // Only the log's host reports on it, so the primary's agent takes it back from a replica's.
+            let takes_log = leads && self.read(|state| state.jobs.active(&key).is_none());
+            self.list_stream(&host, report, start_job || takes_log).await?;
         }
         let reply = self.read(|state| admit(state, &key, &request))?;
         if !reply.archived_point_id.is_empty() {

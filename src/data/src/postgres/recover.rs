@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use outrider_node::postgres::{DataFolder, RecoveryTarget, UnreadPart};
+use outrider_node::postgres::{DataFolder, RecoveryTarget, UnreadPart, packaged_programs};
 use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, RecoveryPlan};
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::PointId;
@@ -127,17 +127,27 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         exact_time(plan.to_ms)
     );
     if !args.dry_run {
+        let pg_ctl = pg_ctl_for(dir);
         let dir = quote(dir.display());
         println!("{dir} is prepared, with {wal_files} WAL files");
         match args.keep_archiving {
             true if needs_service => println!("start its service, then make a base backup"),
-            true => println!("start it with `pg_ctl -D {dir} start`, then make a base backup"),
+            true => println!("start it with `{pg_ctl} -D {dir} start`, then make a base backup"),
             false => {
-                println!("start it with `pg_ctl -D {dir} -o '-p 5433' start`; archiving is off");
+                println!("start it with `{pg_ctl} -D {dir} -o '-p 5433' start`; archiving is off");
             }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The packages of Debian and of the PostgreSQL project keep `pg_ctl` out of the search path.
+fn pg_ctl_for(folder: &Path) -> String {
+    let version = std::fs::read_to_string(folder.join("PG_VERSION")).unwrap_or_default();
+    let version: u32 = version.trim().parse().unwrap_or_default();
+    let packaged = packaged_programs(version).map(|programs| programs.join("pg_ctl"));
+    let found = packaged.into_iter().find(|program| program.is_file());
+    found.map_or("pg_ctl".to_owned(), |program| program.display().to_string())
 }
 
 /// Plans and fills the folder, with the next older base backup if one cannot be read.

@@ -1,6 +1,8 @@
 //! Answers requests for the log of a database: in a fabric, offline and from a copy alike.
 
-use outrider_postgres::{DatabaseStatus, FetchAnswer, LogQuery, RecoveryPlan, WalFile};
+use outrider_postgres::{
+    ArchiveFault, DatabaseStatus, FetchAnswer, LogQuery, RecoveryPlan, WalFile,
+};
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::shell::quote;
 use outrider_proto::status::status;
@@ -65,7 +67,7 @@ pub(super) fn answer(
             let mut plan = state.database(vm).plan_from(base, to_ms, timeline.as_deref());
             let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
             if let (Ok(plan), Some(log), None) = (&mut plan, log, to_ms) {
-                let why = format!("has later WAL that is not archived: {}", log.traits.notes);
+                let why = format!("may have later WAL that is not archived: {}", log.traits.notes);
                 plan.warning.get_or_insert(why);
             }
             serde_json::to_string(&plan)
@@ -92,8 +94,9 @@ fn describe(state: &State, vm: &VmKey, name: &str, now_ms: u64) -> DatabaseStatu
     let database = state.database(vm);
     let (system, timeline) = database.production().unwrap_or_default();
     let back_up = format!("`outrider backup run --vm {}`", quote(name));
-    let fault =
-        database.fault(now_ms).map(|it| format!("it {it}; {}, then run {back_up}", it.remedy()));
+    let unusable = state.latest(vm).filter(|point| point.log_entry().is_none());
+    let fault = database.fault(now_ms).or(unusable.map(|_| ArchiveFault::UnusableBase));
+    let fault = fault.map(|fault| format!("it {fault}; {}, then run {back_up}", fault.remedy()));
     let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
     let stalled = log.map(|log| format!("{}; see PostgreSQL's log", log.traits.notes));
     let mut problems = Vec::from_iter(fault.into_iter().chain(stalled));

@@ -1,0 +1,58 @@
+//! Tells from a data folder what its server is doing.
+
+use std::path::{Path, PathBuf};
+
+use super::source::head;
+
+/// The lines of `postmaster.pid`, counted from 0.
+const PID_LINE: usize = 0;
+const FOLDER_LINE: usize = 1;
+const STATUS_LINE: usize = 7;
+
+/// Empty if no server has started since the last shutdown.
+fn lock_file(folder: &Path) -> Vec<String> {
+    let file = folder.join("postmaster.pid");
+    let content = if file.is_file() { head(&file).unwrap_or_default() } else { Vec::new() };
+    String::from_utf8_lossy(&content).lines().map(str::to_owned).collect()
+}
+
+/// A crash leaves the file with the process id behind, which only Linux shows here.
+pub(super) fn is_running(folder: &Path) -> bool {
+    let lines = lock_file(folder);
+    let Some((pid, own_folder)) = lines.get(PID_LINE).zip(lines.get(FOLDER_LINE)) else {
+        return false;
+    };
+
+    let runs = |pid: u32| !cfg!(target_os = "linux") || Path::new(&format!("/proc/{pid}")).exists();
+    pid.parse().is_ok_and(runs)
+        && Path::new(own_folder).canonicalize().ok() == folder.canonicalize().ok()
+}
+
+pub(super) fn is_running_primary(folder: &Path) -> bool {
+    let is_in_recovery =
+        ["standby.signal", "recovery.signal"].iter().any(|name| folder.join(name).exists());
+    is_running(folder) && !is_in_recovery
+}
+
+/// Whether the server is shutting down. It then refuses connections, and waits for its archiver.
+#[must_use]
+pub fn is_stopping(folder: &Path) -> bool {
+    lock_file(folder).get(STATUS_LINE).is_some_and(|status| status.trim() == "stopping")
+}
+
+/// Whether a failure of its `restore_command` cannot end the server's recovery: a standby asks
+/// again. A promotion asks for a last history file after it has removed the signal files.
+#[must_use]
+pub fn is_standby(folder: &Path) -> bool {
+    let has_recovered = matches!(folder.join("recovery.signal").try_exists(), Ok(false));
+    folder.join("standby.signal").exists() || has_recovered && is_running(folder)
+}
+
+/// The folders in which packages put the programs of a major version.
+#[must_use]
+pub fn packaged_programs(version: u32) -> [PathBuf; 2] {
+    [
+        format!("/usr/lib/postgresql/{version}/bin").into(),
+        format!("/usr/pgsql-{version}/bin").into(),
+    ]
+}
