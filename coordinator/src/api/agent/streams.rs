@@ -7,7 +7,7 @@ use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::streams_server::{Streams, StreamsServer};
-use outrider_proto::source::{WAL_SUFFIX, check_stream_name, is_guest};
+use outrider_proto::source::{GUEST_PREFIX, WAL_SUFFIX, check_stream_name, guest_name, is_guest};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
@@ -61,6 +61,60 @@ impl AgentService {
         }
         Ok(())
     }
+
+    /// Lets a guest that has joined a guest cluster continue its database, with history and group.
+    async fn continue_database(
+        &self,
+        host: &str,
+        report: &VmReport,
+        request: &rpc::OpenStreamRequest,
+    ) -> Result<(), Status> {
+        let Some(from) = self.read(|state| former_database(state, host, request)) else {
+            return Ok(());
+        };
+        // The agent repeats a busy request, which covers the time until a stopped one has detached.
+        let guest = &from.realm;
+        if self.leader.live().attached.contains_key(guest) {
+            return Err(status(
+                &error_code::BUSY,
+                format!(
+                    "database {:?} belongs to {guest}, whose agent is still connected: stop that \
+                     agent, and {host} continues the database with its history and its group",
+                    request.name
+                ),
+            ));
+        }
+        // The parts of a batch fail one by one, which would leave two streams of one name.
+        if let Some(job) = self.read(|state| state.jobs.active(&from).map(|job| job.id)) {
+            return Err(crate::api::refused(&Refusal::Busy { vm: from, job }));
+        }
+
+        let vm = report.vm.clone();
+        tracing::info!(host, %vm, %from, "a guest cluster continues the database of its node");
+        let changes = vec![
+            Change::VmSeen(Box::new(report.clone())),
+            Change::VmPlaced { vm: vm.clone(), host: host.to_owned() },
+            Change::InheritVm { vm, from },
+        ];
+        self.propose(Change::Many(changes)).await.map(drop)
+    }
+}
+
+/// The database that this node of a guest cluster had before it joined. An operator gave the node
+/// the name of that guest, and the WAL file is of the same PostgreSQL cluster.
+fn former_database(state: &State, host: &str, request: &rpc::OpenStreamRequest) -> Option<VmKey> {
+    let guest = name_outside_cluster(host).filter(|_| state.tracks_workloads())?;
+    let system = LogEntry::from_json(&request.log)?.system()?;
+    let (key, _) =
+        state.listed().find(|(key, vm)| key.realm == guest && vm.name == request.name)?;
+    let (own_system, _) = state.database(key).production()?;
+    (own_system == system).then(|| key.clone())
+}
+
+/// The name that a node of a guest cluster would have as a guest on its own.
+fn name_outside_cluster(host: &str) -> Option<String> {
+    let (_, node) = host.strip_prefix(GUEST_PREFIX)?.split_once(':')?;
+    Some(guest_name(None, node))
 }
 
 /// Whether another node of the guest cluster makes the base backups, and production has left the
@@ -121,13 +175,19 @@ fn check_new(state: &State, host: &str, name: &str) -> Result<(), Status> {
             "host {host} has {MAX_STREAMS_PER_HOST} streams: use the same name for each backup of a source, and remove others with `outrider vm forget`"
         )));
     }
-    if state.vms.values().any(|vm| vm.name == name) {
-        return Err(Status::failed_precondition(format!(
-            "a VM or another host's stream is called {name:?}: choose another name, or remove that \
-             one with `outrider vm forget`; replicas share a name as nodes of one guest cluster"
-        )));
-    }
-    Ok(())
+    let Some((key, _)) = state.vms.iter().find(|(_, vm)| vm.name == name) else { return Ok(()) };
+
+    let remedy = if is_guest(&key.realm) && state.log_key(key).is_some() {
+        "if this is its server, stop the former agent, and join under that agent's name, with \
+         `--replace` or with `--cluster`, which keeps history and group; otherwise choose another \
+         name"
+    } else {
+        "choose another name, or remove that one with `outrider vm forget`"
+    };
+    Err(Status::failed_precondition(format!(
+        "a VM or another host's stream is called {name:?}: {remedy}; replicas share a name as \
+         nodes of one guest cluster"
+    )))
 }
 
 #[tonic::async_trait]
@@ -153,6 +213,7 @@ impl Streams for AgentService {
             return Ok(Response::new(rpc::OpenStreamReply::default()));
         }
         let report = VmReport::of_stream(key.clone(), name.clone(), !has_command);
+        self.continue_database(&host, &report, &request).await?;
 
         // A report that names a WAL file comes from an agent that sees a running primary.
         let sees_primary = stalled.is_some() && is_wal;
