@@ -26,7 +26,7 @@ fn main() -> ExitCode {
                 && line.get(1..3).is_some_and(|words| words == ["postgres", "fetch"]) =>
         {
             let _ = error.print();
-            return outrider_cli_data::postgres::STOP_RECOVERY.into();
+            return outrider_cli_data::postgres::fetch_failure();
         }
         Err(error) => error.exit(),
     };

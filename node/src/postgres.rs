@@ -5,6 +5,7 @@
 //! | `source` | describes a file that a server archives |
 //! | `server` | tells from its data folder what a server is doing |
 //! | `watch` | notices that no running primary archives |
+//! | `wait_budget` | bounds how long a server waits for the fabric |
 //! | `folder` | prepares a data folder for a recovery |
 //! | `test_restore` | lets PostgreSQL recover such a folder |
 
@@ -12,9 +13,11 @@ mod folder;
 mod server;
 mod source;
 pub(crate) mod test_restore;
+mod wait_budget;
 pub(crate) mod watch;
 
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPart};
 pub use server::{is_standby, is_stopping, packaged_programs};
 pub(crate) use source::ScannedFile;
 pub use source::{WalSource, base_label, insists_on_target};
+pub use wait_budget::{WaitBudget, WaitExceeded};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_node::postgres::WalSource;
+use outrider_node::postgres::{WaitBudget, WalSource, is_standby, is_stopping};
 use outrider_node::stream::DEFAULT_SOCKET;
 use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, WalFile};
 use outrider_reader::CopyScope;
@@ -20,7 +20,14 @@ use super::restore::stream::{StreamSource, ThroughAgent};
 use super::without_coordinators::OfflineAccess;
 
 /// PostgreSQL stops its recovery after a code above 125. It takes any other failure for the end of the log.
-pub const STOP_RECOVERY: u8 = 255;
+const STOP_RECOVERY: u8 = 255;
+
+/// The exit code of a failed `restore_command`, which runs in its server's data folder. A recovery must
+/// not end early, and a replica must not stop.
+#[must_use]
+pub fn fetch_failure() -> ExitCode {
+    if is_standby(Path::new(".")) { ExitCode::FAILURE } else { STOP_RECOVERY.into() }
+}
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -37,7 +44,7 @@ pub(super) enum Command {
         #[command(flatten)]
         stream: LocalStream,
     },
-    /// The restore_command: write a WAL file. Exits with 1 at the end of the log, and with 255 after any error, or at a gap that PostgreSQL would take for the end
+    /// The restore_command: write a WAL file. Exits with 1 at the end of the log, and with 255 after any error, or at a gap that PostgreSQL would take for the end. On a replica, it exits with 1 instead
     Fetch(Box<fetch::Fetch>),
 }
 
@@ -87,8 +94,16 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 async fn archive(path: &Path, stream: &LocalStream, json: bool) -> CommandResult {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.parse::<WalFile>()?;
-    let (source, file) = (WalSource::read(path, &name)?, std::fs::File::open(path)?);
-    let stored = stream.at_agent().archive(&name, source, file).await?;
+    let archiving = async {
+        let source = WalSource::read(path, &name)?;
+        let stored = stream.at_agent().archive(&name, source, std::fs::File::open(path)?).await?;
+        Ok::<_, CommandError>(stored)
+    };
+
+    // A file that is not archived stays in `pg_wal`, and the server offers it again after its start.
+    let absolute_path = std::path::absolute(path)?;
+    let folder = absolute_path.ancestors().nth(2).unwrap_or(&absolute_path);
+    let stored = WaitBudget::of(folder).limit(|| is_stopping(folder), Box::pin(archiving)).await?;
     if json {
         output::result(true, &stored);
     }

@@ -1,12 +1,12 @@
 //! `outrider postgres fetch`
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
 use std::task::{Context, Poll};
 
-use outrider_node::postgres::{base_label, insists_on_target};
+use outrider_node::postgres::{WaitBudget, base_label, insists_on_target, is_standby};
 use outrider_postgres::{LogPart, LogQuery, WalFile};
 use outrider_proto::error_code::WAL_GAP;
 use outrider_proto::rpc::ReadAccessRequest;
@@ -15,7 +15,7 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 use tokio::io::AsyncWrite;
 
-use super::{Database, STOP_RECOVERY};
+use super::{Database, fetch_failure};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Fetch {
@@ -38,13 +38,13 @@ pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
         // PostgreSQL reads ahead, and so also asks for a file behind its target.
         let is_harmless = error.code() == Some(WAL_GAP.code) && insists_on_target();
         error.during(format!("cannot fetch {file} of stream {name:?}")).print(json);
-        if is_harmless { ExitCode::FAILURE } else { STOP_RECOVERY.into() }
+        if is_harmless { ExitCode::FAILURE } else { fetch_failure() }
     })
 }
 
 async fn fetch(args: &Fetch, json: bool) -> CommandResult {
     args.file.parse::<WalFile>()?;
-    let read = read(args, std::fs::File::create_new(&args.path)?).await;
+    let read = read_in_time(args, std::fs::File::create_new(&args.path)?).await;
     let is_found = matches!(read, Ok(Some(_)));
     if !is_found {
         std::fs::remove_file(&args.path)?;
@@ -56,6 +56,24 @@ async fn fetch(args: &Fetch, json: bool) -> CommandResult {
         eprintln!("{} is beyond the archived log", args.file);
     }
     Ok(if is_found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A replica does not stream while it waits for this command. A recovery has no other source, and the
+/// listing of a copy shows no progress, so these two have no limit.
+async fn read_in_time(args: &Fetch, file: std::fs::File) -> Result<Option<String>, CommandError> {
+    let folder = Path::new(".");
+    let reading = Box::pin(read(args, file));
+    if !is_standby(folder) || args.database.offline.is_requested() {
+        return reading.await;
+    }
+
+    let modified = || args.path.metadata().and_then(|file| file.modified()).ok();
+    let mut last_modified = modified();
+    let is_unchanged = || {
+        let previous = std::mem::replace(&mut last_modified, modified());
+        previous == last_modified
+    };
+    WaitBudget::of(folder).limit(is_unchanged, reading).await
 }
 
 async fn read(args: &Fetch, file: std::fs::File) -> Result<Option<String>, CommandError> {
