@@ -1,7 +1,10 @@
 //! A real PostgreSQL is recovered to a named moment, and its rows are counted.
+//! `OUTRIDER_POSTGRES` names the folder with the programs of another version than Debian's.
 
 mod mishaps;
+mod protection;
 mod random;
+mod replicas;
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -43,8 +46,9 @@ impl Database {
     /// With a base backup that has 100 transactions.
     async fn start() -> Option<Self> {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let Some(programs) =
-            versions.map(|it| it.path().join("bin")).find(|it| it.join("pgbench").exists())
+        let mut packaged = versions.map(|version| version.path().join("bin"));
+        let named = std::env::var_os("OUTRIDER_POSTGRES").map(PathBuf::from);
+        let Some(programs) = named.or_else(|| packaged.find(|bin| bin.join("pgbench").exists()))
         else {
             outrider_prerequisites::missing("PostgreSQL");
             return None;
@@ -122,7 +126,7 @@ async fn the_guide_leads_to_a_scheduled_test_restore_and_to_a_recovery() {
     let site = &database.site;
     let moment = database.sh("echo 'archive_timeout = 5min' >>live/postgresql.conf
         pg_ctl -s -D live reload; work; sql 'select now()'; work");
-    let reader = Reader(vec![("/srv/recovered", "back".into()), ("2026-12-24T17:55", moment)]);
+    let reader = Reader(vec![("~/recovered", "back".into()), ("2026-12-24T17:55", moment)]);
     let [set_up, recover] =
         ["Set up", "Recover"].map(|it| reader.commands("guides/postgresql.md", it));
     site.sh(&format!("{FUNCTIONS}\noutrider group remove databases --keep-points\n{set_up}"));

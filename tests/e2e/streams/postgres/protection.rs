@@ -1,0 +1,90 @@
+//! When a database counts as protected.
+
+use outrider_tests::command::done;
+use outrider_tests::wait::{DEADLINE, within};
+
+use super::{Database, join};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_takes_over_without_archiving_raises_an_alarm() {
+    let Some(database) = Database::start().await else { return };
+    database.sh("work; prepare copy --to latest; pg_ctl -s -D live stop; open copy");
+
+    // The agent allows a minute for a restart.
+    within(2 * DEADLINE, "the primary is missed", async || {
+        let alarms = database.site.sh("outrider alarm list");
+        alarms.contains("wal-stopped").then_some(()).ok_or(alarms)
+    })
+    .await;
+    let status = database.site.sh("outrider postgres status --name main");
+    assert!(status.contains("no agent sees a running primary"), "{status}");
+
+    database.sh("stop copy; start live");
+    database.archive_has_no_gap().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_no_recovery_can_use_fails_only_in_the_stream_of_a_database() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    database.sh("pg_basebackup -D - -Ft -X fetch -c fast -z >base.gz; pg_dump -s >dump.sql");
+
+    site.fails("outrider backup stream --name main <base.gz", "it is compressed");
+    site.fails("outrider backup stream --name main <dump.sql", "not a tar of `pg_basebackup`");
+    assert_eq!(site.fabric.operator.points("main").await.len(), 1);
+    site.sh("outrider backup stream --name other <base.gz");
+
+    // Without the data folder, the agent does not know that the stream is a database.
+    database.sh("archived; stop live; mv live moved");
+    site.sh("outrider backup stream --name main <base.gz");
+    assert!(site.fabric.alarm("wal-gap").await.what.contains("not a full, uncompressed tar"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wal_of_an_unknown_version_comes_back_but_extends_no_window() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    let windows =
+        || done(&site.fabric, &["postgres", "status", "--name", "main"])["windows"].clone();
+    let before = windows();
+
+    let file = database.sh(r#"touch skip; pgbench -n -t 1 >&2
+        file=$(sql 'select pg_walfile_name(pg_switch_wal())'); archived; cp live/pg_wal/$file .
+        printf '\377' | dd of=$file conv=notrunc status=none; echo $file"#);
+    site.sh(&format!(
+        "outrider postgres archive --name main {file}
+        outrider postgres fetch --name main {file} fetched; cmp {file} fetched"
+    ));
+
+    assert!(site.fabric.alarm("wal-gap").await.what.contains("unknown PostgreSQL version"));
+    assert_eq!(windows(), before);
+    site.fails("outrider postgres recover --name main --to latest none", "recover by hand");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_joins_a_guest_cluster_keeps_its_history_and_its_group() {
+    let Some(mut database) = Database::start().await else { return };
+    let moment = database.sh("work; sql 'select now()'; work");
+    database.site.agent.stop().await;
+
+    // Another server needs the same name to continue the database.
+    let site = &database.site;
+    database.sh("mkdir other");
+    let _other = join(&site.fabric, (Some("pg"), "db2"), &site.path("other"), "").await;
+    let segment = "$(ls live/pg_wal/0* | grep -v backup | head -n 1)";
+    site.fails(
+        &format!("outrider postgres archive --name main --agent other/socket {segment}"),
+        "join under that agent's name",
+    );
+
+    let _node = join(&site.fabric, (Some("pg"), "db1"), site.home.path(), &database.streams).await;
+    database.sh("work");
+    site.fabric.operator.placed_on("main", "guest:pg:db1").await;
+    database.archive_has_no_gap().await;
+    database.base_backup().await;
+    site.sh("outrider verify restore --vm main --to $PWD");
+
+    database.sh("mkdir back; stop live");
+    site.sh(&format!("outrider postgres recover --name main --to '{moment}' back"));
+    assert_eq!(database.sh("open back; count"), "200|t");
+}

@@ -1,0 +1,85 @@
+//! A database with a streaming replica.
+
+use outrider_proto::rpc::BackupKind;
+
+use super::{Database, join};
+
+const CATCH_UP: &str = "await 'select replay_lsn = pg_current_wal_lsn() from pg_stat_replication'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_base_backup_of_a_replica_recovers_a_database_from_before_its_drop() {
+    let Some(database) = Database::start().await else { return };
+    // Base backups are read from the default port.
+    database.sh(&format!(
+        "pg_ctl -s -D live stop; export PGPORT=5433; start live
+        createdb shop; PGDATABASE=shop sql 'create table orders as select 1'
+        pg_basebackup -D next -R -c fast -N; PGPORT=5432 start next; work; {CATCH_UP}
+        PGPORT=5432 sql checkpoint"
+    ));
+    database.base_backup().await;
+    let base = database.site.fabric.operator.points("main").await.remove(1).point_id;
+
+    // No commit lies between the end of the base backup and the first moment.
+    let moments = database.sh("export PGPORT=5433; sql 'select now()'
+        PGDATABASE=shop sql 'insert into orders values (2)' >&2; sql 'select now()'
+        dropdb shop; work; stop next; stop live");
+    let count_orders = |moment| {
+        database.sh(&format!(
+            "prepare back --to '{moment}' --point {base}; open back
+            PGDATABASE=shop sql 'select count(*) from orders'; stop back; rm -r back"
+        ))
+    };
+    assert_eq!(Vec::from_iter(moments.lines().map(count_orders)), ["1", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_stops_a_recovery_but_no_restart_replica_or_promotion() {
+    let Some(mut database) = Database::start().await else { return };
+    database.sh(&format!(
+        "unpack second; pg_basebackup -D next -R -c fast -N; PGPORT=5433 start next; {CATCH_UP}"
+    ));
+    // Without a write, the shutdown would have no file to archive.
+    let restart = format!("pgbench -n -t 1; pg_ctl -s -D live -l live.log restart; {CATCH_UP}");
+
+    database.site.agent.pause();
+    database.sh(&restart);
+    database.sh("grep 'no progress' live.log; grep 'no progress' next.log");
+    database.site.agent.resume();
+    database.sh("work");
+    database.archive_has_no_gap().await;
+
+    database.site.agent.kill();
+    database.sh(&restart);
+    let promote = "stop live; pg_ctl -s -D next promote; PGPORT=5433 count";
+    assert_eq!(database.sh(promote), "202|t");
+    let log = database.sh("! timeout 300 postgres -D second -c archive_mode=off 2>&1");
+    assert!(log.contains("FATAL:  could not restore"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_of_the_primary_reports_on_a_log_that_a_replica_has_archived_last() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    let streams = database.streams.replace("main", "shared").replace("HOME", "HOME/..");
+    let mut agents = Vec::new();
+    for node in ["a", "b"] {
+        database.sh(&format!("mkdir {node}"));
+        agents.push(join(&site.fabric, (Some("pg"), node), &site.path(node), &streams).await);
+        site.fabric.operator.placed_on("shared", "guest:pg:a").await;
+    }
+    database.sh("pg_ctl -s -D live stop
+        sed -i 's/name main/name shared/; /^restore_c/d' live/postgresql.conf
+        OUTRIDER_AGENT=$PWD/a/socket start live; work");
+    site.fabric.operator.backed_up("shared", BackupKind::Incremental).await;
+    database.sh(&format!(
+        "pg_basebackup -D next -R -c fast -N; echo 'archive_mode = always' >>next/postgresql.conf
+        OUTRIDER_AGENT=$PWD/b/socket PGPORT=5433 start next; {CATCH_UP}"
+    ));
+
+    agents[1].pause();
+    database.sh(&format!("work; {CATCH_UP}"));
+    agents[1].resume();
+    site.fabric.operator.placed_on("shared", "guest:pg:b").await;
+    database.sh("PGPORT=5433 archived");
+    site.fabric.operator.placed_on("shared.wal", "guest:pg:a").await;
+}
