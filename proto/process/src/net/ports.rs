@@ -10,9 +10,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
 use crate::io::fs::{self, FsError};
+
+/// Connections that may wait to be accepted.
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// Why a process cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +81,47 @@ impl BindError {
 /// # Errors
 /// [`BindError`]. A retry can only succeed after the operator has acted.
 pub async fn bind_tcp(address: SocketAddr, setting: &str) -> Result<TcpListener, BindError> {
-    TcpListener::bind(address).await.map_err(|e| BindError::from_io(address, setting, e))
+    let bound = if is_dual_stack(address) {
+        dual_stack_listener(address)
+    } else {
+        TcpListener::bind(address).await
+    };
+    bound.map_err(|e| BindError::from_io(address, setting, e))
+}
+
+fn dual_stack_listener(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = dual_stack_socket(Type::STREAM)?;
+    // A restart need not wait for old connections. On Windows, the option would share the port.
+    socket.set_reuse_address(cfg!(unix))?;
+    socket.bind(&address.into())?;
+    socket.listen(LISTEN_BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Binds a UDP socket. On `[::]` it carries IPv4, too.
+///
+/// # Errors
+/// The operating system's error.
+pub fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
+    if !is_dual_stack(address) {
+        return UdpSocket::bind(address);
+    }
+
+    let socket = dual_stack_socket(Type::DGRAM)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+fn is_dual_stack(address: SocketAddr) -> bool {
+    address.is_ipv6() && address.ip().is_unspecified()
+}
+
+/// By default, Windows restricts an IPv6 socket to IPv6. So does Linux with `bindv6only`.
+fn dual_stack_socket(kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, kind, None)?;
+    socket.set_only_v6(false)?;
+    Ok(socket)
 }
 
 /// Binds a UDP socket for QUIC, non-blocking.
@@ -85,7 +129,7 @@ pub async fn bind_tcp(address: SocketAddr, setting: &str) -> Result<TcpListener,
 /// # Errors
 /// As [`bind_tcp`].
 pub fn bind_udp(address: SocketAddr, setting: &str) -> Result<UdpSocket, BindError> {
-    let bound = UdpSocket::bind(address).and_then(|socket| {
+    let bound = udp_socket(address).and_then(|socket| {
         socket.set_nonblocking(true)?;
         Ok(socket)
     });
@@ -184,6 +228,18 @@ impl Ready {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn sockets_on_the_ipv6_wildcard_carry_ipv4_too() {
+        let wildcard: SocketAddr = "[::]:0".parse().expect("an address");
+
+        let listener = bind_tcp(wildcard, "[listen] api").await.expect("any free port");
+        let port = listener.local_addr().expect("bound").port();
+        tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("connected");
+
+        let socket = bind_udp(wildcard, "[listen] chunks").expect("any free port");
+        assert!(!socket2::SockRef::from(&socket).only_v6().expect("an option"));
+    }
 
     #[tokio::test]
     async fn a_taken_port_is_a_sentence_with_a_remedy() {

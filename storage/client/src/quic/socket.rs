@@ -4,11 +4,12 @@
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use outrider_process::net::ports::udp_socket;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, ServerConfig, TokioRuntime, UdpPoller};
 
@@ -78,7 +79,7 @@ pub fn enlarge_buffers(socket: &UdpSocket) {
 }
 
 fn any_v6() -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind("[::]:0")?;
+    let socket = udp_socket((Ipv6Addr::UNSPECIFIED, 0).into())?;
     // On some systems, IPv6 sockets do not support IPv4, so that some nodes would be unreachable.
     let probe = UdpSocket::bind("127.0.0.1:0")?;
     let port = probe.local_addr()?.port();
