@@ -10,6 +10,9 @@ use std::process::Command;
 const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 /// Tests start the program thousands of times, and relocating an unoptimised build is slow.
 const FIXED_ADDRESSES: &str = "-no-pie";
+/// The main thread's stack on Windows, as large as on Linux. MSVC's default is 1 MiB, and parsing
+/// the command line alone takes half of that.
+const WINDOWS_STACK_BYTES: u32 = 8 << 20;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -26,6 +29,12 @@ fn main() {
     let option = if release { FOLD_IDENTICAL_CODE } else { FIXED_ADDRESSES };
     if (release || is_glibc) && links_with(option) == Some(true) {
         println!("cargo::rustc-link-arg-bins={option}");
+    }
+
+    if variable("CARGO_CFG_TARGET_OS").as_deref() == Some("windows") {
+        let is_msvc = variable("CARGO_CFG_TARGET_ENV").as_deref() == Some("msvc");
+        let stack_option = if is_msvc { "/STACK:" } else { "-Wl,--stack," };
+        println!("cargo::rustc-link-arg-bins={stack_option}{WINDOWS_STACK_BYTES}");
     }
 }
 
