@@ -308,16 +308,22 @@ fn settings_of(group: &Object, preferred_owners: Vec<String>) -> ClusterGroup {
 }
 
 fn properties_of(settings: &ClusterGroup) -> Vec<(&'static str, Value)> {
-    vec![
+    let mut properties = vec![
         ("Priority", settings.priority.into()),
         ("FailoverThreshold", settings.failover_threshold.into()),
         ("FailoverPeriod", settings.failover_period.into()),
         ("AutoFailbackType", settings.auto_failback.into()),
         ("FailbackWindowStart", settings.failback_start.unwrap_or(NO_HOUR).into()),
         ("FailbackWindowEnd", settings.failback_end.unwrap_or(NO_HOUR).into()),
-        ("PersistentState", settings.persistent.into()),
         ("AntiAffinityClassNames", settings.anti_affinity.clone().into()),
-    ]
+    ];
+
+    // A group with this property starts when the cluster forms, and the cluster sets it when the VM
+    // is started. If it were set here, a copy that was left off could start beside its original.
+    if !settings.persistent {
+        properties.push(("PersistentState", false.into()));
+    }
+    properties
 }
 
 fn described(settings: &ClusterGroup) -> String {
@@ -334,6 +340,13 @@ fn described(settings: &ClusterGroup) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_group_is_told_to_start_with_the_cluster() {
+        let of_running_vm = Object::new(GROUP, "g").with("PersistentState", true);
+        let properties = properties_of(&settings_of(&of_running_vm, Vec::new()));
+        assert!(properties.iter().all(|(name, _)| *name != "PersistentState"), "{properties:?}");
+    }
 
     #[test]
     fn settings_of_a_group_survive_being_read_and_set_again() {
