@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use outrider_format::segment::SegmentKind;
-use outrider_lab::{GateSpec, HoldSpec, MigrationKind, WaitFor, When};
+use outrider_lab::{Fault, FaultKind, GateSpec, HoldSpec, MigrationKind, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
@@ -102,6 +102,7 @@ async fn a_stale_agent_that_wakes_up_neither_commits_nor_calls_the_hypervisor() 
     fabric.vm(vm, "alpha", 48 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;
     fabric.write(vm, 12 * MIB, 3).await;
+    fabric.lab.set_fault(Fault::new(FaultKind::ReadersBlockMerges)).await.expect("in force");
 
     // Beyond the random sample of up to 4 MiB. Before that the job has no journal, so the new host
     // would need another checkpoint, and wait for the merge that the suspended agent blocks.

@@ -143,6 +143,11 @@ impl LabControl {
         self.ask(Command::DeleteVm { vm: vm.into() }).await
     }
 
+    /// Removes a VM as the loss of its volume does: its cluster role remains, and has failed.
+    pub async fn lose_vm(&self, vm: &str) -> Result<(), ControlError> {
+        self.ask(Command::LoseVm { vm: vm.into() }).await
+    }
+
     /// Sets whether the guest's VSS integration answers.
     pub async fn set_vss(&self, vm: &str, ok: bool) -> Result<(), ControlError> {
         self.ask(Command::SetVss { vm: vm.into(), ok }).await
@@ -219,7 +224,7 @@ impl LabControl {
         self.ask(Command::Migrate { vm: vm.into(), target: target.into(), kind }).await
     }
 
-    /// Moves a VM's disks to another CSV; their change tracking is reset.
+    /// Moves a VM's disks and checkpoints to another CSV; their change tracking is reset.
     pub async fn migrate_storage(&self, vm: &str, csv: &str) -> Result<(), ControlError> {
         self.ask(Command::MigrateStorage { vm: vm.into(), csv: csv.into() }).await
     }

@@ -74,6 +74,7 @@ impl Cluster {
             csvs: config.csvs.clone(),
             vms: Default::default(),
             planned: Default::default(),
+            roles_without_vm: Default::default(),
             jobs: Default::default(),
             checkpoint_on_migration: config.checkpoint_on_migration,
             faults: Vec::new(),

@@ -103,6 +103,15 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
             .await
             .and_then(json)
         }
+        Command::LoseVm { vm } => {
+            let id = id_of(&vm)?;
+            on_disks(cluster, move |c| {
+                host::power(c, id, Power::Off)?;
+                import::lose(c, id)
+            })
+            .await
+            .and_then(json)
+        }
         Command::SaveVm { vm } => power(cluster, id_of(&vm)?, Power::Saved).await,
         Command::SetUpVm { vm, setup } => {
             let id = id_of(&vm)?;

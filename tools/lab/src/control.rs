@@ -244,6 +244,7 @@ pub(crate) enum Command {
     StopVm { vm: String },
     PauseVm { vm: String },
     DeleteVm { vm: String },
+    LoseVm { vm: String },
     SaveVm { vm: String },
     SetUpVm { vm: String, setup: VmSetup },
     SetUpHost { host: String, setup: HostSetup },

@@ -29,6 +29,8 @@ pub(crate) struct State {
     pub(crate) vms: BTreeMap<Uuid, Vm>,
     /// Planned VMs of imports. Planned VMs of migrations are derived from the VM that moves.
     pub(crate) planned: BTreeMap<Uuid, Vm>,
+    /// VMs that no longer exist, and whose failed roles remain in the cluster.
+    pub(crate) roles_without_vm: BTreeMap<Uuid, Vm>,
     pub(crate) jobs: BTreeMap<Uuid, Job>,
     pub(crate) checkpoint_on_migration: CheckpointOnMigration,
     pub(crate) faults: Vec<ActiveFault>,
@@ -372,6 +374,11 @@ impl State {
             }
             (None, _) => Err(LabError::unknown("VM", name)),
         }
+    }
+
+    /// The VMs that have a cluster role, including those of which only the role is left.
+    pub(crate) fn roles(&self) -> impl Iterator<Item = &Vm> {
+        self.vms.values().chain(self.roles_without_vm.values()).filter(|vm| vm.owner.is_some())
     }
 
     pub(crate) fn vm(&self, id: Uuid) -> Result<&Vm, LabError> {

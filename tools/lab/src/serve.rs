@@ -298,6 +298,18 @@ impl Session {
         schema::check_request(host, &ask)?;
         if let Ask::Query { wql: read, .. } | Ask::Associators { assoc_class: read, .. } = &ask {
             methods::wait_if_held(cluster, read, None, host, &self.gone).await?;
+            let failure = |kind: &FaultKind| match kind {
+                FaultKind::QueryFails { containing, code } if read.contains(containing) => {
+                    Some(*code)
+                }
+                _ => None,
+            };
+            // Every change of the state wakes all waiters, so an ordinary query makes none.
+            if cluster.read(|s| s.has_fault(None, Some(host), |kind| failure(kind).is_some()))
+                && let Some(code) = cluster.change(|s| s.trigger_fault(None, Some(host), failure))
+            {
+                return Err(Refusal::Paused { what: read.clone(), code });
+            }
         }
         match ask {
             Ask::Query { namespace, wql } => {

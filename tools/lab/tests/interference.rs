@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use outrider_lab::{
-    CheckpointOnMigration, GateSpec, GuestWrite, HoldSpec, MigrationKind, WaitFor, When,
+    CheckpointOnMigration, Fault, FaultKind, GateSpec, GuestWrite, HoldSpec, MigrationKind,
+    WaitFor, When,
 };
 use outrider_wmi::files::{HostFile, HostFiles};
 use outrider_wmi::lab::LabFiles;
@@ -72,6 +73,7 @@ async fn a_gate_blocks_at_the_exact_byte_and_counts_every_host() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_merge_waits_for_open_readers() {
     let lab = Lab::start(CheckpointOnMigration::Travels).await;
+    lab.control.set_fault(Fault::new(FaultKind::ReadersBlockMerges)).await.expect("set");
     let vm = lab.vm("vm", 16 * MIB).await;
     let agent = lab.agent("alpha").await;
     let made = agent.checkpoint(&vm).await;
@@ -163,6 +165,7 @@ async fn a_crashed_host_answers_nobody_and_its_readers_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_hosts_reader_continues_after_a_migration_and_holds_up_the_new_hosts_merge() {
     let lab = Lab::start(CheckpointOnMigration::Travels).await;
+    lab.control.set_fault(Fault::new(FaultKind::ReadersBlockMerges)).await.expect("set");
     let vm = lab.vm("vm", 16 * MIB).await;
     let alpha = lab.agent("alpha").await;
     let made = alpha.checkpoint(&vm).await;

@@ -87,6 +87,18 @@ pub enum FaultKind {
     },
     /// Background merges do not progress.
     StuckMerge,
+    /// A background merge fails (event 19100): the VM is idle, and stays on its child files. The
+    /// merge is repeated when the VM is off and this fault has ended.
+    MergeFails,
+    /// A merge waits for agents that have its files open, as if they shared no write access.
+    ReadersBlockMerges,
+    /// Queries of the hypervisor fail.
+    QueryFails {
+        /// A part of their text, or the class of an association.
+        containing: String,
+        /// The Windows error or HRESULT.
+        code: u32,
+    },
     /// A CSV reports only this much free space.
     LowSpace {
         /// Name of the CSV.

@@ -339,6 +339,13 @@ pub(crate) fn realize(cluster: &Cluster, id: Uuid) -> Result<(), JobError> {
         // Hyper-V writes the definition to the configured folder. It removes the imported one only
         // if that is in the same folder.
         write_vm_files(&vm)?;
+        // A role that was left finds its VM again, but only on its own host.
+        if s.roles_without_vm.get(&id).is_some_and(|role| role.host == vm.host)
+            && let Some(role) = s.roles_without_vm.remove(&id)
+        {
+            vm.owner = role.owner;
+            vm.group = role.group;
+        }
         let (host, target) = (vm.host.clone(), classes::computer_system(&vm));
         s.vms.insert(id, vm);
         s.notify(Some(&host), CREATED, target, None);
@@ -353,16 +360,33 @@ pub(crate) fn destroy(cluster: &Cluster, id: Uuid) -> Result<(), LabError> {
             s.notify(Some(&vm.host), DELETED, classes::planned_system(&vm, &vm.host), None);
             return Ok(());
         }
-        let vm = s.vm(id)?;
-        if vm.power.holds_disks() {
-            return Err(LabError::refused(&vm.name, 32775, "the VM is running"));
+        unregister(s, id).map(drop)
+    })
+}
+
+/// Removes a VM that is off, and leaves its role in the cluster. Blocks.
+pub(crate) fn lose(cluster: &Cluster, id: Uuid) -> Result<(), LabError> {
+    cluster.change(|s| {
+        let vm = unregister(s, id)?;
+        if vm.owner.is_some() {
+            s.roles_without_vm.insert(id, vm);
+            s.announce_group(id, None);
         }
-        let Some(vm) = s.vms.remove(&id) else { return Ok(()) };
-        if let Some(steady) = &vm.steady {
-            steady.stop.cancel();
-        }
-        remove_vm_files(&vm);
-        s.notify(Some(&vm.host), DELETED, classes::computer_system(&vm), None);
         Ok(())
     })
+}
+
+fn unregister(s: &mut State, id: Uuid) -> Result<Vm, LabError> {
+    let vm = s.vm(id)?;
+    if vm.power.holds_disks() {
+        return Err(LabError::refused(&vm.name, 32775, "the VM is running"));
+    }
+
+    let vm = s.vms.remove(&id).ok_or_else(|| LabError::unknown("VM", id))?;
+    if let Some(steady) = &vm.steady {
+        steady.stop.cancel();
+    }
+    remove_vm_files(&vm);
+    s.notify(Some(&vm.host), DELETED, classes::computer_system(&vm), None);
+    Ok(vm)
 }

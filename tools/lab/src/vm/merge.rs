@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
 use crate::error::LabError;
-use crate::model::{Merge, State, Vm};
+use crate::model::{Merge, Power, State, Vm};
 use crate::vm::disks::VmIo;
 
 /// Delay in milliseconds before a failed merge is retried.
@@ -23,12 +23,16 @@ pub(crate) enum Obstacle {
 }
 
 impl State {
-    /// What prevents a merge: a fault, or agents that still have one of its files open.
+    /// What prevents a merge. Agents share write access to the files that they read, so without a
+    /// fault a merge writes under them.
     pub(crate) fn merge_obstacle(&self, vm: &Vm, merge: &Merge) -> Option<Obstacle> {
         if vm.merges_paused
             || self.has_fault(Some(vm.id), Some(&vm.host), |k| *k == FaultKind::StuckMerge)
         {
             return Some(Obstacle::Stuck);
+        }
+        if !self.has_fault(Some(vm.id), None, |kind| *kind == FaultKind::ReadersBlockMerges) {
+            return None;
         }
         merge.frozen.iter().find_map(|(disk, frozen)| {
             let children = vm.children_of(*disk, frozen);
@@ -42,6 +46,17 @@ impl State {
                 })
             })
         })
+    }
+
+    /// Takes the VM's first merge out of its queue, if a fault makes it fail.
+    fn fail_merge(&mut self, vm_id: Uuid) -> Option<Merge> {
+        let fails = |kind: &FaultKind| (*kind == FaultKind::MergeFails).then_some(());
+        self.trigger_fault(Some(vm_id), None, fails)?;
+
+        let merges = &mut self.vms.get_mut(&vm_id)?.merges;
+        let failed = (!merges.is_empty()).then(|| merges.remove(0));
+        self.announce_vm(vm_id);
+        failed
     }
 }
 
@@ -70,6 +85,11 @@ async fn run(cluster: &Arc<Cluster>, vm_id: Uuid, merge: u64) {
         if !goes_on {
             return;
         }
+        if let Some(failed) = cluster.change(|s| s.fail_merge(vm_id)) {
+            queue_when_off(cluster, vm_id, failed).await;
+            continue;
+        }
+
         let inner = cluster.clone();
         let done = cluster.blocking(move || merge_now(&inner, vm_id, merge)).await;
         match done {
@@ -87,6 +107,22 @@ async fn run(cluster: &Arc<Cluster>, vm_id: Uuid, merge: u64) {
             }
         }
     }
+}
+
+/// Queues a failed merge again when its VM is off.
+async fn queue_when_off(cluster: &Cluster, vm_id: Uuid, failed: Merge) {
+    let may_repeat = |s: &mut State| {
+        let is_off = s.vms.get(&vm_id).is_none_or(|vm| vm.power == Power::Off);
+        let fails = s.has_fault(Some(vm_id), None, |kind| *kind == FaultKind::MergeFails);
+        (is_off && !fails).then_some(())
+    };
+    cluster.until(may_repeat).await;
+
+    cluster.change(|s| {
+        if let Some(vm) = s.vms.get_mut(&vm_id) {
+            vm.merges.push(failed);
+        }
+    });
 }
 
 fn merge_now(cluster: &Cluster, vm_id: Uuid, merge_id: u64) -> Result<(), LabError> {

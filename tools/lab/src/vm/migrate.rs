@@ -1,8 +1,11 @@
 //! Migrations inside the cluster. Agents see the changes of owner and host in either order.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_disk::DiskChain;
+use outrider_disk::merge::set_parent;
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
@@ -12,7 +15,7 @@ use crate::control::Quirk;
 use crate::error::LabError;
 use crate::host;
 use crate::model::{Busy, CREATED, DELETED, Migration, Power, State};
-use crate::vm::{checkpoint, merge, rct};
+use crate::vm::{checkpoint, definition, merge, rct};
 use crate::wmi::classes;
 
 /// The cluster's error code for a group with a locked resource.
@@ -174,21 +177,14 @@ pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabE
     storage_to(cluster, id, &folder)
 }
 
-/// Moves a VM's files into a folder. Blocks.
-pub(crate) fn storage_to(
-    cluster: &Cluster,
-    id: Uuid,
-    folder: &std::path::Path,
-) -> Result<(), LabError> {
+/// Moves a VM's files into a folder, with those of its checkpoints. Agents that have the old files
+/// open can go on reading them. Blocks.
+pub(crate) fn storage_to(cluster: &Cluster, id: Uuid, folder: &Path) -> Result<(), LabError> {
     let io = cluster.change(|s| {
         let vm = s.vm(id)?;
         if let Some((code, why)) = s.obstacle(vm) {
             return Err(LabError::refused(&vm.name, code, why));
         }
-        if !vm.checkpoints.is_empty() {
-            return Err(LabError::refused(&vm.name, 32775, "the VM has checkpoints"));
-        }
-
         if folder == vm.folder {
             return Err(LabError::refused(&vm.name, 32775, "the VM is there already"));
         }
@@ -208,23 +204,24 @@ fn move_disks(
     cluster: &Cluster,
     io: &mut crate::vm::disks::VmIo,
     id: Uuid,
-    folder: &std::path::Path,
+    folder: &Path,
 ) -> Result<(), LabError> {
     std::fs::create_dir_all(folder).map_err(LabError::io("make the folder", folder))?;
-    let (mut disks, runs) = cluster.read(|s| {
+    let (mut disks, mut checkpoints, runs) = cluster.read(|s| {
         let vm = s.vm(id)?;
-        Ok::<_, LabError>((vm.disks.clone(), vm.power.holds_disks()))
+        Ok::<_, LabError>((vm.disks.clone(), vm.checkpoints.clone(), vm.power.holds_disks()))
     })?;
     io.close_all()?;
-    let mut old = Vec::new();
+
+    let mut copies = BTreeMap::new();
     for disk in &mut disks {
-        let Some(from) = disk.leaf().map(std::path::Path::to_owned) else { continue };
-        DiskChain::open(&from)?;
-        let to = folder.join(from.file_name().unwrap_or_default());
-        std::fs::copy(&from, &to).map_err(LabError::io("copy the disk", &from))?;
-        disk.chain = vec![to];
-        old.push(from);
+        copy_chain(&mut disk.chain, folder, &mut copies)?;
     }
+    for frozen in checkpoints.iter_mut().flat_map(|checkpoint| &mut checkpoint.disks) {
+        copy_chain(&mut frozen.chain, folder, &mut copies)?;
+        frozen.path = copies.get(&frozen.path).unwrap_or(&frozen.path).clone();
+    }
+
     if !cluster.read(|s| s.has_quirk(Quirk::IdsSurviveStorageMove)) {
         io.forget_all();
     }
@@ -233,15 +230,47 @@ fn move_disks(
     }
     cluster.change(|s| {
         let vm = s.vm_mut(id)?;
-        crate::vm::definition::remove_vm_files(vm);
+        definition::remove_vm_files(vm);
+        for checkpoint in &vm.checkpoints {
+            definition::remove_checkpoint_files(vm, checkpoint.id);
+        }
+
         vm.disks = disks;
+        vm.checkpoints = checkpoints;
         vm.folder = folder.to_owned();
-        crate::vm::definition::write_vm_files(vm)?;
+
+        definition::write_vm_files(vm)?;
+        for checkpoint in &vm.checkpoints {
+            definition::write_checkpoint_files(vm, checkpoint.id)?;
+        }
         s.announce_vm(id);
         Ok::<_, LabError>(())
     })?;
-    for path in old {
-        std::fs::remove_file(&path).map_err(LabError::io("remove", &path))?;
+
+    for path in copies.keys() {
+        std::fs::remove_file(path).map_err(LabError::io("remove", path))?;
+    }
+    Ok(())
+}
+
+/// Copies those files of a chain that `copies` lacks, and makes the chain name the copies.
+fn copy_chain(
+    chain: &mut [PathBuf],
+    folder: &Path,
+    copies: &mut BTreeMap<PathBuf, PathBuf>,
+) -> Result<(), LabError> {
+    let mut parent: Option<PathBuf> = None;
+    for file in chain {
+        let copy = folder.join(file.file_name().unwrap_or_default());
+        if *file != copy && copies.insert(file.clone(), copy.clone()).is_none() {
+            DiskChain::open(&*file)?;
+            std::fs::copy(&*file, &copy).map_err(LabError::io("copy the disk", &*file))?;
+            if let Some(parent) = &parent {
+                set_parent(&copy, parent)?;
+            }
+        }
+        file.clone_from(&copy);
+        parent = Some(copy);
     }
     Ok(())
 }

@@ -11,6 +11,9 @@ use crate::wmi::wql::path_of;
 
 /// For [`derived`]: the resources of a VM and of its configuration.
 const RESOURCE_SALTS: [u128; 2] = [2, 3];
+/// The states of a role whose VM is gone.
+const GROUP_FAILED: u32 = 2;
+const RESOURCE_FAILED: u32 = 4;
 
 /// The hosts as they appear in the cluster database.
 pub(crate) fn nodes(state: &State) -> Vec<Object> {
@@ -47,7 +50,7 @@ fn volume_path(csv: &str) -> String {
 }
 
 pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option<Vec<Object>> {
-    let groups = || state.vms.values().filter(|vm| vm.owner.is_some() && filter.admits(vm));
+    let groups = || state.roles().filter(|vm| filter.admits(vm));
     let as_read = |object: Object, vm: &Vm| match state.shown_owner(vm) {
         Some(owner) => object.with("OwnerNode", state.owner_name(owner)),
         None => object,
@@ -107,7 +110,7 @@ pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option
 
 pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Object> {
     let is = |name: &str| assoc.is_empty() || assoc.eq_ignore_ascii_case(name);
-    let clustered = || state.vms.values().filter(|vm| vm.owner.is_some());
+    let clustered = || state.roles();
     match source.class.as_str() {
         "MSCluster_ResourceGroup" if is("MSCluster_ResourceGroupToResource") => clustered()
             .filter(|vm| source.str("Id") == Some(&derived(vm.id, 1)))
@@ -129,7 +132,7 @@ pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Obj
 
 /// The group and resource objects of a clustered VM, for events.
 pub(crate) fn group_objects(state: &State, id: Uuid) -> Vec<Object> {
-    match state.vms.get(&id) {
+    match state.roles_without_vm.get(&id).or_else(|| state.vms.get(&id)) {
         Some(vm) if vm.owner.is_some() => {
             let mut all = vec![group(state, vm)];
             all.extend(resources(state, vm));
@@ -158,20 +161,21 @@ fn derived(vm: Uuid, salt: u128) -> String {
 
 /// Group names are unique in a cluster: a second VM with the same name gets a number.
 fn group_name(state: &State, vm: &Vm) -> String {
-    let earlier = state
-        .vms
-        .values()
-        .filter(|v| v.owner.is_some() && v.name == vm.name && v.id < vm.id)
-        .count();
+    let earlier = state.roles().filter(|v| v.name == vm.name && v.id < vm.id).count();
     if earlier == 0 { vm.name.clone() } else { format!("{} ({earlier})", vm.name) }
 }
 
 fn group(state: &State, vm: &Vm) -> Object {
     let queued = vm.migration.as_ref().is_some_and(|m| !m.planned);
+    let state_number = match vm.power {
+        _ if state.roles_without_vm.contains_key(&vm.id) => GROUP_FAILED,
+        Power::Running | Power::Paused => 0,
+        Power::Off | Power::Saved => 1,
+    };
     keyed("MSCluster_ResourceGroup", &group_name(state, vm))
         .with("Id", derived(vm.id, 1))
         .with("GroupType", 111_u32)
-        .with("State", u32::from(vm.power == Power::Off || vm.power == Power::Saved))
+        .with("State", state_number)
         .with("AntiAffinityClassNames", vm.group.anti_affinity.clone())
         .with("OwnerNode", state.owner_name(vm.owner.as_deref().unwrap_or_default()))
         .with("StatusInformation", vm.shape.group_status | if queued { 4 } else { 0 })
@@ -199,7 +203,8 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
     let group = group_name(state, vm);
     let locked = vm.busy.is_some() || vm.migration.is_some();
     let state_number = match vm.power {
-        Power::Running | Power::Paused => 2_u32,
+        _ if state.roles_without_vm.contains_key(&vm.id) => RESOURCE_FAILED,
+        Power::Running | Power::Paused => 2,
         Power::Off | Power::Saved => 3,
     };
     let resource = |kind: &str, salt: u128, private: Object| {

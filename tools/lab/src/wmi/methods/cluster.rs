@@ -89,7 +89,7 @@ fn offline(vm: &Vm) -> Power {
 
 pub(super) fn vm_of_group(s: &State, target: &Object) -> Option<Uuid> {
     let is = |id: &&Uuid| classes::group_objects(s, **id).iter().any(|o| o.path == target.path);
-    s.vms.keys().find(is).copied()
+    s.vms.keys().chain(s.roles_without_vm.keys()).find(is).copied()
 }
 
 /// Makes a VM highly available. The VM is given by its GUID, or by its name if that is unique.
@@ -98,6 +98,9 @@ fn add(cluster: &Cluster, call: &Call) -> u32 {
         let named = call.args.str("VirtualMachine");
         let is_understood = |vm: &&Vm| vm.name == named || !s.has_quirk(Quirk::ClusterWantsVmName);
         let found = s.find_vm(named).ok().filter(is_understood).map(|vm| vm.id);
+        if found.is_some_and(|id| s.roles_without_vm.contains_key(&id)) {
+            return EXISTS;
+        }
         let Some(vm) = found.and_then(|id| s.vms.get_mut(&id)) else { return BAD_PARAMETER };
         if vm.owner.is_some() {
             return EXISTS;
@@ -117,6 +120,9 @@ fn destroy(cluster: &Cluster, vm: Option<Uuid>) -> u32 {
         let Some(id) = vm else { return NO_GROUP };
         for object in classes::group_objects(s, id) {
             s.notify(None, DELETED, object, None);
+        }
+        if s.roles_without_vm.remove(&id).is_some() {
+            return 0;
         }
         match s.vms.get_mut(&id) {
             Some(vm) => {
