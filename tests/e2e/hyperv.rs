@@ -9,6 +9,7 @@ pub(crate) mod events;
 pub(crate) mod excluded_disks;
 pub(crate) mod fixture;
 pub(crate) mod host_crash;
+pub(crate) mod lost_vms;
 pub(crate) mod prechecks;
 pub(crate) mod replication;
 pub(crate) mod vhd_disks;
