@@ -42,6 +42,8 @@ const VERSION_WITH_FORMER: u16 = 3;
 const VERSION_WITH_STREAM: u16 = 4;
 /// The version with [`StreamManifest::earlier`] files, for the same reason.
 const VERSION_WITH_FILES: u16 = 5;
+/// The version with a configuration file that is a [tree](ConfigFile::tree), for the same reason.
+const VERSION_WITH_CONFIG_TREES: u16 = 6;
 
 /// The content of a recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,8 +120,27 @@ pub struct ConfigFile {
     pub name: String,
     /// Length, bytes.
     pub size: u64,
-    /// Its chunks in order: `chunk_size` bytes each, except for a shorter last one.
+    /// Its chunks in order: `chunk_size` bytes each, except for a shorter last one. A file with
+    /// more chunks than a manifest can list has only the root of its [tree](Self::tree) here.
     pub chunks: Vec<ChunkId>,
+}
+
+impl ConfigFile {
+    /// The tree of a file that is stored like a disk: it has several chunks, but a single id.
+    #[must_use]
+    pub fn tree(&self, chunk_size: u32) -> Option<Layer> {
+        match self.chunks[..] {
+            [root] if self.size > chunk_size.into() => {
+                Some(Layer { root_level: root_level(self.size, chunk_size), root })
+            }
+            _ => None,
+        }
+    }
+
+    /// The level of the records that [`Self::chunks`] names.
+    fn link_level(&self, chunk_size: u32) -> u8 {
+        self.tree(chunk_size).map_or(0, |tree| tree.root_level)
+    }
 }
 
 /// A disk of a recovery point.
@@ -222,13 +243,20 @@ impl Manifest {
         })
     }
 
+    /// The configuration files of the VM and of its checkpoints.
+    fn config_files(&self) -> impl Iterator<Item = &ConfigFile> {
+        let of_checkpoints = self.tree.checkpoints.iter().flat_map(|checkpoint| &checkpoint.config);
+        self.config.iter().chain(of_checkpoints)
+    }
+
     /// The links that storage nodes can read.
     #[must_use]
     pub fn links(&self) -> Links {
-        let of_checkpoints = self.tree.checkpoints.iter().flat_map(|c| &c.config);
         let former = self.tree.former.iter().map(|f| &f.disk);
-        let config = self.config.iter().chain(of_checkpoints).flat_map(|f| &f.chunks);
-        let config = config.map(|&id| Link { level: 0, id });
+        let config = self.config_files().flat_map(|file| {
+            let level = file.link_level(self.chunk_size);
+            file.chunks.iter().map(move |&id| Link { level, id })
+        });
         let trees = self
             .disks
             .iter()
@@ -243,13 +271,17 @@ impl Manifest {
     /// The ids of [`Self::links`] with their levels, and holes, for a copy under other keys.
     pub fn links_mut(&mut self) -> impl Iterator<Item = (u8, &mut ChunkId)> {
         let of_checkpoints = self.tree.checkpoints.iter_mut().flat_map(|c| &mut c.config);
-        let config = self.config.iter_mut().chain(of_checkpoints).flat_map(|f| &mut f.chunks);
+        let chunk_size = self.chunk_size;
+        let config = self.config.iter_mut().chain(of_checkpoints).flat_map(move |file| {
+            let level = file.link_level(chunk_size);
+            file.chunks.iter_mut().map(move |id| (level, id))
+        });
         let former = self.tree.former.iter_mut().map(|f| &mut f.disk);
         let layers = self.disks.iter_mut().chain(former).flat_map(|d| &mut d.layers);
         let layers = layers.chain(self.stream.iter_mut().flat_map(|stream| {
             stream.earlier.iter_mut().map(|file| &mut file.tree).chain([&mut stream.tree])
         }));
-        config.map(|id| (0, id)).chain(layers.map(|l| (l.root_level, &mut l.root)))
+        config.chain(layers.map(|l| (l.root_level, &mut l.root)))
     }
 
     /// Seals the manifest. The record's id is the manifest's id.
@@ -258,8 +290,10 @@ impl Manifest {
     /// [`ManifestError`] when it is too large or cannot be sealed.
     pub fn seal(&self, sealer: &Sealer) -> Result<Record, ManifestError> {
         let clear = self.links().encode();
+        let has_config_tree = self.config_files().any(|file| file.tree(self.chunk_size).is_some());
         let mut body = Vec::new();
         body.put_u16(match &self.stream {
+            _ if has_config_tree => VERSION_WITH_CONFIG_TREES,
             Some(stream) if !stream.earlier.is_empty() => VERSION_WITH_FILES,
             Some(_) => VERSION_WITH_STREAM,
             None if self.tree.former.is_empty() => MANIFEST_VERSION,
@@ -285,9 +319,9 @@ impl Manifest {
         let body = |detail: String| ManifestError::Body { id, detail };
         let mut r = Reader::new("manifest body", &plain);
         let version = r.u16().map_err(|e| body(e.to_string()))?;
-        if !(FIRST_VERSION..=VERSION_WITH_FILES).contains(&version) {
+        if !(FIRST_VERSION..=VERSION_WITH_CONFIG_TREES).contains(&version) {
             return Err(body(format!(
-                "version {version}, this release reads 1 to {VERSION_WITH_FILES}: upgrade"
+                "version {version}, this release reads 1 to {VERSION_WITH_CONFIG_TREES}: upgrade"
             )));
         }
         let (mut manifest, rest): (Self, &[u8]) =
@@ -309,6 +343,9 @@ impl Manifest {
             if disk.layers.iter().any(|l| l.root_level != expected) {
                 return Err(body(format!("disk {} has a tree of the wrong height", disk.slot)));
             }
+        }
+        if let Some(file) = manifest.config_files().find(|file| file.size > 64 << 40) {
+            return Err(body(format!("file {} of {} bytes", file.name, file.size)));
         }
         manifest.tree.check(&manifest.disks).map_err(|e| body(e.to_string()))?;
         let links = Links::decode(record.clear()).map_err(ManifestError::Links)?;

@@ -12,5 +12,6 @@ pub(crate) mod host_crash;
 pub(crate) mod lost_vms;
 pub(crate) mod prechecks;
 pub(crate) mod replication;
+pub(crate) mod saved_states;
 pub(crate) mod vhd_disks;
 pub(crate) mod volumes;

@@ -1,5 +1,6 @@
 //! Configuration sets of checkpoints: files of the hypervisor, stored as chunks. Most are small. A
 //! set with a saved state is as large as the VM's memory and goes through a pipeline like a disk.
+//! If the manifest has no room for the list of its chunks, it refers to the file's tree instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +15,11 @@ use outrider_proto::page::FANOUT;
 
 use crate::job::sources::SourceSet;
 use crate::job::{JobContext, JobError};
-use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, TreeReader};
+use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, TreeReader, TreeRoot};
 
 /// Files up to this many bytes are read at once.
 const MAX_SMALL_FILE_BYTES: u64 = 8 << 20;
-/// Maximum number of configuration chunks in one manifest: the manifest lists them all, and can
-/// hold 65,536 links.
+/// Maximum number of configuration chunks that one manifest lists. It can hold 65,536 links.
 const MAX_CHUNKS: usize = 60_000;
 
 /// Writes the configuration sets of one job, and keeps what may have to be sent again.
@@ -44,25 +44,27 @@ impl ConfigSets {
     ) -> Result<Vec<ConfigFile>, JobError> {
         let mut config = Vec::new();
         for path in context.source.checkpoint_config(checkpoint).await? {
-            let size = self.admit(context, &path).await?;
+            let size = size_of_file(context, &path).await?;
             let name = path.file_name().map(|n| n.to_string_lossy().into_owned());
             let name = name.unwrap_or_default();
-            let chunks = match size <= MAX_SMALL_FILE_BYTES {
-                true => {
-                    let (sources, file) = (context.sources.clone(), path.clone());
-                    let read = move || sources.read_file(&file, MAX_SMALL_FILE_BYTES);
-                    let (bytes, _budget) =
-                        context.pool.read(usize::try_from(size).unwrap_or(0), read).await?;
-                    let bytes = bytes.map_err(JobError::file("read", &path))?;
-                    if bytes.len() as u64 != size {
-                        let changed = std::io::Error::other("its length changed while it was read");
-                        return Err(JobError::file("read", &path)(changed));
-                    }
-                    pipeline.put_file(&bytes).await?
+            let is_listed = self.reserve_links(size) || size <= self.chunk_size.into();
+            let chunks = if !is_listed {
+                vec![
+                    self.put_tree(context, pipeline, (&path, size), self.figures.clone()).await?.id,
+                ]
+            } else if size <= MAX_SMALL_FILE_BYTES {
+                let (sources, file) = (context.sources.clone(), path.clone());
+                let read = move || sources.read_file(&file, MAX_SMALL_FILE_BYTES);
+                let (bytes, _budget) =
+                    context.pool.read(usize::try_from(size).unwrap_or(0), read).await?;
+                let bytes = bytes.map_err(JobError::file("read", &path))?;
+                if bytes.len() as u64 != size {
+                    let changed = std::io::Error::other("its length changed while it was read");
+                    return Err(JobError::file("read", &path)(changed));
                 }
-                false => {
-                    self.put_large(context, pipeline, (&path, size), self.figures.clone()).await?
-                }
+                pipeline.put_file(&bytes).await?
+            } else {
+                self.put_large(context, pipeline, (&path, size), self.figures.clone()).await?
             };
             config.push(ConfigFile { name, size, chunks });
         }
@@ -95,11 +97,8 @@ impl ConfigSets {
 
     /// The size of a file, if the manifest has room for its chunks.
     async fn admit(&mut self, context: &JobContext, path: &Path) -> Result<u64, JobError> {
-        let (source, file) = (context.source.clone(), path.to_owned());
-        let size = context.pool.read(0, move || source.open_file(&file)?.size()).await?.0;
-        let size = size.map_err(JobError::file("read", path))?;
-        self.chunks += usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
-        if self.chunks > MAX_CHUNKS {
+        let size = size_of_file(context, path).await?;
+        if !self.reserve_links(size) {
             let most = MAX_CHUNKS as u64 * u64::from(self.chunk_size);
             let detail =
                 format!("configuration files of more than {most} bytes in one recovery point");
@@ -109,6 +108,20 @@ impl ConfigSets {
         Ok(size)
     }
 
+    /// Counts the chunks of a file as listed, if the manifest has room for them.
+    fn reserve_links(&mut self, size: u64) -> bool {
+        let total = self.chunks.saturating_add(self.chunk_count(size));
+        if total <= MAX_CHUNKS {
+            self.chunks = total;
+        }
+        total <= MAX_CHUNKS
+    }
+
+    fn chunk_count(&self, size: u64) -> usize {
+        usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX)
+    }
+
+    /// Stores a file like a disk, and lists its chunks.
     async fn put_large(
         &mut self,
         context: &JobContext,
@@ -116,6 +129,27 @@ impl ConfigSets {
         (path, size): (&Path, u64),
         figures: Arc<JobCounters>,
     ) -> Result<Vec<ChunkId>, JobError> {
+        let root = self.put_tree(context, pipeline, (path, size), figures).await?;
+        let mut tree =
+            TreeReader::new(context.store.clone(), context.sealer.clone(), root.id, root.level);
+
+        let count = self.chunk_count(size);
+        let mut chunks = Vec::with_capacity(count);
+        for leaf in 0..count.div_ceil(FANOUT) {
+            let len = (count - chunks.len()).min(FANOUT);
+            chunks.extend(tree.leaf(leaf as u64, len).await?);
+        }
+        Ok(chunks)
+    }
+
+    /// Stores a file like a disk.
+    async fn put_tree(
+        &mut self,
+        context: &JobContext,
+        pipeline: &Pipeline,
+        (path, size): (&Path, u64),
+        figures: Arc<JobCounters>,
+    ) -> Result<TreeRoot, JobError> {
         // The barrier of the large file's pipeline cannot resend chunks that this
         // pipeline has put.
         if !pipeline.flush().await? {
@@ -123,7 +157,7 @@ impl ConfigSets {
         }
         let source = Arc::new(FileDisk::new(context.sources.clone(), path.to_owned(), size));
         let plan = DiskPlan::full(size, self.chunk_size, &RangeSet::single(0, size));
-        let (leaves, level) = (plan.leaf_count(), plan.root_level());
+        let level = plan.root_level();
         let pipeline = Pipeline::new(
             context.store.clone(),
             context.sealer.clone(),
@@ -136,15 +170,7 @@ impl ConfigSets {
         );
         let roots = pipeline.capture().boxed().await?;
         self.large.push(pipeline);
-        let root = roots.first().map_or(ChunkId::HOLE, |r| r.id);
-        let mut tree = TreeReader::new(context.store.clone(), context.sealer.clone(), root, level);
-        let count = usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
-        let mut chunks = Vec::with_capacity(count);
-        for leaf in 0..leaves {
-            let len = (count - chunks.len()).min(FANOUT);
-            chunks.extend(tree.leaf(leaf, len).await?);
-        }
-        Ok(chunks)
+        Ok(TreeRoot { level, id: roots.first().map_or(ChunkId::HOLE, |root| root.id) })
     }
 
     /// Sends the chunks of large files again that storage has lost.
@@ -168,6 +194,13 @@ impl ConfigSets {
     pub(super) fn add_to(&self, stats: &JobCounters) {
         stats.absorb(&self.figures.snapshot(), &JobCounters::default().snapshot());
     }
+}
+
+async fn size_of_file(context: &JobContext, path: &Path) -> Result<u64, JobError> {
+    let source = context.source.clone();
+    let file = path.to_owned();
+    let size = context.pool.read(0, move || source.open_file(&file)?.size()).await?.0;
+    size.map_err(JobError::file("read", path))
 }
 
 /// A file that is read like a disk. It is opened for each read: reads are large, and no handle

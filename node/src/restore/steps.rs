@@ -11,6 +11,7 @@ use outrider_hypervisor::requirements::{SECRET_PREFIX, required};
 use outrider_hypervisor::{DefinedVm, ExportGuard, HypervisorError, NewVm, PlannedVms, TrialDepth};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{ConfigFile, Manifest};
+use outrider_proto::page::FANOUT;
 use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
 
 use super::deletion::own_files;
@@ -24,6 +25,7 @@ use super::{
     RestoreReader, blocking, disk, disk_files, host_record, planned_vms,
 };
 use crate::job::JobError;
+use crate::pipeline::TreeReader;
 
 /// A running restore.
 pub(super) struct VmRestore<'a> {
@@ -428,7 +430,11 @@ pub(super) async fn write_config_file(
     path: &Path,
 ) -> Result<(), JobError> {
     let failed = || RestoreError::Configuration { name: file.name.clone() };
-    if file.chunks.len() as u64 != file.size.div_ceil(chunk_size.into()) {
+    let chunk_count = file.size.div_ceil(chunk_size.into());
+    let mut tree = file.tree(chunk_size).map(|tree| {
+        TreeReader::new(reader.store.clone(), reader.sealer.clone(), tree.root, tree.root_level)
+    });
+    if tree.is_none() && file.chunks.len() as u64 != chunk_count {
         return Err(failed().into());
     }
     let (at, size) = (path.to_owned(), file.size);
@@ -443,13 +449,24 @@ pub(super) async fn write_config_file(
         Ok::<_, JobError>(Arc::new(target))
     };
     let target = blocking(create).await??;
-    for (at, id) in (0_u64..).zip(&file.chunks) {
+    let mut leaf = Vec::new();
+    for at in 0..chunk_count {
         let offset = at * u64::from(chunk_size);
+        let id = match &mut tree {
+            Some(tree) => {
+                let slot = (at % FANOUT as u64) as usize;
+                if slot == 0 {
+                    leaf = tree.leaf(at / FANOUT as u64, FANOUT).await?;
+                }
+                leaf[slot]
+            }
+            None => file.chunks[at as usize],
+        };
         // The new file already reads as zeros here.
         if id.is_hole() {
             continue;
         }
-        let bytes = disk::open_chunk(reader, *id).await?;
+        let bytes = disk::open_chunk(reader, id).await?;
         if bytes.len() as u64 != (file.size - offset).min(chunk_size.into()) {
             return Err(failed().into());
         }

@@ -92,8 +92,14 @@ impl Salvage {
             }
         }
         for config in &mut manifest.config {
+            let file = whole(&config.name, "", false, config.size);
+            if let Some(tree) = config.tree(manifest.chunk_size) {
+                config.chunks = vec![own.page(&file, tree.root, tree.root_level, 0).await?];
+                continue;
+            }
+
             let mut chunks: Vec<ChunkRef> = config.chunks.iter().map(|id| (*id).into()).collect();
-            own.chunks(&whole(&config.name, "", false, config.size), &mut chunks, 0).await?;
+            own.chunks(&file, &mut chunks, 0).await?;
             config.chunks = chunks.iter().map(|chunk| chunk.id).collect();
         }
         Ok(own)
