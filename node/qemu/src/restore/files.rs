@@ -1,5 +1,6 @@
 //! The files of the VMs of this host, whether they run or are only defined.
 
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{
@@ -57,9 +58,12 @@ impl Qemu {
                 Some(images) => used.extend(
                     images.top.into_iter().chain(images.backing).map(|image| image.path.into()),
                 ),
-                None => used.extend(
-                    self.list_files(vm.guid).await?.disks.into_iter().flat_map(|disk| disk.backing),
-                ),
+                None => {
+                    for disk in self.list_files(vm.guid).await?.disks {
+                        check_readable(&disk.image).await?;
+                        used.extend(disk.backing);
+                    }
+                }
             }
         }
         let (files, own) = (files.to_vec(), except.and_then(|vm| self.fleet.find(vm)?.qmp.peer()));
@@ -78,6 +82,18 @@ async fn chain_at_rest(top: &Path, format: &str) -> Vec<PathBuf> {
     std::iter::once(top.to_owned())
         .chain(infos.into_iter().skip(1).map(|info| info.filename.into()))
         .collect()
+}
+
+/// Fails if an image may exist and cannot be read, because its backing files are then unknown.
+async fn check_readable(image: &Path) -> Result<(), HypervisorError> {
+    let path = image.to_owned();
+    let first_byte = blocking(move || std::fs::File::open(path)?.read(&mut [0])).await;
+    let reason = match first_byte {
+        Some(Err(error)) if error.kind() != ErrorKind::NotFound => error.to_string(),
+        Some(_) => return Ok(()),
+        None => "its volume does not answer".to_owned(),
+    };
+    Err(HypervisorError::FileInaccessible { path: image.to_owned(), reason })
 }
 
 /// The open files of all VMs but one, including those that have no monitor for the agent. Blocks.

@@ -104,6 +104,32 @@ async fn a_restore_in_place_removes_the_files_that_it_replaces_and_keeps_other_d
     vm.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn no_file_counts_as_unused_while_the_image_of_a_stopped_vm_cannot_be_read() {
+    if qemu_is_missing() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let host = Host::new(dir.path(), FabricId::random());
+    let image = dir.path().join("a.qcow2");
+    qcow2(&image, MIB);
+    let guid = VmGuid::random();
+    let _vm = Vm::start(&host, guid, &[&image], &[]).await;
+    let agent = host.agent().await;
+    seen(&agent, guid).await;
+    agent.prepare_replacement(&lease(), guid, &mut Vec::new()).await.expect("defined and stopped");
+    until("it has ended", || async { agent.fleet.find(guid).is_none().then_some(()) }).await;
+
+    let candidates = [dir.path().join("template.qcow2")];
+    assert!(agent.used_files(&candidates, None).await.expect("an answer").is_empty());
+
+    // Each read of a folder fails, like that of a file on a broken volume.
+    std::fs::remove_file(&image).expect("removed");
+    std::fs::create_dir(&image).expect("made");
+    let unknown = agent.used_files(&candidates, None).await.expect_err("its parents are unknown");
+    assert!(unknown.to_string().contains("a.qcow2"), "{unknown}");
+}
+
 fn disks_of(vm: &outrider_hypervisor::VmSummary) -> Vec<PathBuf> {
     vm.disks.iter().map(|d| PathBuf::from(&d.path)).collect()
 }
