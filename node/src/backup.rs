@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ask -> clear orphans -> pre-backup hook -> precheck -> cleanup task recorded -> checkpoint created -> named -> task: created
-//!     -> configuration, disks, changes (journalled once) -> pipeline -> manifest -> root -> commit
+//!     -> configuration, disks, changes (journalled once) -> pipeline -> manifest -> confirm -> root -> commit
 //!     -> converting (journalled) -> convert -> task: converted -> bind -> remove the older reference point
 //!     -> verify that the host is clean -> task: done -> post-backup hook -> finish
 //! ```
@@ -16,6 +16,7 @@
 //! | the checkpoint exists, the journal does not cover it | removes it (nothing was read) and starts over |
 //! | the checkpoint is lost, change tracking continues | makes a new one, reuses unchanged data (`reuse_after_loss`) |
 //! | the checkpoint is lost | starts over with a new checkpoint and a new cleanup task; the old journal is void |
+//! | the checkpoint has changed since it was first read | discards the journal, removes the checkpoint, and starts over |
 //!
 //! While the host's bandwidth window pauses backups, no checkpoint is made. When the backup window of the
 //! group closes, the attempt removes its checkpoint and fails with [`JobError::WindowClosed`].
@@ -33,10 +34,12 @@
 //! | `exclude` | page files that the policy excludes |
 //! | `layers` | user checkpoints, stored as layers of the disks |
 //! | `reuse_after_loss` | which data of a lost checkpoint a new one reuses (pure, except for the queries) |
+//! | `confirm` | proves after the last read that the checkpoint is unchanged |
 //! | `commit` | manifest, root record, commit |
 //! | `handover` | convert, bind, remove the older reference point |
 //! | `stream` | the whole backup of a stream |
 //! | `cleanup` | removes the orphans of earlier attempts and jobs from the hypervisor |
+//! | `merge` | waits until a removed checkpoint has left the VM's disks |
 
 mod base;
 mod capture;
@@ -44,12 +47,14 @@ mod checkpoint;
 pub(crate) mod cleanup;
 mod commit;
 mod config;
+mod confirm;
 pub mod consistency;
 mod drain;
 mod exclude;
 mod handover;
 mod hooks;
 mod layers;
+mod merge;
 mod pre_copy;
 pub mod precheck;
 mod reuse_after_loss;
@@ -62,6 +67,7 @@ use std::time::Duration;
 pub use base::{BaseDecision, BasePlan, DiskFacts, plan_base};
 pub(crate) use hooks::after_interruption;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::Binding;
 use outrider_proto::rpc::{self, DutyState};
@@ -71,7 +77,7 @@ use self::cleanup::OnMissingCheckpoint;
 use crate::coordinator_client::CoordinatorError;
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
-use crate::pipeline::journal::{Journal, JournalledCheckpoint};
+use crate::pipeline::journal::{Journal, JournalWriter, JournalledCheckpoint};
 
 /// How many checkpoints may be lost during an attempt before it gives up.
 const MAX_RESTARTS: u32 = 3;
@@ -270,63 +276,112 @@ async fn steps(
             drain::give_way(attempt, warnings).await?;
             continue;
         };
-        match read {
-            Ok(captured) => {
-                let committed = commit::run(attempt, &open, captured).await?;
-                // No file of the checkpoint may be open when it is converted.
-                context.sources.close().await;
-                context.phase("saving the reference point");
-                let handed = handover::after_commit(
-                    context,
-                    vm,
-                    &open,
-                    committed,
-                    binding.as_ref(),
-                    &known,
-                    untracked_now(context, vm, work).await,
-                )
-                .await;
-                if let HandOverResult::Ended(why) =
-                    handed_over(context, vm, handed, warnings).await?
-                {
-                    return Ok(why);
-                }
-            }
-            Err(e) if e.is_superseded() => return Err(e),
-            Err(e) => {
-                let ended = match gone(context, vm, &open.checkpoint).await {
-                    None => return Err(e),
-                    Some(LostSource::Checkpoint) => false,
-                    Some(LostSource::Vm) => true,
-                };
+        let committed = match read {
+            Ok(captured) => commit::run(attempt, &open, captured).await,
+            Err(error) => Err(error),
+        };
+        let committed = match committed {
+            Ok(committed) => committed,
+            Err(error) => {
                 lost += 1;
-                tracing::warn!(error = %e, ended, "the checkpoint disappeared; starting over");
-                if lost >= MAX_RESTARTS {
-                    return Err(JobError::CheckpointGone { name: open.checkpoint.name.clone() });
-                }
-                let name = &message.vm_name;
-                if !ended {
-                    warnings.push(format!(
-                        "checkpoint {:?} disappeared while it was read; the run started over",
-                        open.checkpoint.name
-                    ));
-                }
-                // The checkpoint may have disappeared together with its VM. If the VM moved, this
-                // lease ends soon.
-                match checkpoint::wait_for_vm(context, vm.guid).await {
-                    Ok(_) if ended => warnings.push(format!(
-                        "VM {name:?} ended while it was read (shut down, killed, or its host's power): the run waited until it was \
-                         here again and resumed, reusing the data that change tracking reports as unchanged"
-                    )),
-                    Ok(_) => {}
-                    Err(JobError::Hypervisor(e)) if e.is_absent() => {
-                        return Err(JobError::VmEnded { vm: name.clone() });
-                    }
-                    Err(e) => return Err(e),
-                }
+                Box::pin(prepare_restart(attempt, &open.checkpoint, error, lost, warnings)).await?;
+                continue;
             }
+        };
+
+        // No file of the checkpoint may be open when it is converted.
+        context.sources.close().await;
+        context.phase("saving the reference point");
+        let handed = handover::after_commit(
+            context,
+            vm,
+            &open,
+            committed,
+            binding.as_ref(),
+            &known,
+            untracked_now(context, vm, work).await,
+        )
+        .await;
+        if let HandOverResult::Ended(why) = handed_over(context, vm, handed, warnings).await? {
+            return Ok(why);
         }
     }
+}
+
+/// Returns if `error` came from the loss of the checkpoint, and the attempt can start over. `lost`
+/// counts the checkpoints of this attempt so far.
+async fn prepare_restart(
+    attempt: BackupAttempt<'_>,
+    checkpoint: &Checkpoint,
+    error: JobError,
+    lost: u32,
+    warnings: &mut Vec<String>,
+) -> Result<(), JobError> {
+    let BackupAttempt { context, message, vm, .. } = attempt;
+    if error.is_superseded() {
+        return Err(error);
+    }
+
+    let loss = if matches!(error, JobError::CheckpointChanged { .. }) {
+        discard_journal(attempt, checkpoint).await?;
+        SourceLoss::Changed
+    } else {
+        match find_loss(context, vm, checkpoint).await {
+            Answer::Yes(loss) => loss,
+            Answer::No => return Err(error),
+            // Whatever the error is, a lost checkpoint may have caused it.
+            Answer::Unknown { .. } => return Err(error.restated(true)),
+        }
+    };
+
+    tracing::warn!(%error, ?loss, "the checkpoint is lost; starting over");
+    let name = checkpoint.name.clone();
+    match loss {
+        SourceLoss::Changed if lost >= MAX_RESTARTS => return Err(error),
+        _ if lost >= MAX_RESTARTS => return Err(JobError::CheckpointGone { name }),
+        SourceLoss::Changed => warnings.push(format!("{error}. The run started over")),
+        SourceLoss::Checkpoint => warnings.push(format!(
+            "checkpoint {name:?} disappeared while it was read; the run started over"
+        )),
+        SourceLoss::Vm => {}
+    }
+
+    // The checkpoint may have disappeared together with its VM. If the VM moved, this lease ends
+    // soon.
+    let name = &message.vm_name;
+    match checkpoint::wait_for_vm(context, vm.guid).await {
+        Ok(_) if loss == SourceLoss::Vm => warnings.push(format!(
+            "VM {name:?} ended while it was read (shut down, killed, or its host's power): the \
+             run waited until it was here again and resumed, reusing the data that change \
+             tracking reports as unchanged"
+        )),
+        Ok(_) => {}
+        Err(JobError::Hypervisor(e)) if e.is_absent() => {
+            return Err(JobError::VmEnded { vm: name.clone() });
+        }
+        Err(e) => return Err(e),
+    }
+    Ok(())
+}
+
+/// Keeps every attempt, also on another host, from using what was read from this checkpoint.
+async fn discard_journal(
+    attempt: BackupAttempt<'_>,
+    checkpoint: &Checkpoint,
+) -> Result<(), JobError> {
+    let BackupAttempt { context, message, .. } = attempt;
+    let job = context.lease.job();
+    let journal = Journal::read(&*context.store, &context.sealer, job).await?;
+
+    let mut writer = JournalWriter::after(
+        &journal,
+        context.store.clone(),
+        context.sealer.clone(),
+        job,
+        checkpoint.id,
+        context.lease.epoch(),
+    );
+    Ok(writer.discard(message.chunk_size).await?)
 }
 
 /// The result of a hand-over.
@@ -366,17 +421,28 @@ async fn untracked_now(context: &JobContext, vm: &VmKey, work: &rpc::BackupWork)
         || state.is_ok_and(|state| checkpoint::untracked(&state, work).is_some())
 }
 
-/// What disappeared while it was read.
-enum LostSource {
+/// What happened to a checkpoint while it was read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SourceLoss {
+    /// The reads succeeded, but the checkpoint is not what it was.
+    Changed,
+    /// A read failed, and the checkpoint is gone.
     Checkpoint,
+    /// A read failed, and the VM is gone.
     Vm,
 }
 
-/// Determines after a failure what disappeared. A query without an answer counts as "still exists".
-async fn gone(context: &JobContext, vm: &VmKey, checkpoint: &Checkpoint) -> Option<LostSource> {
+/// Determines after a failure what disappeared.
+async fn find_loss(
+    context: &JobContext,
+    vm: &VmKey,
+    checkpoint: &Checkpoint,
+) -> Answer<SourceLoss> {
     match context.source.checkpoints(vm.guid).await {
-        Ok(all) => all.iter().all(|c| c.id != checkpoint.id).then_some(LostSource::Checkpoint),
-        Err(e) => e.is_absent().then_some(LostSource::Vm),
+        Ok(all) if all.iter().any(|other| other.id == checkpoint.id) => Answer::No,
+        Ok(_) => Answer::Yes(SourceLoss::Checkpoint),
+        Err(error) if error.is_absent() => Answer::Yes(SourceLoss::Vm),
+        Err(error) => Answer::unknown(error),
     }
 }
 
@@ -400,7 +466,7 @@ async fn adoptable(
         let Some(checkpoint) = checkpoints.iter().find(|c| cleanup::names(duty, c)) else {
             continue;
         };
-        if let Some(adopted) = journal.of(checkpoint.id) {
+        if let Some(adopted) = journal.of(checkpoint.id).filter(|found| !found.is_discarded()) {
             tracing::info!(
                 checkpoint = checkpoint.name,
                 leaves = adopted.leaves.len(),

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use error::JobError;
+pub(crate) use error::is_missing;
 use outrider_hypervisor::Backend;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;

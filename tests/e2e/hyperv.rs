@@ -3,10 +3,12 @@
 pub(crate) mod backup;
 pub(crate) mod backup_window;
 pub(crate) mod change_tracking;
+pub(crate) mod changed_checkpoints;
 pub(crate) mod checkpoint_trees;
 pub(crate) mod cluster;
 pub(crate) mod events;
 pub(crate) mod excluded_disks;
+pub(crate) mod failed_merges;
 pub(crate) mod fixture;
 pub(crate) mod host_crash;
 pub(crate) mod lost_vms;

@@ -13,6 +13,7 @@ use outrider_hypervisor::{
     HypervisorError, Inventory, InventoryEvent, VmDisk, VmOperation, VmState, VmSummary,
 };
 use outrider_node::{Config, NodeError};
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, DiskId, FabricId, VmGuid};
 use outrider_proto::rpc::{BlockDevice, Consistency};
 use tokio::sync::{Mutex, mpsc};
@@ -141,6 +142,16 @@ impl BackupSource for ImageSource {
             op: "open",
             source: std::io::ErrorKind::NotFound.into(),
         })
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Answer {
+        let listed = self.checkpoints(vm).await;
+        Answer::of_check(listed.map(|all| all.iter().any(|open| open.id == checkpoint.id)))
     }
 
     async fn destroy_checkpoint(

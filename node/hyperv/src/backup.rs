@@ -5,6 +5,7 @@ pub(crate) mod changes;
 pub(crate) mod checkpoint;
 mod definition_export;
 pub(crate) mod machine;
+mod merges;
 pub(crate) mod reference_point;
 pub(crate) mod security;
 pub(crate) mod user_checkpoints;
@@ -18,8 +19,10 @@ use outrider_hypervisor::history::{DiskHistory, ImageFile};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, DependentDisk, FrozenDisk,
-    FrozenSource, HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, VmSummary, new_child,
+    FrozenSource, HypervisorError, NewDisk, ReferencePoint, Remnants, UserCheckpoints, VmSummary,
+    new_child,
 };
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{Machine, Security};
 
@@ -110,6 +113,20 @@ impl BackupSource for HyperV {
         checkpoint: &Checkpoint,
     ) -> Result<ReferencePoint, HypervisorError> {
         self.convert_checkpoint(lease, vm, checkpoint).await
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Answer {
+        Answer::of_check(self.still_freezes(vm, checkpoint, disks).await)
+    }
+
+    async fn remnants(&self, vm: VmGuid) -> Answer<Remnants> {
+        let files = self.unmerged_files(vm).await;
+        Answer::of_search(files.map(|files| Remnants::if_any(files, merges::REMEDY)))
     }
 
     async fn destroy_checkpoint(

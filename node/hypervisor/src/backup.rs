@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::Machine;
 use outrider_proto::rpc::BlockDevice;
@@ -64,6 +65,23 @@ pub struct FrozenDisk {
     pub slot: String,
     /// Leaf file of the frozen chain.
     pub path: PathBuf,
+}
+
+/// What removed checkpoints have left between a VM and its disks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remnants {
+    /// Child files that were not merged, or filters and jobs that did not end. Not empty.
+    pub names: Vec<String>,
+    /// What the operator can do.
+    pub remedy: &'static str,
+}
+
+impl Remnants {
+    /// `None` without names.
+    #[must_use]
+    pub fn if_any(names: Vec<String>, remedy: &'static str) -> Option<Self> {
+        (!names.is_empty()).then_some(Self { names, remedy })
+    }
 }
 
 /// A reference point.
@@ -127,6 +145,24 @@ pub trait BackupSource: HostInventory {
     /// # Errors
     /// [`DiskError`].
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError>;
+
+    /// Whether this very checkpoint, by its id, still exists and still freezes the disks that were
+    /// read from it ([`FrozenDisk::path`]). A job commits only on a yes after its last read: a read
+    /// without an error proves nothing, because a merge may write to a file that is open.
+    ///
+    /// The answer is unknown while the VM is not on this host.
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Answer;
+
+    /// What the removal of checkpoints has left, apart from what [`Self::checkpoints`] lists. A host
+    /// is clean only on a no.
+    async fn remnants(&self, _vm: VmGuid) -> Answer<Remnants> {
+        Answer::No
+    }
 
     /// Removes a checkpoint; a missing one is not an error.
     async fn destroy_checkpoint(

@@ -43,7 +43,7 @@ pub use attachment::DiskAttachment;
 pub use backend::Backend;
 pub use backup::{
     BackupSource, Checkpoint, CheckpointRequest, DependentDisk, FrozenDisk, ReferencePoint,
-    tracks_changes,
+    Remnants, tracks_changes,
 };
 pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use cluster::{FailoverCluster, VmSearchResult};

@@ -22,8 +22,9 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk, FrozenSource,
-    HypervisorError, ReferencePoint,
+    HypervisorError, ReferencePoint, Remnants,
 };
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_qemu::OwnBitmap;
 use tokio::time::Instant;
@@ -206,6 +207,30 @@ impl BackupSource for Libvirt {
         let found = self.host.reference_points(vm).await?.into_iter().find(|point| point.id == id);
         // If no disk could have a bitmap, the next run reads everything.
         Ok(found.unwrap_or_else(|| bitmaps::reference_point(vm, checkpoint.id, BTreeSet::new())))
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Answer {
+        // It is listed only while its job runs, or while the images of a domain that is off are
+        // unchanged.
+        let listed = self.checkpoints(vm).await;
+        Answer::of_check(listed.map(|all| all.iter().any(|open| open.id == checkpoint.id)))
+    }
+
+    async fn remnants(&self, vm: VmGuid) -> Answer<Remnants> {
+        if self.host.checkpoints.of(vm).is_some_and(|open| !open.is_lost()) {
+            return Answer::No;
+        }
+
+        let job = || Remnants {
+            names: vec!["libvirt's backup job".to_owned()],
+            remedy: "end it with `virsh domjobabort`",
+        };
+        Answer::of_search(self.host.has_own_job(vm).await.map(|has_job| has_job.then(job)))
     }
 
     async fn destroy_checkpoint(

@@ -9,6 +9,7 @@ use outrider_hypervisor::config::MachineConfig;
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::{FrozenSource, VmDisk};
 use outrider_process::doctor::{Finding, Verdict};
+use outrider_proto::answer::Answer;
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::derived_id;
 use uuid::Uuid;
@@ -110,6 +111,34 @@ impl Settings {
     }
 }
 
+impl FrozenVolume {
+    /// Whether it is still frozen. Each kind of device checks that after a read: an LVM snapshot or
+    /// a shadow copy that has overflowed or was deleted fails it, and so does a locked device that
+    /// was written to. Blocks.
+    pub(crate) fn is_intact(&self) -> Answer {
+        let probe = self.allocated().and_then(|ranges| {
+            let first = ranges.iter().next().map(|range| range.start);
+            first.map_or(Ok(()), |offset| self.read_at(offset, &mut [0]))
+        });
+
+        match probe {
+            Ok(()) => Answer::Yes(()),
+            Err(DiskError::Io { source, .. })
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::ResourceBusy | io::ErrorKind::TimedOut
+                ) =>
+            {
+                Answer::unknown(format!("{} cannot be read: {source}", self.name.display()))
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a volume is no longer frozen");
+                Answer::No
+            }
+        }
+    }
+}
+
 impl ReadDisk for FrozenVolume {
     fn info(&self) -> &DiskInfo {
         &self.info
@@ -156,4 +185,40 @@ pub(crate) fn read_aligned(
     read(offset - skipped as u64, &mut memory[start..][..len])?;
     buf.copy_from_slice(&memory[start + skipped..][..buf.len()]);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_disk::RawDisk;
+    use outrider_disk::block_file::ByteSource;
+
+    use super::*;
+
+    /// A snapshot whose reads fail with this error.
+    struct Snapshot(Option<io::ErrorKind>);
+
+    impl ByteSource for Snapshot {
+        fn size(&self) -> io::Result<u64> {
+            Ok(1 << 20)
+        }
+
+        fn read_exact_at(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+            self.0.map_or(Ok(()), |kind| Err(kind.into()))
+        }
+    }
+
+    #[test]
+    fn a_snapshot_is_intact_only_if_its_device_answers_although_its_start_is_free_space() {
+        let answer = |failure| {
+            let name = PathBuf::from("/srv");
+            let disk = RawDisk::from_source(name.clone(), Arc::new(Snapshot(failure)));
+            let disk = Arc::new(disk.expect("a disk"));
+            let settings = Settings::for_trial(MachineConfig::default(), Path::new(""));
+            settings.frozen_volume(name, "id", disk, 512, RangeSet::single(0, 65536)).is_intact()
+        };
+
+        assert_eq!(answer(None), Answer::Yes(()));
+        assert_eq!(answer(Some(io::ErrorKind::Other)), Answer::No);
+        assert!(matches!(answer(Some(io::ErrorKind::ResourceBusy)), Answer::Unknown { .. }));
+    }
 }

@@ -22,6 +22,7 @@ use outrider_hypervisor::{
 };
 use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::shared_disk_name;
@@ -367,6 +368,23 @@ impl BackupSource for Machine {
                 source: io::ErrorKind::NotFound.into(),
             }),
         }
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Answer {
+        let id = checkpoint.id;
+        let probed = self.run(vm, "check the snapshots", move |_, open| {
+            let Some(open) = open.as_ref().filter(|open| open.checkpoint.id == id) else {
+                return Ok(Answer::No);
+            };
+            let mut answers = open.frozen.volumes.iter().map(FrozenVolume::is_intact);
+            Ok(answers.find(|answer| *answer != Answer::Yes(())).unwrap_or(Answer::Yes(())))
+        });
+        probed.await.unwrap_or_else(Answer::unknown)
     }
 
     async fn destroy_checkpoint(

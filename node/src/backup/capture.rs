@@ -13,13 +13,13 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use disks::same_disks;
 pub(super) use disks::{SourceFacts, open_disks};
+use disks::{journalled_stamps, same_disks};
 use futures::FutureExt;
 use machine::machine;
 use outrider_disk::{ByteRange, RangeSet};
+use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::layout::LAYOUT_FILE;
-use outrider_hypervisor::{Hypervisor, HypervisorError};
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
@@ -32,6 +32,7 @@ use read_plan::{parent_root, plan_reads, reuse};
 use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
 
 use super::config::ConfigSets;
+use super::confirm::{ReadChain, ReadCheckpoint};
 use super::layers::{self, StoredLayers};
 use super::{BackupAttempt, CheckpointOrigin, DiskFacts, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError};
@@ -60,6 +61,20 @@ pub(super) struct CaptureResult {
     pub(super) guardian_keys: Vec<GuardianKeys>,
 }
 
+impl CaptureResult {
+    /// The backup's checkpoint and the user checkpoints, as they were read.
+    pub(super) fn read_checkpoints(&self, open: &OpenCheckpoint) -> Vec<ReadCheckpoint> {
+        let chain =
+            |disk: &SourceFacts| ReadChain { leaf: disk.path.clone(), stamps: disk.stamps.clone() };
+        let own = ReadCheckpoint {
+            checkpoint: open.checkpoint.clone(),
+            disks: self.disks.iter().map(chain).collect(),
+        };
+        let of_users = self.layers.iter().flat_map(|layers| layers.read_checkpoints());
+        std::iter::once(own).chain(of_users).collect()
+    }
+}
+
 /// Reads the missing parts of the checkpoint into storage.
 pub(super) async fn run(
     attempt: BackupAttempt<'_>,
@@ -82,17 +97,12 @@ pub(super) async fn run(
         open.checkpoint.id,
         context.lease.epoch(),
     );
-    let (start, journalled) = match &open.origin {
-        CheckpointOrigin::Adopted(adopted) if same_disks(&adopted.start, &disks) => {
-            (adopted.start.clone(), adopted.leaves.clone())
+    let (start, journalled, journalled_layers) = match &open.origin {
+        CheckpointOrigin::Adopted(adopted) if same_disks(adopted, &disks) => {
+            (adopted.start.clone(), adopted.leaves.clone(), adopted.layers.len())
         }
         CheckpointOrigin::Adopted(_) => {
-            // The hypervisor does not change the disks of a checkpoint, so this cannot happen. If
-            // it does, never mix the two.
-            return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
-                doing: "resume from an earlier attempt's checkpoint".into(),
-                detail: "its disks are not those that the job's journal names".into(),
-            }));
+            return Err(JobError::CheckpointChanged { name: open.checkpoint.name.clone() });
         }
         CheckpointOrigin::Made(how, reusable) => {
             context.phase("querying changes");
@@ -116,6 +126,11 @@ pub(super) async fn run(
             if context.source.feature(Hypervisor::dirty_bitmaps).is_some() {
                 appender.append(&JournalEntry::Histories(tracking.journalled())).await?;
             }
+            let stamps = journalled_stamps(open.checkpoint.id, &disks);
+            let journalled_layers = stamps.len();
+            if journalled_layers > 0 {
+                appender.append(&JournalEntry::Layers(stamps)).await?;
+            }
             let list: Vec<(u32, u64, ChunkId)> = leaves
                 .iter()
                 .map(|((disk, leaf), page)| {
@@ -123,7 +138,7 @@ pub(super) async fn run(
                 })
                 .collect();
             appender.leaves(&list).await?;
-            (start, leaves)
+            (start, leaves, journalled_layers)
         }
     };
     let parent = match &start.parent {
@@ -209,6 +224,7 @@ pub(super) async fn run(
             CheckpointOrigin::Adopted(adopted) => Some(adopted),
             CheckpointOrigin::Made(..) => None,
         },
+        journalled_layers,
         pipeline: &pipeline,
         journal: &journal,
         stats,

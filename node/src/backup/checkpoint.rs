@@ -2,7 +2,7 @@
 
 use outrider_hypervisor::{
     CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, Hypervisor, HypervisorError, PowerState,
-    ReferencePoint, RetryHint, VmState, is_outrider_name,
+    ReferencePoint, Remnants, RetryHint, VmState, is_outrider_name,
 };
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -15,7 +15,7 @@ use crate::backup::consistency::{
 };
 use crate::backup::pre_copy::{self, PreCopiedTrees};
 use crate::backup::precheck::{PrecheckContext, SpaceRequirement};
-use crate::backup::{BackupAttempt, consistency, precheck};
+use crate::backup::{BackupAttempt, consistency, merge, precheck};
 use crate::job::{JobContext, JobError};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
@@ -49,9 +49,14 @@ pub(super) fn is_own(checkpoint: &Checkpoint) -> bool {
 const SAVED_STATE_SUFFIX: &str = " saves";
 
 /// The name of this attempt's checkpoint.
-fn name(context: &JobContext, attempt: u32, plan: &ConsistencyPlan) -> String {
+fn name(
+    context: &JobContext,
+    attempt: u32,
+    plan: &ConsistencyPlan,
+    older: Option<&Remnants>,
+) -> String {
     let saves = plan.ways.iter().any(|w| w.method == PreparationMethod::SaveFirst);
-    let end = if saves { SAVED_STATE_SUFFIX } else { "" };
+    let end = merge::name_part(older) + if saves { SAVED_STATE_SUFFIX } else { "" };
     format!("{CHECKPOINT_PREFIX}{} {attempt} {}{end}", context.lease.job(), context.lease.epoch())
 }
 
@@ -92,13 +97,18 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
-        let (state, warnings) =
+        let (state, mut warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
         if let Some(disk) = context.source.dependent_disk(&state.vm).await? {
             return Err(JobError::Precheck(precheck::shared_parent(&state, &disk)));
         }
         let plan = consistency::plan(&state, wanted)?;
-        let checkpoint_name = name(context, message.attempt, &plan);
+        let older = merge::older_remnants(context, vm.guid).await;
+        if let Some(Remnants { names, remedy }) = &older {
+            let names = names.join(", ");
+            warnings.push(format!("an earlier merge has not removed {names}; {remedy}"));
+        }
+        let checkpoint_name = name(context, message.attempt, &plan, older.as_ref());
         let duty = context
             .coordinator
             .record_duty(rpc::RecordDutyRequest {

@@ -15,9 +15,6 @@
 //! A reference point from a conversion that was never reported is identified in a similar way: see
 //! `left_by_conversion`.
 
-use std::time::Duration;
-
-use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, PowerState, ReferencePoint};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -25,9 +22,8 @@ use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;
 
 use super::checkpoint::{is_own, may_have_saved, update_duty};
+use super::merge::{self, FailedMerge};
 use crate::job::{JobContext, JobError, JobOutcome};
-
-const MIN_MERGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cleanup job: removes only what open cleanup tasks name.
 pub(crate) async fn run(
@@ -99,12 +95,17 @@ pub(super) async fn clear(
         tracing::warn!(%vm, count = nameless.len(), "several recovery checkpoints without one of Outrider's names: none is touched");
     }
     let mut kept_bitmaps = Vec::new();
+    let mut removed_names = Vec::new();
     for checkpoint in &checkpoints {
         if is_own(checkpoint) || named_by(checkpoint, &open) || unnamed_is_ours {
             tracing::warn!(
                 checkpoint = checkpoint.name,
                 "removing a checkpoint that an earlier attempt left"
             );
+            // A nameless checkpoint is known by the name in its cleanup task.
+            if is_own(checkpoint) {
+                removed_names.push(checkpoint.name.as_str());
+            }
             kept_bitmaps.extend(kept_bitmap(
                 context.source.destroy_checkpoint(&context.lease, vm, checkpoint).await,
             )?);
@@ -142,9 +143,8 @@ pub(super) async fn clear(
         // The cleanup tasks stay open, because the operator has to decide.
         return Err(unclear);
     }
-    if recorded == OnMissingCheckpoint::End && !open.is_empty() {
-        wait_for_merge(context, vm).await?;
-    }
+
+    let failed_merge = wait_for_merge(context, vm, &open, removed_names, recorded).await?;
     for duty in open {
         if !duty.reference_point_id.is_empty()
             && !duty.reference_point_id.eq_ignore_ascii_case(bound)
@@ -156,9 +156,57 @@ pub(super) async fn clear(
         if duty.state() == DutyState::Recorded && !found && recorded == OnMissingCheckpoint::Keep {
             continue;
         }
+        let is_unmerged =
+            failed_merge.as_ref().is_some_and(|failed| failed.concerns(&duty.checkpoint_name));
+        if is_unmerged && may_stay_open(duty) {
+            continue;
+        }
         update_duty(context, duty, DutyState::Done, None, None).await?;
     }
-    Ok(kept_bitmaps)
+
+    match failed_merge {
+        Some(failed) if recorded == OnMissingCheckpoint::End => Err(failed.into_error()),
+        // A failed merge does not prevent the next checkpoint.
+        _ => Ok(kept_bitmaps),
+    }
+}
+
+/// Waits for the merges of the checkpoints that were removed just now, or under these cleanup tasks.
+async fn wait_for_merge<'a>(
+    context: &JobContext,
+    vm: VmGuid,
+    open: &[&'a rpc::Duty],
+    mut checkpoint_names: Vec<&'a str>,
+    recorded: OnMissingCheckpoint,
+) -> Result<Option<FailedMerge>, JobError> {
+    let of_tasks = open.iter().map(|duty| duty.checkpoint_name.as_str());
+    checkpoint_names.extend(of_tasks.filter(|name| !name.is_empty()));
+
+    match recorded {
+        OnMissingCheckpoint::End if !open.is_empty() || !checkpoint_names.is_empty() => {
+            merge::wait(context, vm, &checkpoint_names, context.times.merge_wait).await
+        }
+        // The next checkpoint has to wait for the merge anyway, as for any busy VM.
+        OnMissingCheckpoint::Keep if !checkpoint_names.is_empty() && merge::has_merges(context) => {
+            match merge::wait(context, vm, &checkpoint_names, context.times.busy_patience).await {
+                // The same question is asked again before the host counts as clean.
+                Err(JobError::RemovalUnconfirmed { .. }) => Ok(None),
+                Err(error @ JobError::Hypervisor(HypervisorError::Timeout { .. })) => {
+                    Err(error.restated(true))
+                }
+                waited => waited,
+            }
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Whether a cleanup task can wait for days until an operator has repaired a merge. One that claims
+/// what has no name cannot, because it would claim what another product makes meanwhile.
+fn may_stay_open(duty: &rpc::Duty) -> bool {
+    let claims_checkpoint = duty.state() == DutyState::Recorded;
+    let claims_reference_point = duty.converting && duty.reference_point_id.is_empty();
+    !duty.checkpoint_name.is_empty() && !claims_checkpoint && !claims_reference_point
 }
 
 /// Waits while the hypervisor is busy with the VM: it may be making the checkpoint of an attempt
@@ -167,7 +215,7 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
-    while context.source.cached().vm(vm).await.is_ok_and(|state| state.busy) {
+    while context.source.cached().vm(vm).await?.busy {
         context.lease.check()?;
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
@@ -182,48 +230,6 @@ async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobErro
         tokio::time::sleep(pause).await;
     }
     Ok(())
-}
-
-/// Waits until no checkpoint of the VM is being merged: only then is a host clean (promise 5). A VM
-/// that is not on this host has no merge here, unless the hypervisor reports that the VM may have
-/// taken the merge along.
-///
-/// # Errors
-/// [`HypervisorError::Timeout`] when the merge exceeds the timeout; its cleanup task stays open.
-pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
-    let began = Instant::now();
-    loop {
-        context.lease.check()?;
-        let state = match context.source.cached().vm(vm).await {
-            Ok(state) => state,
-            Err(HypervisorError::NoSuchVm { .. }) => {
-                return Ok(context.source.checkpoints(vm).await.map(drop)?);
-            }
-            Err(e) => return Err(e.into()),
-        };
-        let ours = |path: &str| path.to_ascii_lowercase().ends_with(".avhdx");
-        if state.operation != VmOperation::Merging {
-            return Ok(());
-        }
-        // The job holds its slot meanwhile, so the end is noticed at most a quarter of the wait late.
-        let pause =
-            (began.elapsed() / 4).max(MIN_MERGE_POLL_INTERVAL).min(context.times.busy_ceiling);
-        if began.elapsed() + pause >= context.times.merge_wait {
-            let open = state.vm.disks.iter().filter(|d| ours(&d.path)).count();
-            return Err(JobError::Hypervisor(HypervisorError::Timeout {
-                doing: format!(
-                    "merge the checkpoint of VM {:?} ({open} disks still on a child file)",
-                    state.vm.name
-                ),
-                waited: context.times.merge_wait,
-            }));
-        }
-        context.lease.report_wait(&format!(
-            "the hypervisor merges the checkpoint of VM {:?}; a merge that takes long needs free space and a less busy volume",
-            state.vm.name
-        ));
-        tokio::time::sleep(pause).await;
-    }
 }
 
 /// The result of a conversion that was announced but never reported.

@@ -13,7 +13,7 @@ use outrider_proto::rpc::{self, CommitOutcome};
 
 use super::capture::{self, CaptureResult};
 use super::layers::Roots;
-use super::{BackupAttempt, OpenCheckpoint};
+use super::{BackupAttempt, OpenCheckpoint, confirm};
 use crate::backup::consistency;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{JobCounters, TreeRoot};
@@ -55,6 +55,13 @@ pub(super) async fn run(
         if !captured.pipeline.flush().await? {
             continue;
         }
+
+        // Nothing more is read in this round. The proof also precedes the root record, from which a
+        // recovery of the coordinators could list the point.
+        for read in captured.read_checkpoints(open) {
+            confirm::until_proven(context, vm.guid, &read).boxed().await?;
+        }
+
         let request = rpc::CommitRequest {
             guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
             awaits_comparison: true,

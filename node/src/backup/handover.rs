@@ -18,7 +18,7 @@ use super::OpenCheckpoint;
 use super::checkpoint::{announce_conversion, update_duty};
 use super::cleanup::OnMissingCheckpoint;
 use super::commit::CommittedPoint;
-use super::{capture, cleanup};
+use super::{capture, cleanup, merge};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::BeforeConversion;
 use crate::pipeline::journal::Journal;
@@ -342,10 +342,22 @@ async fn clean(
     let (mine, others): (Vec<rpc::Duty>, Vec<rpc::Duty>) =
         duties.into_iter().filter(|d| d.state() != DutyState::Done).partition(|d| d.job_id == job);
     let bound = now.binding.as_ref();
-    cleanup::clear(context, vm.guid, &others, bound, OnMissingCheckpoint::End, None).await?;
-    cleanup::wait_for_merge(context, vm.guid).await?;
+    let of_others =
+        cleanup::clear(context, vm.guid, &others, bound, OnMissingCheckpoint::End, None).await;
+    // The failed merge of an earlier job does not keep this job's cleanup task open.
+    let earlier_failure = match of_others {
+        Ok(_) => None,
+        Err(error @ JobError::RemovalIncomplete { .. }) => Some(error),
+        Err(error) => return Err(error),
+    };
+
+    merge::wait(context, vm.guid, &[], context.times.merge_wait).await?;
     let mut kept =
         cleanup::clear(context, vm.guid, &mine, bound, OnMissingCheckpoint::End, None).await?;
+    if let Some(error) = earlier_failure {
+        return Err(error);
+    }
+
     kept.retain(|why| !matches!(why, HypervisorError::BitmapKept { is_protected: true, .. }));
     Ok(kept.iter().map(ToString::to_string).collect())
 }

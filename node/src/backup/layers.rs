@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use outrider_disk::{RangeSet, ReadDisk};
-use outrider_hypervisor::{Hypervisor, HypervisorError};
+use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError};
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{ChunkId, PgId, VmKey};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ExcludedDisk, Manifest, SavedCheckpoint};
@@ -31,6 +32,7 @@ use self::order::{LayerBase, LayerStep};
 use super::OpenCheckpoint;
 use super::capture::{self, SourceFacts};
 use super::config::ConfigSets;
+use super::confirm::{self, ReadChain, ReadCheckpoint};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::JournalledCheckpoint;
 use crate::pipeline::{
@@ -51,6 +53,8 @@ pub(super) struct LayerInputs<'a> {
     pub(super) roots: &'a [TreeRoot],
     /// The results of an earlier attempt on this checkpoint.
     pub(super) adopted: Option<&'a JournalledCheckpoint>,
+    /// How many layers the journal has for this checkpoint.
+    pub(super) journalled_layers: usize,
     pub(super) pipeline: &'a Pipeline,
     pub(super) journal: &'a SharedJournal,
     pub(super) stats: &'a Arc<JobCounters>,
@@ -59,6 +63,8 @@ pub(super) struct LayerInputs<'a> {
 /// The stored layers of a job.
 pub(super) struct StoredLayers {
     checkpoints: Vec<SavedCheckpoint>,
+    /// The hypervisor's handles to `checkpoints`.
+    handles: Vec<Checkpoint>,
     current: Option<outrider_proto::ids::CheckpointId>,
     disks: Vec<TreeDisk>,
     /// In the order in which they were read.
@@ -133,6 +139,7 @@ async fn captured(
     }
     let mut layers = StoredLayers {
         checkpoints,
+        handles: tree.all.iter().map(|user| user.checkpoint.clone()).collect(),
         current: tree.current,
         disks,
         stages: Vec::new(),
@@ -140,14 +147,24 @@ async fn captured(
     };
     let (steps, numbers) = layers.plan(context, begun).await?;
     layers.read(context, begun, &steps, &numbers).await?;
-    if let Some(file) = find::written_meanwhile(context, &layers.disks).await? {
-        return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
-            doing: "read the VM's checkpoints".into(),
-            detail: format!(
-                "{file} was modified during the backup, possibly by the removal of a checkpoint; the next run keeps those that are left"
+
+    // A change that is noticed here costs only the layers, and not the whole backup.
+    for read in layers.read_checkpoints() {
+        let name = &read.checkpoint.name;
+        let detail = match confirm::is_unchanged(context, begun.vm.guid, &read).await? {
+            Answer::Yes(()) => continue,
+            Answer::No => format!(
+                "checkpoint {name:?} was removed or modified during the backup; the next run \
+                 keeps those that are left"
             ),
-        }));
+            Answer::Unknown { reason } => {
+                format!("it is unknown whether checkpoint {name:?} has changed: {reason}")
+            }
+        };
+        let doing = "read the VM's checkpoints".into();
+        return Err(HypervisorError::UnexpectedResponse { doing, detail }.into());
     }
+
     layers.said = layers.report(&steps);
     Ok(Some(layers))
 }
@@ -159,6 +176,23 @@ type DecidedRanges = Box<dyn FnOnce(usize) -> Result<RangeSet, outrider_disk::Di
 type Steps = Vec<Vec<LayerStep>>;
 
 impl StoredLayers {
+    /// The user checkpoints, as they were read.
+    pub(super) fn read_checkpoints(&self) -> Vec<ReadCheckpoint> {
+        let without_disks = |checkpoint: &Checkpoint| ReadCheckpoint {
+            checkpoint: checkpoint.clone(),
+            disks: Vec::new(),
+        };
+        let mut checkpoints: Vec<ReadCheckpoint> = self.handles.iter().map(without_disks).collect();
+
+        for layer in self.disks.iter().flat_map(|disk| &disk.layers) {
+            checkpoints[layer.checkpoint].disks.push(ReadChain {
+                leaf: layer.source.leaf().to_owned(),
+                stamps: layer.source.stamps().to_vec(),
+            });
+        }
+        checkpoints
+    }
+
     /// Decides which ranges of each layer are read, and journals the layers under separate numbers.
     async fn plan(
         &self,
@@ -175,7 +209,7 @@ impl StoredLayers {
             let point = disk.now.map(|_| disk.chain.as_slice());
             steps.push(order::plan(point, &chains, &unchanged));
         }
-        let earlier = begun.adopted.map_or(0, |a| a.layers.len());
+        let earlier = begun.journalled_layers;
         let mut number = u32::try_from(begun.start.disks.len() + earlier).unwrap_or(u32::MAX);
         let mut numbers = Vec::with_capacity(self.disks.len());
         let mut entry = Vec::new();

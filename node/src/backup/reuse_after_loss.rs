@@ -69,7 +69,8 @@ pub(super) async fn find(
     vm: outrider_proto::ids::VmGuid,
     journal: &Journal,
 ) -> Result<Option<ReusableData>, JobError> {
-    let Some(adopted) = journal.latest().filter(|_| !journal.is_partial()) else { return Ok(None) };
+    let is_usable = |latest: &JournalledCheckpoint| !journal.is_partial() && !latest.is_discarded();
+    let Some(adopted) = journal.latest().filter(is_usable) else { return Ok(None) };
     let Some(bitmaps) = context.source.feature(Hypervisor::dirty_bitmaps) else { return Ok(None) };
     let id = bitmaps.point_of(adopted.start.checkpoint);
     let points = context.source.reference_points(vm).await?;

@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use futures::FutureExt;
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::LeaseLost;
-use outrider_hypervisor::{HypervisorError, RetryHint};
+use outrider_hypervisor::{HypervisorError, Remnants, RetryHint};
 use outrider_process::runtime::tasks::panic_text;
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::ids::VmGuid;
@@ -87,6 +87,49 @@ pub enum JobError {
     CheckpointGone {
         /// Name of the checkpoint.
         name: String,
+    },
+    /// The checkpoint is not what it was when the job began to read it.
+    #[error(
+        "checkpoint {name:?} was removed, moved or written to while it was read, so what was read \
+         is discarded; leave the VM's checkpoints and storage alone while it is backed up"
+    )]
+    CheckpointChanged {
+        /// Name of the checkpoint.
+        name: String,
+    },
+    /// It is unknown whether the checkpoint is still what was read.
+    #[error(
+        "cannot confirm that checkpoint {name:?} is unchanged, so the backup is not committed: \
+         {reason}; check the host with `outrider node doctor`"
+    )]
+    CheckpointUnconfirmed {
+        /// Name of the checkpoint.
+        name: String,
+        /// Why there is no answer.
+        reason: String,
+    },
+    /// A removed checkpoint has left files or filters in a VM's disks.
+    #[error(
+        "a backup checkpoint of VM {vm:?} is gone, but the VM still runs on what it left ({}); {}",
+        remnants.names.join(", "),
+        remnants.remedy
+    )]
+    RemovalIncomplete {
+        /// Name of the VM.
+        vm: String,
+        /// What is left.
+        remnants: Remnants,
+    },
+    /// It is unknown whether a removed checkpoint has left anything.
+    #[error(
+        "cannot confirm that the backup checkpoint has left the disks of VM {vm:?}: {reason}; \
+         see `outrider host orphans`"
+    )]
+    RemovalUnconfirmed {
+        /// Name of the VM.
+        vm: String,
+        /// Why there is no answer.
+        reason: String,
     },
     /// The VM disappeared while it was read, and did not come back.
     #[error(
@@ -190,7 +233,7 @@ pub enum JobError {
 }
 
 /// Whether a file of a disk is not where it was.
-fn is_missing(error: &DiskError) -> bool {
+pub(crate) fn is_missing(error: &DiskError) -> bool {
     match error {
         DiskError::Io { source, .. } => source.kind() == std::io::ErrorKind::NotFound,
         DiskError::ParentMissing { .. } => true,
@@ -252,7 +295,9 @@ impl JobError {
         };
         match self {
             Self::Lease(_) | Self::Superseded { .. } => error_code::SUPERSEDED,
-            Self::Hypervisor(_) => error_code::CHECKPOINT_FAILED,
+            Self::Hypervisor(_) | Self::CheckpointUnconfirmed { .. } => {
+                error_code::CHECKPOINT_FAILED
+            }
             Self::Pipeline(PipelineError::Store(e)) | Self::Store(e) => of_store(e),
             Self::Pipeline(PipelineError::Journal(JournalError::Store(e)))
             | Self::Journal(JournalError::Store(e)) => of_store(e),
@@ -267,9 +312,10 @@ impl JobError {
             Self::Precheck(obstacle) => obstacle.code,
             Self::Restated { code, .. } => *code,
             Self::Consistency(_) => error_code::CONSISTENCY_UNREACHABLE,
-            Self::CheckpointGone { .. } | Self::VmEnded { .. } | Self::OtherImages { .. } => {
-                error_code::CHECKPOINT_GONE
-            }
+            Self::CheckpointGone { .. }
+            | Self::CheckpointChanged { .. }
+            | Self::VmEnded { .. }
+            | Self::OtherImages { .. } => error_code::CHECKPOINT_GONE,
             Self::WindowClosed { .. } => error_code::BACKUP_WINDOW_CLOSED,
             Self::ReceiptsMissing { .. } => error_code::RECEIPTS_MISSING,
             Self::Hook { .. } => error_code::HOOK_FAILED,
@@ -283,7 +329,9 @@ impl JobError {
             }
             Self::Restore(RestoreError::Disk(_)) | Self::File { .. } => error_code::FILE_FAILED,
             Self::Restore(_) => error_code::CHUNK_LOST,
-            Self::UnexplainedReferencePoints { .. } => error_code::HOST_UNCLEAN,
+            Self::UnexplainedReferencePoints { .. }
+            | Self::RemovalIncomplete { .. }
+            | Self::RemovalUnconfirmed { .. } => error_code::HOST_UNCLEAN,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,
@@ -312,6 +360,8 @@ impl JobError {
             // Another program merged a checkpoint below the one that is read, and its files got other names.
             Self::Pipeline(PipelineError::Source(e)) | Self::Disk(e) if is_missing(e) => true,
             Self::Consistency(_) | Self::File { .. } => false,
+            // The job ends, and cleanup jobs look again.
+            Self::RemovalIncomplete { .. } | Self::RemovalUnconfirmed { .. } => false,
             Self::Coordinator(e) => matches!(e, CoordinatorError::Unavailable { .. }),
             _ => self.code().class == ErrorClass::Retry,
         }

@@ -48,6 +48,14 @@ pub struct JournalledCheckpoint {
     pub before_conversion: Option<BeforeConversion>,
 }
 
+impl JournalledCheckpoint {
+    /// Whether nothing of it may be used: see [`JournalWriter::discard`].
+    #[must_use]
+    pub fn is_discarded(&self) -> bool {
+        self.start.disks.is_empty()
+    }
+}
+
 /// The reference points of the VM before its checkpoint was converted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BeforeConversion {
@@ -197,6 +205,26 @@ impl JournalWriter {
         self.store.put_named(Space::Journal, key, self.lease_epoch.0, record).await?;
         self.next += 1;
         Ok(())
+    }
+
+    /// Makes all entries of the checkpoint void, by a start without disks.
+    ///
+    /// # Errors
+    /// As [`JournalWriter::append`].
+    pub async fn discard(&mut self, chunk_size: u32) -> Result<(), JournalError> {
+        let start = JournalStart {
+            checkpoint: self.checkpoint,
+            chunk_size,
+            taken_unix_ms: 0,
+            consistency: String::new(),
+            kind: 0,
+            reasons: Vec::new(),
+            parent: None,
+            disks: Vec::new(),
+            excluded: Vec::new(),
+            omitted: Vec::new(),
+        };
+        self.append(&JournalEntry::Start(start)).await
     }
 
     /// Appends finished leaves.

@@ -108,7 +108,7 @@ pub fn alarms(
             AlarmCode::HostNotClean,
             format!("vm/{vm}"),
             format!("the host of VM {vm} is not clean after {} tries", tries.failed),
-            "look for a stuck merge there",
+            "look for a stuck or failed merge there; `outrider job list` shows what to do",
         ));
     }
     alarms.extend(state.left_by_deleted().into_iter().map(|left| {

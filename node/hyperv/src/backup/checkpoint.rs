@@ -195,6 +195,28 @@ impl HyperV {
         Ok(disks)
     }
 
+    /// Whether a checkpoint of any kind exists, with these files among its frozen ones. Hyper-V
+    /// removes a checkpoint before it merges into its files, and a storage migration changes their
+    /// paths.
+    pub(crate) async fn still_freezes(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Result<bool, HypervisorError> {
+        let is_intact = match self.frozen_disks(checkpoint).await {
+            Ok(frozen) => disks
+                .iter()
+                .all(|path| frozen.iter().any(|disk| same_but_for_case(&disk.path, path))),
+            Err(HypervisorError::CheckpointGone { .. }) => false,
+            Err(error) => return Err(error),
+        };
+
+        // A VM that has moved has taken its checkpoints along.
+        self.is_here(vm).await?;
+        Ok(is_intact)
+    }
+
     /// The files of the exported definition if there is one, otherwise those of the checkpoint itself.
     pub(crate) async fn config_files(
         &self,

@@ -34,7 +34,11 @@ pub const ASSUMPTIONS: &[Assumption] = &[
     essential("checkpoint", "a backup checkpoint of a running VM can be made, and holds what the guest wrote", "backups fail"),
     optional("file-reader", "the files of a checkpoint can be opened", "disks are attached and read through Windows, in full extent"),
     optional("attached-reader", "a checkpoint's disk can be attached read-only", "backups fail where its files cannot be opened"),
-    optional("active-disk", "the file that a running VM writes to reports its parent", "`host orphans` shows that file alone"),
+    optional(
+        "active-disk",
+        "the file that a running VM writes to reports its parent",
+        "no backup of a VM with checkpoints ends as clean",
+    ),
     essential("reference-point", "a checkpoint becomes a reference point that names its disks, and is merged", "backups are full ones, or leave checkpoints"),
     essential("changes", "change tracking reports every write of the guest", "incremental backups cannot be trusted: do not use Outrider on this host"),
     optional("changes-of-windows", "`QueryChangesVirtualDisk` reports them, too", "where WMI has no answer, a disk is read in full"),

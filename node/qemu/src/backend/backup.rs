@@ -10,8 +10,9 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk as Frozen, FrozenSource,
-    HypervisorError, ReferencePoint,
+    HypervisorError, ReferencePoint, Remnants,
 };
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, VmGuid};
 
 use crate::Qemu;
@@ -148,6 +149,29 @@ impl BackupSource for Qemu {
             tracking: Vec::new(),
         };
         Ok(points.into_iter().find(|p| p.id == id).unwrap_or_else(without))
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Answer {
+        // Its exports have its id in their names, and fail each read after it has broken.
+        let listed = self.checkpoints(vm).await;
+        Answer::of_check(listed.map(|all| all.iter().any(|open| open.id == checkpoint.id)))
+    }
+
+    async fn remnants(&self, vm: VmGuid) -> Answer<Remnants> {
+        const REMEDY: &str = "look for the reason in the agent's log; the VM's next backup tries \
+            again to remove these block nodes, and so does a restart of the agent";
+        let search = async {
+            let machine = self.machine(vm)?;
+            let nodes =
+                self.checkpoints_of().stray_nodes(&machine).await.map_err(QemuError::from)?;
+            Ok::<_, HypervisorError>(Remnants::if_any(nodes, REMEDY))
+        };
+        Answer::of_search(search.await)
     }
 
     async fn destroy_checkpoint(

@@ -70,6 +70,20 @@ impl Checkpoints {
         }
     }
 
+    /// Outrider's nodes that belong to no complete checkpoint. A filter among them still copies the
+    /// guest's data, and prevents migrations.
+    pub(crate) async fn stray_nodes(&self, machine: &Machine) -> Result<Vec<String>, QmpError> {
+        let complete = self.list(machine).await?;
+        let kept: Vec<String> = complete.iter().map(|open| names::digits(open.id)).collect();
+
+        let is_stray = |name: &str| {
+            names::parse_node(name)
+                .is_some_and(|(_, _, digits)| kept.iter().all(|other| other != digits))
+        };
+        let nodes = self.nodes_of(machine, &is_stray).await?;
+        Ok(nodes.into_iter().map(|(_, name)| name).collect())
+    }
+
     async fn nodes_of(
         &self,
         machine: &Machine,

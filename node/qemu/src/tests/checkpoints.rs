@@ -9,6 +9,7 @@ use outrider_hypervisor::{
     BackupSource, Checkpoint, DirtyBitmaps, HostInventory, HypervisorError, InventoryEvent,
     ReplicaRole, RetryHint,
 };
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{FabricId, VmGuid};
 use serde_json::{Value, json};
 
@@ -159,6 +160,40 @@ async fn an_agent_that_was_killed_finds_its_checkpoint_again_and_removes_what_wa
     assert_eq!(vm.ours().await, Vec::<String>::new());
     assert!(agent.checkpoints(vm.guid).await.expect("listed").is_empty());
     vm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_same_checkpoint_is_intact_and_a_stray_node_is_a_remnant() {
+    if qemu_is_missing() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let host = Host::new(dir.path(), FabricId::random());
+    let image = dir.path().join("a.qcow2");
+    qcow2(&image, MIB);
+    let vm = Vm::start(&host, VmGuid::random(), &[&image], &[]).await;
+    let guid = vm.guid;
+    let agent = host.agent().await;
+    let lease = lease();
+
+    let first = agent.create_checkpoint(&lease, guid, NAME, PLAIN).await.expect("a checkpoint");
+    assert_eq!(agent.is_checkpoint_intact(guid, &first, &[]).await, Answer::Yes(()));
+    assert_eq!(agent.remnants(guid).await, Answer::No);
+
+    agent.destroy_checkpoint(&lease, guid, &first).await.expect("removed");
+    let namesake = agent.create_checkpoint(&lease, guid, NAME, PLAIN).await.expect("another");
+    assert_eq!(agent.is_checkpoint_intact(guid, &first, &[]).await, Answer::No);
+    agent.destroy_checkpoint(&lease, guid, &namesake).await.expect("removed");
+    assert_eq!(agent.remnants(guid).await, Answer::No);
+
+    let stray = names::node(names::NodeRole::Scratch, 0, first.id);
+    vm.ask("blockdev-add", json!({ "driver": "null-co", "node-name": stray })).await;
+    let remnants = agent.remnants(guid).await;
+    assert!(matches!(&remnants, Answer::Yes(found) if found.names == [stray]), "{remnants:?}");
+
+    vm.end().await;
+    let answer = agent.is_checkpoint_intact(guid, &first, &[]).await;
+    assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use outrider_disk::{DiskFormat, DiskKind, ReadDisk};
 use outrider_hypervisor::FrozenDisk;
-use outrider_proto::ids::DiskId;
-use outrider_proto::journal::JournalStart;
+use outrider_proto::ids::{CheckpointId, DiskId};
+use outrider_proto::journal::{FileStamp, JournalLayer};
 use outrider_proto::manifest::ImageFormat;
 
 use crate::backup::base::DiskFacts;
+use crate::backup::confirm::{is_same_content, shows_writes};
 use crate::job::sources::SourceDisk;
 use crate::job::{JobContext, JobError};
+use crate::pipeline::journal::JournalledCheckpoint;
 
 /// An open disk with its facts.
 pub(in crate::backup) struct SourceFacts {
@@ -23,6 +25,8 @@ pub(in crate::backup) struct SourceFacts {
     pub(in crate::backup) fixed: bool,
     pub(in crate::backup) format: ImageFormat,
     pub(in crate::backup) path: std::path::PathBuf,
+    /// The stamps of its files when it was opened.
+    pub(in crate::backup) stamps: Vec<FileStamp>,
     pub(in crate::backup) disk: Arc<SourceDisk>,
 }
 
@@ -50,6 +54,7 @@ pub(in crate::backup) async fn open_disks(
                 DiskFormat::Raw => ImageFormat::Raw,
             },
             path: disk.path,
+            stamps: source.stamps(),
             disk: Arc::new(source),
         });
     }
@@ -60,12 +65,34 @@ fn file_name(path: &Path) -> String {
     path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// Whether a journal was begun on these disks.
-pub(super) fn same_disks(start: &JournalStart, disks: &[SourceFacts]) -> bool {
+/// The stamps of the checkpoint's own disks, for a later attempt. They are journalled as layers
+/// without leaves.
+pub(super) fn journalled_stamps(
+    checkpoint: CheckpointId,
+    disks: &[SourceFacts],
+) -> Vec<JournalLayer> {
+    let layer = |disk: &SourceFacts| JournalLayer {
+        checkpoint,
+        disk_id: disk.facts.disk,
+        slot: disk.facts.slot.clone(),
+        size: disk.facts.size,
+        files: disk.stamps.clone(),
+    };
+    disks.iter().filter(|disk| shows_writes(&disk.stamps)).map(layer).collect()
+}
+
+/// Whether a journal was begun on these disks, and their files show no write since.
+pub(super) fn same_disks(adopted: &JournalledCheckpoint, disks: &[SourceFacts]) -> bool {
+    let start = &adopted.start;
+    let is_unwritten = |disk: &SourceFacts| {
+        let own_layers = adopted.layers.iter().filter(|layer| layer.checkpoint == start.checkpoint);
+        own_layers
+            .filter(|layer| layer.slot == disk.facts.slot)
+            .all(|layer| is_same_content(&layer.files, &disk.stamps))
+    };
+
     start.disks.len() == disks.len()
-        && start
-            .disks
-            .iter()
-            .zip(disks)
-            .all(|(j, d)| j.disk_id == d.facts.disk && j.size == d.facts.size)
+        && start.disks.iter().zip(disks).all(|(then, now)| {
+            then.disk_id == now.facts.disk && then.size == now.facts.size && is_unwritten(now)
+        })
 }

@@ -27,8 +27,10 @@ pub(super) async fn machine(
                 "what the VM has besides disks could not be read ({e}): a restore cannot check switches, images and \
                  guardian certificates before it writes"
             ));
-            // A virtual TPM must not be forgotten: its alarm would end.
-            let tpm = context.source.cached().vm(vm).await.is_ok_and(|state| state.facts.vtpm);
+            // A virtual TPM must not be forgotten: its alarm would end. So without an answer to
+            // this question either, the attempt is repeated.
+            let state = context.source.cached().vm(vm).await;
+            let tpm = state.map_err(|error| JobError::from(error).restated(true))?.facts.vtpm;
             let security = tpm.then(|| Security { tpm, ..Security::default() });
             Ok(Machine { security, ..Machine::default() })
         }

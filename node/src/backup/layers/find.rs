@@ -124,21 +124,6 @@ impl SourceFacts {
     }
 }
 
-/// The first file of the frozen chains that was written to while they were read. A merge causes
-/// that, after an administrator removed a checkpoint.
-pub(super) async fn written_meanwhile(
-    context: &JobContext,
-    disks: &[TreeDisk],
-) -> Result<Option<String>, JobError> {
-    for layer in disks.iter().flat_map(|d| &d.layers) {
-        let source = layer.source.clone();
-        if !context.pool.read(0, move || source.is_unchanged()).await?.0? {
-            return Ok(Some(name_of(layer.source.leaf())));
-        }
-    }
-    Ok(None)
-}
-
 pub(super) fn name_of(path: &Path) -> String {
     path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default()
 }

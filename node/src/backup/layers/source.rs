@@ -47,11 +47,6 @@ impl LayerDisk {
         self.opened()?.decided(count)
     }
 
-    /// Opens the disk again and checks whether its files are unchanged. Blocks.
-    pub(super) fn is_unchanged(&self) -> Result<bool, DiskError> {
-        Ok(self.sources.open(&self.leaf)?.stamps() == self.stamps)
-    }
-
     fn opened(&self) -> Result<Arc<SourceDisk>, DiskError> {
         let mut open = self.open.lock();
         if let Some(disk) = &*open {

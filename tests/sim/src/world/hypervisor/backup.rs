@@ -11,6 +11,7 @@ use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk, FrozenSource,
     HypervisorError, ReferencePoint,
 };
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, VmGuid};
 
 use super::disk::{self, OpenDisk};
@@ -174,6 +175,15 @@ impl BackupSource for Host {
             Ok(reference_point(&id))
         };
         self.mutate(lease, convert).await
+    }
+
+    async fn is_checkpoint_intact(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        _disks: &[PathBuf],
+    ) -> Answer {
+        Answer::of_check(self.instance(vm).map(|vm| vm.checkpoints.contains_key(&checkpoint.id)))
     }
 
     async fn destroy_checkpoint(

@@ -1,0 +1,138 @@
+//! Waits until a removed checkpoint has left the VM's disks. Only then is a host clean (promise 5).
+//!
+//! A VM that is not merging has not necessarily merged: after a failed merge it is idle, too. So the
+//! source is asked what is left in the VM's disks.
+//!
+//! A VM may have had unmerged files before a checkpoint was made. Their number is part of the
+//! checkpoint's name, which the cleanup task records, so that no host takes them for this
+//! checkpoint's.
+
+use std::time::Duration;
+
+use outrider_hypervisor::{Hypervisor, HypervisorError, Remnants, VmOperation};
+use outrider_proto::answer::Answer;
+use outrider_proto::ids::VmGuid;
+use tokio::time::Instant;
+
+use crate::job::{JobContext, JobError};
+
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a VM may be idle with remnants before its merge counts as failed. A merge begins a
+/// moment after its checkpoint is gone.
+const MERGE_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Precedes the number of older unmerged files in a checkpoint's name.
+const OLDER_FILES_MARK: &str = " unmerged=";
+
+/// What a VM still has when no merge is running.
+pub(super) struct FailedMerge {
+    vm_name: String,
+    remnants: Remnants,
+}
+
+impl FailedMerge {
+    /// Whether the VM has more remnants than before this checkpoint was made.
+    pub(super) fn concerns(&self, checkpoint_name: &str) -> bool {
+        self.remnants.names.len() > older_files(checkpoint_name)
+    }
+
+    pub(super) fn into_error(self) -> JobError {
+        JobError::RemovalIncomplete { vm: self.vm_name, remnants: self.remnants }
+    }
+}
+
+/// Whether the source's checkpoints are chains of files. Other sources remove what earlier
+/// checkpoints left when they make the next one.
+pub(super) fn has_merges(context: &JobContext) -> bool {
+    context.source.feature(Hypervisor::checkpoint_trees).is_some()
+}
+
+/// The unmerged files that a VM has before its checkpoint is made. Without an answer, all files that
+/// are found later count as that checkpoint's.
+pub(super) async fn older_remnants(context: &JobContext, vm: VmGuid) -> Option<Remnants> {
+    if !has_merges(context) {
+        return None;
+    }
+    match context.source.remnants(vm).await {
+        Answer::Yes(remnants) => Some(remnants),
+        Answer::No | Answer::Unknown { .. } => None,
+    }
+}
+
+/// The part of a checkpoint's name that counts [`older_remnants`].
+pub(super) fn name_part(older: Option<&Remnants>) -> String {
+    older.map(|older| format!("{OLDER_FILES_MARK}{}", older.names.len())).unwrap_or_default()
+}
+
+fn older_files(checkpoint_name: &str) -> usize {
+    let count = checkpoint_name.split_once(OLDER_FILES_MARK).map(|(_, rest)| rest);
+    count.and_then(|rest| rest.split(' ').next()?.parse().ok()).unwrap_or(0)
+}
+
+/// Waits until no merge runs, and returns what is left of the removed checkpoints with these names.
+/// A VM that is not on this host has no merge here, unless the hypervisor reports that the VM may
+/// have taken the merge along.
+///
+/// # Errors
+/// [`HypervisorError::Timeout`] when a merge runs for longer than `timeout`;
+/// [`JobError::RemovalUnconfirmed`] when the source does not say what is left.
+pub(super) async fn wait(
+    context: &JobContext,
+    vm: VmGuid,
+    checkpoint_names: &[&str],
+    timeout: Duration,
+) -> Result<Option<FailedMerge>, JobError> {
+    let tolerated_files = checkpoint_names.iter().map(|name| older_files(name)).min();
+    let began = Instant::now();
+    let mut last_busy = began;
+
+    loop {
+        context.lease.check()?;
+        let state = match context.source.cached().vm(vm).await {
+            Ok(state) => state,
+            Err(HypervisorError::NoSuchVm { .. }) => {
+                context.source.checkpoints(vm).await?;
+                return Ok(None);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let vm_name = state.vm.name;
+
+        // The job holds its slot meanwhile, so the end is noticed at most a quarter of the wait late.
+        let pause = (began.elapsed() / 4).max(MIN_POLL_INTERVAL).min(context.times.busy_ceiling);
+        let is_late = began.elapsed() + pause >= timeout;
+
+        if state.operation == VmOperation::Merging {
+            if is_late {
+                let is_open = |path: &str| path.to_ascii_lowercase().ends_with(".avhdx");
+                let open = state.vm.disks.iter().filter(|disk| is_open(&disk.path)).count();
+                let doing = format!(
+                    "merge the checkpoint of VM {vm_name:?} ({open} disks still on a child file)"
+                );
+                return Err(HypervisorError::Timeout { doing, waited: timeout }.into());
+            }
+            last_busy = Instant::now();
+        } else {
+            let Some(tolerated_files) = tolerated_files else { return Ok(None) };
+            let gives_up = is_late || last_busy.elapsed() >= MERGE_START_TIMEOUT;
+            match context.source.remnants(vm).await {
+                Answer::No => return Ok(None),
+                Answer::Yes(remnants) if remnants.names.len() <= tolerated_files => {
+                    return Ok(None);
+                }
+                Answer::Yes(remnants) if gives_up => {
+                    return Ok(Some(FailedMerge { vm_name, remnants }));
+                }
+                Answer::Unknown { reason } if gives_up => {
+                    return Err(JobError::RemovalUnconfirmed { vm: vm_name, reason });
+                }
+                Answer::Yes(_) | Answer::Unknown { .. } => {}
+            }
+        }
+
+        context.lease.report_wait(&format!(
+            "the hypervisor merges the checkpoint of VM {vm_name:?}; a merge that takes long \
+             needs free space and a less busy volume"
+        ));
+        tokio::time::sleep(pause).await;
+    }
+}
