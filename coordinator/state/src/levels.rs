@@ -121,6 +121,8 @@ pub const COPY_VERDICTS: u32 = 11;
 pub const LOST_POINTS: u32 = 9;
 /// Since this level, the state records the condition of the objects on targets.
 pub const TARGET_FINDINGS: u32 = 10;
+/// Since this level, the state records why a maintenance has deleted no data.
+pub const DELETION_OBSTACLES: u32 = 12;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.
@@ -289,6 +291,11 @@ pub fn level_of(change: &Change) -> u32 {
         },
         Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
         Change::Offsite(command) => match &command.change {
+            TargetChange::Update { update: CopyUpdate::Findings(findings), .. }
+                if !findings.deletion_obstacle.is_empty() =>
+            {
+                DELETION_OBSTACLES
+            }
             TargetChange::Update {
                 update: CopyUpdate::Intact(_) | CopyUpdate::Findings(_),
                 ..

@@ -115,6 +115,8 @@ view! {
         is_local: bool,
         /// Since a verification was last requested, even if it is repaired.
         found_damage: bool,
+        /// Why the last maintenance has deleted no data, and what to do; empty otherwise.
+        deletion_obstacle: String,
         /// Suspicions and holds that it does not have yet.
         due_verdicts: u64,
         points: u64,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use outrider_offsite::{CopyProgress, PointSource, Repository, StoredPoint, Survey, TargetConfig};
+use outrider_offsite::{
+    CopyProgress, KnownCopies, PointSource, Repository, StoredPoint, Survey, TargetConfig,
+};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use outrider_proto::model::parse;
@@ -150,15 +152,21 @@ impl TargetWorker {
             Err(error) if error.is_full() => Ok(0),
             repaired => repaired,
         };
-        let outcome =
-            match repository.maintain(&expired, home).await.and_then(|it| repaired.and(Ok(it))) {
-                Ok(report) => TargetJobOutcome {
-                    stored_bytes: report.stored_bytes,
-                    immutable_until_unix_ms: report.immutable_until_unix_ms.unwrap_or(0),
-                    ..TargetJobOutcome::default()
-                },
-                Err(error) => TargetJobError::from(error).into(),
-            };
+        let kept = work.kept.as_chunks().0.iter().copied().map(PointId::from_bytes).collect();
+        let known = KnownCopies { kept, is_complete: work.is_complete };
+        let maintained = repository.maintain_keeping(&known, &expired, home).await;
+        let outcome = match maintained.and_then(|it| repaired.and(Ok(it))) {
+            Ok(report) => TargetJobOutcome {
+                deletion_obstacle: report
+                    .obstacle
+                    .map(|obstacle| obstacle.to_string())
+                    .unwrap_or_default(),
+                stored_bytes: report.stored_bytes,
+                immutable_until_unix_ms: report.immutable_until_unix_ms.unwrap_or(0),
+                ..TargetJobOutcome::default()
+            },
+            Err(error) => TargetJobError::from(error).into(),
+        };
         // Also after a failure: a target that refuses locks may have lost the earlier ones.
         match repository.survey().await {
             Ok(survey) => report_survey(&repository, access, survey, outcome, reporter).await,

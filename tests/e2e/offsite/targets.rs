@@ -455,3 +455,38 @@ async fn a_second_target_repairs_the_copy_of_a_removed_point() {
     .await;
     assert_comes_back(&fabric, "one", &point).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintenance_deletes_nothing_while_a_share_omits_the_root_of_a_kept_copy() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let kept = backed_up(&fabric, 4 * MIB).await;
+    target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    let unwanted = next_point(&fabric, 1).await;
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    done(&fabric, &["point", "delete", "--last", &kept.point_id]);
+
+    // The removal of the other copy releases the packs that both share.
+    let entries = |folder: &Path| {
+        Vec::from_iter(std::fs::read_dir(folder).expect("listed").flatten().map(|file| file.path()))
+    };
+    let folder = entries(&fabric.dir().join("nas")).remove(0);
+    let mut roots = entries(&folder.join("points")).into_iter();
+    let root = roots.find(|root| text(root).contains(&kept.point_id)).expect("copied");
+    let shelter = fabric.dir().join("root");
+    std::fs::rename(&root, &shelter).expect("hidden");
+    let packs = entries(&folder.join("packs")).len();
+    target(&fabric, "delete-points nas", &[&unwanted.point_id]);
+    let maintain = words("maintain nas --wait --timeout 2m", &[]);
+    for _ in 0..2 {
+        refused(&fabric, &maintain, &kept.point_id);
+    }
+    assert!(fabric.alarm("copy-damaged").await.what.contains("deletes no data"));
+    assert_eq!(entries(&folder.join("packs")).len(), packs);
+
+    std::fs::rename(&shelter, &root).expect("shown");
+    done(&fabric, &maintain);
+    assert!(entries(&folder.join("packs")).len() < packs);
+    collected(&fabric).await;
+    assert_comes_back(&fabric, "nas", &kept).await;
+}

@@ -87,9 +87,16 @@ fn integrity(
         let disk = on_disk(target, identity);
         let place =
             if target.settings.reader().is_some() { " in the fabric that pulls" } else { "" };
+        let consequence = match repository.deletion_obstacle() {
+            Some(_) => ", and its maintenance deletes no data",
+            None => "",
+        };
         conditions.push((
             AlarmCode::CopyDamaged,
-            format!("{damaged} recovery points on target {name:?} are incomplete or missing{disk}"),
+            format!(
+                "{damaged} recovery points on target {name:?} are incomplete or \
+                 missing{disk}{consequence}"
+            ),
             format!(
                 "those whose data the fabric or a target of the same storage node still has are \
                  repaired; `outrider target points {quoted}` lists the others: bring each back \

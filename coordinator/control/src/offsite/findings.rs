@@ -94,6 +94,9 @@ pub(super) fn record(
         (known.findings.clone().unwrap_or_default(), outcome.tampered_objects);
     earlier.intact_files.clear();
     let intact: Vec<_> = known.damaged.difference(damaged).copied().collect();
+    if job.kind == JobKind::Maintenance && cx.state.members.level >= levels::DELETION_OBSTACLES {
+        earlier.deletion_obstacle.clone_from(&outcome.deletion_obstacle);
+    }
     let findings = match &outcome.findings {
         Some(found) => TargetFindings {
             damaged_objects: found.damaged_objects.iter().cloned().collect(),
@@ -109,6 +112,7 @@ pub(super) fn record(
                 .filter_map(|it| Some((it.point_id.parse().ok()?, it.indexes.clone())))
                 .filter(|(id, _)| damaged.contains(id))
                 .collect(),
+            deletion_obstacle: earlier.deletion_obstacle,
         },
         // The storage node runs an older release.
         None if job.kind == JobKind::Maintenance => {

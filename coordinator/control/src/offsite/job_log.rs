@@ -100,6 +100,9 @@ impl RunningJob {
                 Ok(format!("all data was read; copies: {points}"))
             }
             JobKind::Verification => Ok(format!("a sample of the data was read; copies: {points}")),
+            JobKind::Maintenance if !outcome.deletion_obstacle.is_empty() => {
+                Err(format!("no data was deleted: {}", outcome.deletion_obstacle))
+            }
             JobKind::Maintenance => Ok(format!(
                 "{} stored; copies: {points}, damaged: {damaged}",
                 ByteSize(outcome.stored_bytes)

@@ -22,6 +22,8 @@ use crate::time::millis;
 const MAX_COPIES: usize = 2;
 /// Number of points that are retrieved from one target at a time.
 const MAX_RETRIEVALS: usize = 2;
+/// Keeps the order of a maintenance below gRPC's limit of 4 MiB. Its node remembers further copies.
+const MAX_NAMED_COPIES: usize = 150_000;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Settings also change without an operator, as when a member of a group is renamed.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(600);
@@ -314,7 +316,11 @@ impl Planner<'_> {
                 self.count(|kind| kind == JobKind::Copy(*id) || kind == JobKind::Repair(*id)) == 0
             });
         }
+        let kept =
+            repository.copies.iter().filter(|(id, copy)| !copy.deleted && !expired.contains(id));
         let work = rpc::MaintainWork {
+            kept: kept.take(MAX_NAMED_COPIES).flat_map(|(id, _)| id.to_bytes()).collect(),
+            is_complete: !repository.is_outdated && repository.copies.len() <= MAX_NAMED_COPIES,
             expired: expired.iter().map(ToString::to_string).collect(),
             repair: damaged.iter().map(ToString::to_string).collect(),
         };

@@ -25,6 +25,9 @@ pub struct TargetFindings {
     /// For damaged runs of WAL files, the indexes of those that can be read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub intact_files: BTreeMap<PointId, Vec<u8>>,
+    /// Why the last maintenance has deleted no data, and what to do.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub deletion_obstacle: String,
 }
 
 impl Repository {
@@ -32,6 +35,12 @@ impl Repository {
     pub fn tampered_objects(&self) -> u64 {
         let maintained = self.maintenance.map_or(0, |last| last.tampered_objects);
         self.findings.as_ref().map_or(maintained, |findings| findings.tampered_objects)
+    }
+
+    /// See [`TargetFindings::deletion_obstacle`].
+    pub fn deletion_obstacle(&self) -> Option<&str> {
+        let obstacle = self.findings.as_ref()?.deletion_obstacle.as_str();
+        (!obstacle.is_empty()).then_some(obstacle)
     }
 
     pub(super) fn set_findings(&mut self, findings: TargetFindings) {

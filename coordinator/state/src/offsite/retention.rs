@@ -81,16 +81,26 @@ impl State {
                     id,
                     taken_ms: copy.taken_ms,
                     misdated: self.is_copy_misdated(&id, copy.taken_ms),
-                    good: !repository.damaged.contains(&id)
-                        && self.points.get(&id).map_or(copy.good, |point| self.is_good(point)),
+                    good: self.points.get(&id).map_or(copy.good, |point| self.is_good(point)),
                     full: copy.full,
                     protected: None,
                 };
-                let candidates: Vec<_> = history.iter().map(candidate).collect();
-                let verdicts = candidates.iter().zip(judge(&candidates, rule, false, &zone));
-                kept.extend(
-                    verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id),
-                );
+                let mut keep = |candidates: &[RetentionCandidate]| {
+                    let verdicts = candidates.iter().zip(judge(candidates, rule, false, &zone));
+                    kept.extend(
+                        verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id),
+                    );
+                };
+                let mut candidates: Vec<_> = history.iter().map(candidate).collect();
+                keep(&candidates);
+
+                // Damage keeps further copies, and expires none: a listing may only have been short.
+                if !repository.damaged.is_empty() {
+                    for candidate in &mut candidates {
+                        candidate.good &= !repository.damaged.contains(&candidate.id);
+                    }
+                    keep(&candidates);
+                }
             }
         }
         let noted = repository.notes.iter().filter(|_| target.settings.pulls());

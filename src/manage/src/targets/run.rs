@@ -90,10 +90,18 @@ fn has_verdicts(target: &rpc::Target) -> bool {
 
 pub(super) async fn maintain(args: RunArgs, json: bool) -> CommandResult {
     let request = rpc::RunTargetRequest { maintain: true, ..Default::default() };
-    print(
-        &start(args, "the maintenance", request, |target| !target.maintenance_requested).await?,
-        json,
-    );
+    let waits = args.wait.wait;
+    let target =
+        start(args, "the maintenance", request, |target| !target.maintenance_requested).await?;
+
+    let is_hindered =
+        |place: &&rpc::TargetRepository| place.connected && !place.deletion_obstacle.is_empty();
+    if waits && let Some(hindered) = target.repositories.iter().find(is_hindered) {
+        let what = format!("the maintenance of target {:?} has deleted no data", target.name);
+        let hint = format!("`outrider target points {}` lists the copies.", quote(&target.name));
+        return Err(CommandError::new(what).because(hindered.deletion_obstacle.clone()).hint(hint));
+    }
+    print(&target, json);
     Ok(ExitCode::SUCCESS)
 }
 

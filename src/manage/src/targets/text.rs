@@ -64,6 +64,12 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
         if repository.is_local {
             fields.push(("warning", "on the storage node's own file system".to_owned()));
         }
+        if !repository.deletion_obstacle.is_empty() {
+            fields.push((
+                "deletes no data",
+                output::plain(&repository.deletion_obstacle).into_owned(),
+            ));
+        }
         if repository.due_verdicts > 0 {
             fields.push((
                 "lacks",

@@ -16,10 +16,13 @@ use tokio::sync::RwLock;
 use crate::blocking;
 use crate::damage::Defect;
 use crate::format::Digest;
+use crate::sightings::Sightings;
 
 const FACTS_FILE: &str = "facts-2";
 /// Written by version 0.2.0, which kept damage nowhere else.
 const LEGACY_FACTS_FILE: &str = "facts-1";
+/// Apart from the other facts, which releases up to 0.4.0 read and write without these.
+const SIGHTINGS_FILE: &str = "sightings-1";
 const OBJECTS_DIR: &str = "objects";
 
 /// Facts that this machine has seen for itself.
@@ -37,7 +40,7 @@ pub(crate) struct LocalFacts {
     pub(crate) damaged: BTreeMap<Digest, Defect>,
     /// Packs whose live records were, or are being, repacked.
     pub(crate) retired: BTreeSet<Digest>,
-    /// Packs of removed roots. They need no grace period.
+    /// Packs of removed roots that no kept root has named since. They need no grace period.
     pub(crate) released: BTreeSet<Digest>,
     /// Roots, each with the later root that this machine wrote for the same point.
     pub(crate) superseded: BTreeMap<Digest, Digest>,
@@ -48,6 +51,8 @@ pub(crate) struct LocalFacts {
     /// Whether an object has turned out lost, damaged, replaced or unlocked since the last survey.
     #[serde(skip)]
     pub(crate) needs_survey: bool,
+    #[serde(skip)]
+    pub(crate) sightings: Sightings,
 }
 
 impl LocalFacts {
@@ -70,6 +75,13 @@ fn read_checked<T: DeserializeOwned>(path: &Path) -> Option<T> {
     (Digest::of(content).0 == *digest).then(|| postcard::from_bytes(content).ok())?
 }
 
+fn write_checked(path: &Path, content: &[u8]) {
+    let file = [&Digest::of(content).0[..], content].concat();
+    if let Err(error) = fs::write_atomic(path, &file) {
+        tracing::warn!(%error, "an off-site cache cannot be written");
+    }
+}
+
 /// The facts, and copies of pack indexes and roots, which their readers check against their names.
 #[derive(Clone)]
 pub(crate) struct Cache {
@@ -83,12 +95,13 @@ pub(crate) struct Cache {
 impl Cache {
     /// Without a folder, only the facts are kept, in memory. Blocks.
     pub(crate) fn open(dir: Option<PathBuf>) -> Result<Self, FsError> {
-        let mut facts = None;
+        let mut facts = LocalFacts::default();
         if let Some(dir) = &dir {
             fs::create_dir_durable(&dir.join(OBJECTS_DIR))?;
-            facts = LocalFacts::load(dir);
+            facts = LocalFacts::load(dir).unwrap_or_default();
+            facts.sightings = read_checked(&dir.join(SIGHTINGS_FILE)).unwrap_or_default();
         }
-        let facts = Arc::new(Mutex::new(facts.unwrap_or_default()));
+        let facts = Arc::new(Mutex::new(facts));
         Ok(Self { dir, facts, saving: Arc::default(), publishing: Arc::default() })
     }
 
@@ -109,12 +122,11 @@ impl Cache {
         let cache = self.clone();
         self.in_dir(move |dir| {
             let _saving = cache.saving.lock();
-            let content = postcard::to_stdvec(&*cache.facts()).ok()?;
-            let file = [&Digest::of(&content).0[..], &content].concat();
-            let written = fs::write_atomic(&dir.join(FACTS_FILE), &file);
-            written
-                .map_err(|error| tracing::warn!(%error, "an off-site cache cannot be written"))
-                .ok()
+            let sightings = postcard::to_stdvec(&cache.facts().sightings).ok()?;
+            write_checked(&dir.join(SIGHTINGS_FILE), &sightings);
+            let facts = postcard::to_stdvec(&*cache.facts()).ok()?;
+            write_checked(&dir.join(FACTS_FILE), &facts);
+            Some(())
         })
         .await;
     }

@@ -81,7 +81,8 @@ pub struct Tuning {
     pub max_attempts: u32,
     /// Wait before the second attempt; it doubles with each further one.
     pub first_retry_delay: Duration,
-    /// How long packs that no point ever named are kept, so that an interrupted copy can continue.
+    /// How long a pack stays after it was first seen unreferenced, unless a removed root has named
+    /// it. Meanwhile an interrupted copy can continue, and a root that was not listed can return.
     pub orphan_grace: Duration,
     /// This machine's clocks.
     pub clock: Arc<dyn Clock>,

@@ -142,6 +142,9 @@ impl Repository {
         let _publishing = self.cache.publishing.read().await;
         let lease = self.take_lease(LeaseKind::Copy, &root.packs).await?;
         let outcome = self.publish_under(&lease, root, replacement).await;
+        if let Ok(Publication::Done(..)) = &outcome {
+            self.cache.facts().sightings.note_root(root.header.source.id, &root.packs);
+        }
         self.cache.save_facts().await;
         // After any other error the root may still arrive, so its packs stay leased.
         if outcome.as_ref().err().is_none_or(OffsiteError::is_full) {

@@ -46,6 +46,11 @@ pub enum OffsiteError {
     #[error("{target} sent an invalid {what}; check its address, and any proxy on the way")]
     InvalidResponse { target: String, what: &'static str },
     #[error(
+        "{target} has omitted objects from a listing, and shown them in the next; check its \
+         server, and try again"
+    )]
+    ShortListing { target: String },
+    #[error(
         "{target} has no folder or disk that is enrolled for fabric {fabric}; connect and mount it"
     )]
     NotConnected { target: String, fabric: FabricId },
@@ -121,6 +126,7 @@ impl OffsiteError {
                 | Self::Identity { is_transient: true, .. }
                 | Self::Stalled { .. }
                 | Self::NotConnected { .. }
+                | Self::ShortListing { .. }
                 | Self::Contended { .. }
         ) || matches!(self, Self::Source(error) if error.is_outage())
     }

@@ -13,6 +13,7 @@
 //! | `copy`, `leases` | copies a point, beside garbage collection |
 //! | `points`, `lookup`, `reader` | lists and finds points, and reads their records |
 //! | `maintenance`, `sweep`, `repack`, `repair` | lock renewal, retention, garbage collection; rebuilds points |
+//! | `sightings` | whether a listing is complete enough to delete by it |
 //! | `notes` | later verdicts on points |
 //! | `mounts`, `probe`, `verify` | tests a target, and what it holds |
 //! | `stream` | the same objects as one tar stream |
@@ -41,6 +42,7 @@ mod repack;
 mod repair;
 mod repository;
 mod settings;
+mod sightings;
 pub mod store;
 mod stream;
 mod survey;
@@ -60,6 +62,7 @@ pub use points::{PointList, StoredPoint};
 pub use probe::{ProbeReport, initialize};
 pub use reader::PackReader;
 pub use repository::Repository;
+pub use sightings::{DeletionObstacle, KnownCopies};
 pub use stream::StreamReport;
 pub use survey::Survey;
 pub use verify::VerifyReport;

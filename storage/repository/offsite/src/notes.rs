@@ -58,17 +58,16 @@ impl Repository {
     /// Renews the locks of the notes on kept points, and deletes those whose points are gone.
     pub(crate) async fn maintain_notes(
         &self,
+        notes: &[StoredObject],
         report: &MaintenanceReport,
     ) -> Result<(), OffsiteError> {
-        let notes = self.list(ObjectKind::Note, "").await?.objects;
         let kept: BTreeSet<_> = report.kept.iter().map(ToString::to_string).collect();
         let (mut needed, mut unused) = (Vec::new(), Vec::new());
         let removed: BTreeSet<_> = report.removed.iter().map(ToString::to_string).collect();
-        let (now, grace) = (self.checked_now()?, self.config.tuning.orphan_grace);
-        for note in &notes {
-            // A root that is lost may be about to be repaired.
-            let is_due = removed.contains(&note.name.label)
-                || u128::from(note.age_ms(now)) >= grace.as_millis();
+        let now = self.checked_now()?;
+        for note in notes {
+            // A root that is not listed may return, or be about to be repaired.
+            let is_due = removed.contains(&note.name.label) || self.has_outlasted_grace(note, now);
             if kept.contains(&note.name.label) {
                 needed.push(note);
             } else if is_due

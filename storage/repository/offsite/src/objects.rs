@@ -67,6 +67,8 @@ pub(crate) struct Listing {
     pub(crate) objects: Vec<StoredObject>,
     /// Files of a folder that were being written, with their times.
     pub(crate) temporary: Vec<(VersionKey, u64)>,
+    /// See [`crate::store::ListPage::lacks_folder`].
+    pub(crate) lacks_folder: bool,
 }
 
 impl Repository {
@@ -82,6 +84,7 @@ impl Repository {
         let mut cursor = Cursor::new();
         loop {
             let page = self.store.list(&prefix, cursor.clone()).await?;
+            listing.lacks_folder |= page.lacks_folder;
             for (key, version) in page.versions {
                 if let Some(name) = ObjectName::parse(&key) {
                     if version.written_unix_ms <= as_of {

@@ -70,6 +70,17 @@ pub(crate) struct PointRoots {
     pub(crate) roots: Vec<StoredObject>,
 }
 
+impl PointRoots {
+    pub(crate) fn group(mut objects: Vec<StoredObject>) -> Vec<Self> {
+        objects
+            .sort_by_cached_key(|root| (root.name.label.clone(), root.original().written_unix_ms));
+        let point = |roots: &[StoredObject]| {
+            Some(Self { id: roots[0].name.label.parse().ok()?, roots: roots.to_vec() })
+        };
+        objects.chunk_by(|a, b| a.name.label == b.name.label).filter_map(point).collect()
+    }
+}
+
 impl Repository {
     /// Lists the points, including those that were hidden or overwritten.
     ///
@@ -132,13 +143,7 @@ impl Repository {
     }
 
     async fn roots_with_prefix(&self, prefix: &str) -> Result<Vec<PointRoots>, OffsiteError> {
-        let mut objects = self.list(ObjectKind::Root, prefix).await?.objects;
-        objects
-            .sort_by_cached_key(|root| (root.name.label.clone(), root.original().written_unix_ms));
-        let point = |roots: &[StoredObject]| {
-            Some(PointRoots { id: roots[0].name.label.parse().ok()?, roots: roots.to_vec() })
-        };
-        Ok(objects.chunk_by(|a, b| a.name.label == b.name.label).filter_map(point).collect())
+        Ok(PointRoots::group(self.list(ObjectKind::Root, prefix).await?.objects))
     }
 
     /// Those of a point's roots that this machine has not replaced by another one of them.

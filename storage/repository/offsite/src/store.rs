@@ -68,6 +68,8 @@ pub struct ListPage {
     pub versions: Vec<(String, Version)>,
     /// Query parameters for the next page; empty after the last one.
     pub next: Cursor,
+    /// The folder with these objects does not exist. Either none was ever written, or it is lost.
+    pub lacks_folder: bool,
 }
 
 /// The position in a listing; empty at its start.

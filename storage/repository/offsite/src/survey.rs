@@ -97,6 +97,7 @@ impl Repository {
         let marks = self.load_marks().await?;
         // In this order, so that the packs of a root that is written meanwhile are not missed.
         let points = self.list_roots().await?;
+        self.cache.facts().sightings.note_listed(points.iter().map(|point| point.id));
         let packs = self.load_packs(None).await?;
         self.check_cached_locks(packs.objects(), LOCK_CHECKS_PER_RUN).await?;
         let roots: Vec<_> = points.iter().flat_map(|point| &point.roots).collect();

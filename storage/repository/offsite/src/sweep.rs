@@ -6,9 +6,10 @@ use crate::format::{Digest, ObjectKind};
 use crate::leases::{LEASE_LIFETIME_MS, Lease, LeaseKind};
 use crate::objects::StoredObject;
 use crate::packs::PackListing;
+use crate::points::PointRoots;
 use crate::repository::in_parallel;
 use crate::store::PARALLEL_REQUESTS;
-use crate::{MaintenanceReport, OffsiteError, Repository};
+use crate::{DeletionObstacle, MaintenanceReport, OffsiteError, Repository};
 
 /// Number of packs that are deleted between two checks of the lease.
 const DELETE_BATCH: usize = 500;
@@ -31,9 +32,7 @@ impl Repository {
         let mut candidates = self.unlocked(unused).await?;
         let is_due = |pack: &&StoredObject| {
             let is_released = self.cache.facts().released.contains(&pack.name.digest);
-            is_released
-                || !self.is_sound(pack)
-                || age(pack) >= self.config.tuning.orphan_grace.as_millis()
+            is_released || !self.is_sound(pack) || self.has_outlasted_grace(pack, now)
         };
         if !candidates.iter().all(is_due) && !self.is_full().await? {
             candidates.retain(is_due);
@@ -71,7 +70,7 @@ impl Repository {
         mut candidates: Vec<&StoredObject>,
         report: &mut MaintenanceReport,
     ) -> Result<(), OffsiteError> {
-        self.drop_needed(&mut candidates).await?;
+        self.drop_needed(&mut candidates, report).await?;
         for batch in candidates.chunks(DELETE_BATCH) {
             self.during(lease, self.delete_counted(batch, report)).await.transpose()?;
         }
@@ -86,7 +85,7 @@ impl Repository {
         report: &mut MaintenanceReport,
     ) -> Result<(), OffsiteError> {
         let _exclusive = self.cache.publishing.write().await;
-        self.drop_needed(candidates).await?;
+        self.drop_needed(candidates, report).await?;
         let batch = candidates.split_off(candidates.len().saturating_sub(DELETE_BATCH));
         let deletion = self.delete_counted(&batch, report);
         // A bandwidth window must not hold it back until the listings are out of date.
@@ -94,17 +93,30 @@ impl Repository {
         Ok(())
     }
 
-    /// Drops the packs that a root or a running copy names.
-    async fn drop_needed(&self, candidates: &mut Vec<&StoredObject>) -> Result<(), OffsiteError> {
+    /// Drops the packs that a root or a running copy names, and all if it is unknown which those are.
+    async fn drop_needed(
+        &self,
+        candidates: &mut Vec<&StoredObject>,
+        report: &mut MaintenanceReport,
+    ) -> Result<(), OffsiteError> {
         // In this order: a copy releases its lease after it has written its root.
         let mut needed = self.leased_packs(LeaseKind::Copy).await?;
-        for object in self.list(ObjectKind::Root, "").await?.objects {
-            let Some(root) = self.read_root(&object).await? else {
-                tracing::warn!(root = %object.name, "no pack is deleted while a root is unreadable");
-                candidates.clear();
-                return Ok(());
-            };
-            needed.extend(root.packs);
+        let mut missing = self.cache.facts().sightings.points();
+        for PointRoots { id, roots } in self.list_roots().await? {
+            missing.remove(&id);
+            for object in &roots {
+                match self.read_root(object).await? {
+                    Some(root) => needed.extend(root.packs),
+                    None => report.obstacle = Some(DeletionObstacle::UnreadableRoot(id)),
+                }
+            }
+        }
+
+        if !missing.is_empty() {
+            report.obstacle = Some(DeletionObstacle::MissingRoots(missing));
+        }
+        if report.obstacle.is_some() {
+            candidates.clear();
         }
         candidates.retain(|pack| !needed.contains(&pack.name.digest));
         Ok(())

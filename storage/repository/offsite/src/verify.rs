@@ -1,6 +1,6 @@
 //! Reads packs back, and checks them against their names and their lock dates. It needs no key.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use crate::damage::DamageMarks;
@@ -30,11 +30,24 @@ impl Repository {
     /// [`OffsiteError`], if the target does not answer. Damage is not an error.
     pub async fn verify(&self, percent: u8, seed: u64) -> Result<VerifyReport, OffsiteError> {
         let marks = self.load_marks().await?;
+        let mut omitted_points = self.cache.facts().sightings.points();
+        let mut omitted_packs: BTreeSet<_> = self.cache.facts().stamps.keys().copied().collect();
+
         let roots = self.list(ObjectKind::Root, "").await?.objects;
         let width = self.config.tuning.parallel_uploads;
         in_parallel(width, &roots, |root| self.examine(root, &marks)).await?;
 
+        for object in &roots {
+            if let Some(root) = self.read_root(object).await? {
+                omitted_packs.extend(root.packs);
+            }
+            if let Ok(point) = object.name.label.parse() {
+                omitted_points.remove(&point);
+            }
+        }
+
         let listed = self.load_packs(Some(&HashSet::new())).await?;
+        omitted_packs.retain(|pack| listed.get(pack).is_none());
         let online = listed.0.into_iter().filter(|pack| !pack.original().is_archived);
         let (mut sample, suspects): (Vec<_>, Vec<_>) = online.partition(|pack| self.is_sound(pack));
         sample.sort_by_cached_key(|pack| {
@@ -47,7 +60,17 @@ impl Repository {
         let unlocked = in_parallel(width, sample, |pack| self.verify_pack(pack, &marks)).await;
         self.cache.save_facts().await;
         let unlocked_packs = unlocked?.into_iter().map(u64::from).sum();
-        Ok(VerifyReport { packs_read, bytes_read, survey: self.survey().await?, unlocked_packs })
+
+        // What the survey finds, but the first listings have omitted, would pass without a read.
+        let survey = self.survey().await?;
+        let has_skipped_root =
+            survey.points.iter().any(|point| omitted_points.contains(&point.source.id));
+        let has_skipped_pack =
+            omitted_packs.iter().any(|pack| self.cache.facts().stamps.contains_key(pack));
+        if has_skipped_root || has_skipped_pack {
+            return Err(OffsiteError::ShortListing { target: self.target() });
+        }
+        Ok(VerifyReport { packs_read, bytes_read, survey, unlocked_packs })
     }
 
     /// Returns whether the pack lacks its lock.

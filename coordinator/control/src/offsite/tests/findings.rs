@@ -1,3 +1,6 @@
+use outrider_proto::ids::ChunkId;
+use outrider_state::offsite::CopyUpdate;
+
 use super::*;
 
 /// A survey by which a pack and these points are damaged, or nothing if there are none.
@@ -80,8 +83,7 @@ fn a_failed_maintenance_still_reports_lost_locks_and_unreadable_objects() {
 #[test]
 fn a_locked_copy_of_a_superseded_run_stays_expired_without_an_entry_until_it_is_gone() {
     use outrider_postgres::{LogEntry, SegmentRun};
-    use outrider_proto::ids::{ChunkId, FabricId, VmGuid};
-    use outrider_state::offsite::{CopyUpdate, OffsiteCopy};
+    use outrider_proto::ids::{FabricId, VmGuid};
 
     let mut s = Scene::new();
     s.vm.guid = VmGuid::of_stream(FabricId::random(), "hv1", "main");
@@ -103,4 +105,46 @@ fn a_locked_copy_of_a_superseded_run_stays_expired_without_an_entry_until_it_is_
         assert_eq!(Vec::from_iter(s.repository().copies.keys()), [&long]);
     }
     assert!(s.maintain().1.is_empty());
+}
+
+#[test]
+fn a_maintenance_is_told_the_kept_copies_and_its_obstacle_is_shown_until_the_next_one() {
+    let mut s = Scene::new();
+    let [_expired, mut kept @ ..] = s.copied::<4>();
+    kept.sort();
+    let (job, _) = s.maintain();
+    let Work::Maintain(work) = &job.work else { panic!("{:?}", job.work) };
+    assert_eq!(work.kept[..], kept.map(PointId::to_bytes).concat());
+    assert!(work.is_complete);
+
+    let deletion_obstacle = "a root is missing".to_owned();
+    s.end(&job, &kept, rpc::TargetJobOutcome { deletion_obstacle, ..surveyed(&[]) });
+    let [] = s.round();
+    assert_eq!(s.repository().deletion_obstacle(), Some("a root is missing"));
+
+    let (job, _) = s.maintain();
+    s.end(&job, &kept, surveyed(&[]));
+    let [] = s.round();
+    assert_eq!(s.repository().deletion_obstacle(), None);
+}
+
+#[test]
+fn a_copy_that_a_listing_has_omitted_does_not_expire_for_that_reason() {
+    let mut s = Scene::new();
+    let [last_good, later @ ..] = [true, false, false, false].map(|good| {
+        s.leader.w.now += 1000;
+        let copy = OffsiteCopy::new(s.vm.clone(), ChunkId::HOLE, s.leader.w.now);
+        let copy = OffsiteCopy { good, policies: ["p".into()].into(), ..copy };
+        let id = PointId::random();
+        let update = CopyUpdate::Stored(vec![(id, copy)]);
+        s.apply(TargetChange::Update { repository: String::new(), update });
+        id
+    });
+    let (job, expired) = s.maintain();
+    assert_eq!(expired, []);
+
+    s.end(&job, &later, surveyed(&[]));
+    let [rebuild] = s.round();
+    assert_eq!(s.repository().damaged, [last_good].into());
+    assert!(matches!(&rebuild.work, Work::Maintain(work) if work.expired.is_empty()));
 }

@@ -237,7 +237,7 @@ impl ObjectStore for FolderStore {
                 version(path.symlink_metadata()).map_err(FsError::io("look for", path))
             };
             let found = self.on_disk(prefix, look).await?.map(|it| (prefix.to_owned(), it));
-            return Ok(ListPage { versions: Vec::from_iter(found), next: Cursor::new() });
+            return Ok(ListPage { versions: Vec::from_iter(found), ..ListPage::default() });
         }
         let (folder, start) = prefix.split_once('/').unwrap_or((prefix, ""));
         let start = start.to_owned();
@@ -246,8 +246,11 @@ impl ObjectStore for FolderStore {
         };
         let files = self.on_disk(folder, list).await?;
         self.meter.lock().lists += 1;
+        let Some(files) = files else {
+            return Ok(ListPage { lacks_folder: true, ..ListPage::default() });
+        };
         let versions = files.into_iter().map(|(name, file)| (format!("{folder}/{name}"), file));
-        Ok(ListPage { versions: versions.collect(), next: Cursor::new() })
+        Ok(ListPage { versions: versions.collect(), ..ListPage::default() })
     }
 
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
@@ -308,12 +311,16 @@ fn write_in_steps(
     Ok(())
 }
 
-/// The files of `dir` whose names begin with `start`.
-fn files(dir: &Path, start: &str, operation: &FileOperation) -> io::Result<Vec<(String, Version)>> {
-    let mut files = Vec::new();
+/// The files of `dir` whose names begin with `start`; `None` if it does not exist.
+fn files(
+    dir: &Path,
+    start: &str,
+    operation: &FileOperation,
+) -> io::Result<Option<Vec<(String, Version)>>> {
     if !dir.try_exists()? {
-        return Ok(files);
+        return Ok(None);
     }
+    let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         operation.step()?;
         let entry = entry?;
@@ -323,7 +330,7 @@ fn files(dir: &Path, start: &str, operation: &FileOperation) -> io::Result<Vec<(
         };
         files.extend(version(entry.metadata())?.map(|it| (name, it)));
     }
-    Ok(files)
+    Ok(Some(files))
 }
 
 /// `None` unless it is a file.

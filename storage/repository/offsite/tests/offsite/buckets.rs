@@ -8,7 +8,7 @@ use outrider_offsite::TargetConfig;
 
 use crate::fixture::{self, FABRIC};
 use crate::proxy::Proxy;
-use crate::{damage, faults, locks};
+use crate::{damage, faults, locks, short_listings};
 
 pub(crate) struct Case {
     pub(crate) server: Arc<ObjectServer>,
@@ -49,6 +49,7 @@ async fn faults_of_s3(kind: ServerKind) {
         faults::an_outage_ends_the_copy_and_the_next_one_continues,
         faults::bad_keys_and_a_full_target_are_not_retried,
         faults::a_cut_listing_is_never_taken_for_a_whole_one,
+        short_listings::an_empty_listing_of_roots_deletes_nothing,
         faults::two_fabrics_share_a_bucket,
         faults::a_private_ca_is_trusted_only_if_it_is_named,
         faults::a_large_pack_has_a_checksum_that_the_server_verifies,
@@ -74,6 +75,7 @@ async fn damage_of_s3(kind: ServerKind) {
 async fn locks_of_s3(kind: ServerKind) {
     run!(kind;
         locks::a_stolen_key_destroys_nothing,
+        short_listings::packs_stay_locked_while_their_root_is_not_listed,
         locks::a_server_that_does_not_enforce_locks_is_refused,
         locks::packs_are_locked_before_their_root_and_renewed_once_a_generation,
         locks::a_bucket_may_have_a_default_retention,
@@ -119,6 +121,7 @@ async fn azurite_with_faults() {
         faults::an_outage_ends_the_copy_and_the_next_one_continues,
         faults::bad_keys_and_a_full_target_are_not_retried,
         faults::a_cut_listing_is_never_taken_for_a_whole_one,
+        short_listings::an_empty_listing_of_roots_deletes_nothing,
         faults::two_fabrics_share_a_bucket,
         damage::archived_packs_are_not_reused,
         damage::a_verification_ends_around_an_unreadable_pack,

@@ -74,6 +74,7 @@ async fn an_interrupted_copy_is_not_listed_and_keeps_its_packs_for_the_grace_per
     abandoned.try_copy(&repository).await.unwrap_err();
     let torn = format!("{}.tmp", files(dir.path(), "packs")[0].display());
     std::fs::write(&torn, "left by a crash").unwrap();
+    assert_eq!(repository.maintain(&[], None).await.unwrap().deleted_objects, 0);
     clock.set_ahead(31 * 24);
     assert!(repository.maintain(&[], None).await.unwrap().deleted_objects >= 7);
     assert!(!Path::new(&torn).exists());

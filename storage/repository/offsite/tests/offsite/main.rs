@@ -11,4 +11,5 @@ mod golden;
 mod locks;
 mod proxy;
 mod repairs;
+mod short_listings;
 mod streams;
