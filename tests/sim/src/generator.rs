@@ -3,7 +3,7 @@
 //! Each story draws on a few families of steps only (swarm testing). With all of them in every story,
 //! no fabric would live long enough for three rare events of one family to meet.
 
-mod bucket;
+pub(crate) mod bucket;
 mod clocks;
 mod disks;
 mod incidents;
@@ -145,6 +145,9 @@ pub fn generate(seed: u64) -> Story {
         families.extend(incidents::ALL.choose_multiple(&mut rng, 3).map(|family| (*family, 16)));
     }
     families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
+    if bucket::has_short_listings(seed) {
+        families.push((Generator::short_listings, 6));
+    }
     let mut generator =
         Generator { rng, shape, steps: Vec::new(), off: Vec::new(), nodes, last_point: 0 };
     generator.snapshot_coordinators();

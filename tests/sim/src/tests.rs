@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::generator::bucket::has_short_listings;
 use crate::generator::latency::has_long_tails;
 use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::sites::has_sites;
@@ -122,6 +123,19 @@ fn long_tailed_delays_break_no_invariant() {
     for run in generated.chain([story.parse().unwrap()]).map(StoryRun::of) {
         assert!(run.report.failure.is_none(), "{run}");
         assert!(run.report.events.iter().any(|event| event.contains("long-tailed")), "{run}");
+    }
+}
+
+#[test]
+fn short_listings_of_the_bucket_delete_nothing() {
+    let stored = include_str!("../stories/a-bucket-omits-roots-from-its-listings.jsonl");
+    let run = StoryRun::of(stored.parse().unwrap());
+    assert!(run.report.failure.is_none(), "{run}");
+    assert!(run.report.reached.contains("an off-site copy was shown as damaged"), "{run}");
+
+    for seed in (0..).filter(|seed| has_short_listings(*seed)).take(4) {
+        let run = StoryRun::of(generate(seed));
+        assert!(run.report.failure.is_none(), "{run}");
     }
 }
 

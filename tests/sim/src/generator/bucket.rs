@@ -5,7 +5,31 @@ use rand::Rng;
 use super::{Family, Generator};
 use crate::story::{BucketFault, CacheFault, Command, Fault, Step};
 
+/// The other seeds stay those that find the other mutants.
+pub(crate) fn has_short_listings(seed: u64) -> bool {
+    seed >= 5000 && seed % 10 == 7
+}
+
 impl Generator {
+    /// Copies expire and grow old, and then the bucket omits objects from some listings.
+    pub(super) fn short_listings(&mut self) {
+        if !self.steps.iter().any(|step| matches!(step, Step::Operator(Command::CopyPolicy(_)))) {
+            self.copy_policy(0, false, 0);
+            self.lock_target();
+            self.steps.push(Step::Wait(2_000));
+        }
+        let before: Family = self.pick(&[Self::time, Self::time, Self::cache, Self::backup]);
+        before(self);
+
+        let of_packs = self.rng.random_ratio(1, 4);
+        let only = self.rng.random_ratio(1, 2).then(|| self.rng.random_range(0..100));
+        let count = self.pick(&[1, 2, 3, 8]);
+        self.fault(Fault::Bucket(BucketFault::ShortListings { of_packs, only, count }));
+        let next: Family = self.pick(&[Self::change_target, Self::backup, Self::check_target]);
+        next(self);
+        self.command(Command::CheckTarget { verify: false });
+    }
+
     pub(super) fn bucket(&mut self) {
         if !self.steps.iter().any(|it| matches!(it, Step::Operator(Command::LockTarget { .. }))) {
             self.copy_policy(0, false, 0);

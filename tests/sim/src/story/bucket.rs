@@ -36,6 +36,15 @@ pub enum BucketFault {
     Move,
     /// The server is restored with its version ids, but without its locks.
     LoseLocks,
+    /// The next listings of all roots, or of all packs, omit objects without an error.
+    ShortListings {
+        /// Whether they are those of the packs.
+        of_packs: bool,
+        /// Selects the only object that is omitted. `None` omits all.
+        only: Option<u32>,
+        /// How many listings are short.
+        count: u8,
+    },
 }
 
 /// What happens to the caches of all storage nodes.

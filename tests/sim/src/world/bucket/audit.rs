@@ -72,7 +72,10 @@ impl World {
                 self.check_expiry(&work.expired);
                 ledger.expired.extend(work.expired.iter().flat_map(|id| id.parse::<PointId>()));
                 let server = self.bucket.server.lock();
-                if server.quota == Some(0) {
+                // While a root may be missing, no pack is deleted.
+                let has_all_roots = server.short_listings.is_none()
+                    && !server.attacked.iter().any(|key| key.starts_with("points/"));
+                if server.quota == Some(0) && has_all_roots && !self.claims.was_state_lost() {
                     let garbage = Contents::actual(&server).garbage(self.clocks.true_ms());
                     ledger.garbage.insert(job.job_id.clone(), garbage);
                 }
@@ -115,6 +118,7 @@ impl World {
 
     /// The end of a story: the target is judged with its faults, and again once all of it can be read.
     pub(in crate::world) async fn settle_target(&self) {
+        self.bucket.server.lock().short_listings = None;
         self.restore_from_bucket().await;
         if self.shown_repository().is_none() {
             return;
@@ -250,6 +254,10 @@ impl World {
             return;
         };
         let server = self.bucket.server.lock();
+        // A listing may have omitted the very object.
+        if server.short_listings.is_some() {
+            return;
+        }
         let any = |holds: fn(&[ObjectVersion]) -> bool| server.objects.values().any(|it| holds(it));
         let is_raised = |code| status.alarm_list.iter().any(|alarm| alarm.code == code);
         for (code, is_needed) in [

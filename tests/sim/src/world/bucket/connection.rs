@@ -308,8 +308,8 @@ impl ObjectStore for BucketClient {
         };
         self.request(|server| {
             let mut page = ListPage::default();
-            for (key, versions) in server.objects.iter().filter(|(key, _)| key.starts_with(prefix))
-            {
+            for key in server.list(prefix) {
+                let versions = &server.objects[&key];
                 page.versions.extend(versions.iter().rev().map(|it| (key.clone(), listed(it))));
             }
             page

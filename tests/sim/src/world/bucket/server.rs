@@ -18,6 +18,15 @@ pub(super) struct Server {
     pub(super) attacked: Vec<String>,
     /// Of a rotated disk.
     pub(super) is_unplugged: bool,
+    pub(super) short_listings: Option<ShortListings>,
+}
+
+/// See [`BucketFault::ShortListings`].
+#[derive(Clone, Copy)]
+pub(super) struct ShortListings {
+    prefix: &'static str,
+    only: Option<u32>,
+    remaining: u8,
 }
 
 #[derive(Clone, Default)]
@@ -127,7 +136,29 @@ impl Server {
                 }
             }
             BucketFault::LoseLocks => self.versions().for_each(|it| it.locked_until_ms = 0),
+            BucketFault::ShortListings { of_packs, only, count } => {
+                let prefix = if of_packs { "packs/" } else { "points/" };
+                self.short_listings = Some(ShortListings { prefix, only, remaining: count });
+            }
         }
+    }
+
+    /// The keys that a listing shows.
+    pub(super) fn list(&mut self, prefix: &str) -> Vec<String> {
+        let mut keys: Vec<_> =
+            self.objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect();
+        if let Some(short) = &mut self.short_listings
+            && short.prefix == prefix
+            && short.remaining > 0
+            && !keys.is_empty()
+        {
+            short.remaining -= 1;
+            match short.only {
+                Some(object) => _ = keys.remove(object as usize % keys.len()),
+                None => keys.clear(),
+            }
+        }
+        keys
     }
 
     pub(super) fn versions(&mut self) -> impl Iterator<Item = &mut ObjectVersion> {
