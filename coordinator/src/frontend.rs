@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::net::ports::BindError;
 use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::answer::Answer;
 use outrider_proto::rpc;
 use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
@@ -82,12 +83,8 @@ pub enum RelayError {
     Unreadable(String),
 }
 
-/// Storage did not answer, so a comparison says nothing about the files.
-#[derive(Debug, Clone, Copy)]
-pub struct StorageOutage;
-
-/// `None` if the files cannot be compared.
-pub type ComparedFiles = Result<Option<rpc::FileChanges>, StorageOutage>;
+/// No: the disks were read, and have no files that can be compared. A failure to read is unknown.
+pub type ComparedFiles = Answer<rpc::FileChanges>;
 
 /// Compares the files of an earlier and a later point.
 pub type CompareFiles =

@@ -188,7 +188,12 @@ impl Operator {
         // No smaller backup is assessed after its commit, except in a slow rise.
         if job.stats.is_some_and(|it| it.read_bytes.max(it.changed_bytes) >= 16 << 20) {
             eventually("the backup is assessed", async || match self.vm(vm).await {
-                Ok(it) if it.unassessed_point_id == job.point_id => Err("pending".to_owned()),
+                // A comparison with a point that a test has destroyed does not end.
+                Ok(vm)
+                    if !vm.unassessed_point_id.is_empty() && vm.assessment_failure.is_empty() =>
+                {
+                    Err("pending".to_owned())
+                }
                 _ => Ok(()),
             })
             .await;

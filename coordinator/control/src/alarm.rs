@@ -140,6 +140,8 @@ codes! {
     TrackingMismatch = "tracking-mismatch",
     /// A VM has written far more incompressible data than its history explains.
     UnusualChange = "unusual-change",
+    /// The check of a backup for unusual change does not finish.
+    ChangeUnchecked = "change-unchecked",
     /// A standby is missing, lags, was changed, or has failed its test.
     StandbyNotReady = "standby-not-ready",
     /// A failover or its end has stopped with neither side running.

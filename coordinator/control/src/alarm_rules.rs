@@ -24,6 +24,7 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(damage::alarms(state));
     alarms.extend(comparisons::alarms(state));
     alarms.extend(unusual_change::alarms(state));
+    alarms.extend(unusual_change::unfinished_checks(state, now_ms));
     alarms.extend(guardians::alarms(state));
     alarms.extend(standby::status::alarms(state, now_ms));
     alarms.extend(stopped_copies::alarms(state));

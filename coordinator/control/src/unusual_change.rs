@@ -104,17 +104,37 @@ pub fn assess(
     assess_after(&state.history(vm), state, vm, backup, domain)
 }
 
-/// The final assessment of a VM's pending one. Without `files`, the backup's figures decide.
+/// What the figures show of the point of a VM's pending assessment, and which comparison it needs.
+///
+/// They are judged anew, because the point may have waited for the result of an earlier one, and
+/// because damage, a deletion or a failover may have changed the point to compare with.
+pub fn reassess(state: &State, vm: &VmKey) -> Option<ChangeAssessment> {
+    let (_, at_commit) = state.changes.pending.get(vm)?;
+    let current = assess_pending(state, vm, None);
+    // Figures that were unusual stay so if nothing is left to compare them with.
+    let current = current
+        .filter(|current| current.compare_with.is_some() || at_commit.passed_limit_bytes.is_none());
+    Some(current.unwrap_or_else(|| ChangeAssessment { compare_with: None, ..at_commit.clone() }))
+}
+
+/// The final assessment of a VM's pending one. `files` are the result of the comparison that
+/// [`reassess`] asks for; without them, the backup's figures decide.
 pub fn conclude(state: &State, vm: &VmKey, files: Option<FileChanges>) -> Option<ChangeAssessment> {
-    let ((id, by_figures), points) = (state.changes.pending.get(vm)?, state.history(vm));
-    let at = points.iter().position(|point| point.id == *id).filter(|_| files.is_some());
-    let by_files = at.map(|at| {
-        let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
-        assess_after(&points[..at], state, vm, &backup, points[at].domain)
-    });
-    // A deletion or a failover may have changed the history meanwhile.
-    let by_files = by_files.filter(|it| it.compare_with == by_figures.compare_with);
-    Some(ChangeAssessment { compare_with: None, ..by_files.unwrap_or_else(|| by_figures.clone()) })
+    let by_files = files.and_then(|files| assess_pending(state, vm, Some(files)));
+    Some(ChangeAssessment { compare_with: None, ..by_files.or_else(|| reassess(state, vm))? })
+}
+
+/// `None` if an operator has deleted the point.
+fn assess_pending(
+    state: &State,
+    vm: &VmKey,
+    files: Option<FileChanges>,
+) -> Option<ChangeAssessment> {
+    let id = state.unassessed_point(vm)?;
+    let points = state.history(vm);
+    let at = points.iter().position(|point| point.id == id)?;
+    let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
+    Some(assess_after(&points[..at], state, vm, &backup, points[at].domain))
 }
 
 fn assess_after(

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io::{BufWriter, Write};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use outrider_api::files::{
@@ -11,15 +11,14 @@ use outrider_api::files::{
 use outrider_console::guest_files::{
     Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
-use outrider_coordinator::frontend::{ComparedFiles, RelayReads, StorageOutage};
+use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::versions::{self, VersionError};
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{FilesError, VolumeSelector, Volumes, changes, transfer};
+use outrider_files::{FilesError, VolumeSelector, Volumes, transfer};
 use outrider_process::runtime::blocking;
-use outrider_proto::rpc::FileChanges;
 use outrider_repository::{OpenPoint, read_stream};
 use tokio::io::AsyncReadExt;
 
@@ -30,7 +29,6 @@ use crate::with_volumes;
 const MEMORY: usize = 32 << 20;
 /// The versions of larger files are compared by size and time.
 const MAX_HASHED_BYTES: u64 = 64 << 20;
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that are passed on at once.
 const BUFFER: usize = 256 << 10;
 /// Name of the file in a zip archive that lists what could not be read.
@@ -70,16 +68,8 @@ impl GuestFiles for ConsoleFiles {
         }))
     }
 
-    fn compare(&self, [before, after]: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles> {
-        Box::pin(async move {
-            let open = |it: PointAccess| OpenPoint::in_cluster(&it.reply, &it.identity).ok();
-            let Some((before, after)) = open(before).zip(open(after)) else { return Ok(None) };
-            let changes = compare(&before, &after).await;
-            // The readers of file systems take what they cannot read for damaged or gone.
-            let is_void = before.has_met_outage() || after.has_met_outage();
-            futures::join!(before.close(), after.close());
-            if is_void { Err(StorageOutage) } else { Ok(changes) }
-        })
+    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles> {
+        Box::pin(crate::comparison::compare(points, MEMORY))
     }
 
     fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()> {
@@ -125,29 +115,6 @@ async fn send_stream(point: &OpenPoint, mut out: Box<dyn Download>) -> Result<()
     drop(sender);
     writing.await.map_err(failure)?.map_err(failure)?;
     read.map_err(failure)
-}
-
-async fn compare(before: &OpenPoint, after: &OpenPoint) -> Option<FileChanges> {
-    let points = [(before, before.manifest().await.ok()?), (after, after.manifest().await.ok()?)];
-    let [old, new] = points.each_ref().map(|(point, manifest)| {
-        outrider_files::disks(point.backend(), point.sealer.clone(), manifest, 0)
-    });
-    let is_unchanged = move |disk: usize, range| {
-        old.iter().zip(&new).nth(disk - 1).is_some_and(|(old, new)| old.has_same_chunks(new, range))
-    };
-    let disks = points.map(|(point, manifest)| {
-        outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, MEMORY)
-    });
-    let (deadline, (result, received)) =
-        (Instant::now() + COMPARISON_TIMEOUT, tokio::sync::oneshot::channel());
-    blocking::spawn(move || {
-        let [before, after] = disks.map(Volumes::open);
-        let changes = changes::compare(&before, &after, &is_unchanged, &|| {
-            Instant::now() < deadline && !result.is_closed()
-        });
-        result.send(changes)
-    });
-    received.await.ok()?
 }
 
 async fn read<T: Send + 'static>(

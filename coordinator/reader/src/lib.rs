@@ -1,6 +1,7 @@
 //! Reads recovery points without an agent, for the console and the command line: the files of their
 //! guests, copies outside the fabric, and disk images.
 
+mod comparison;
 mod console;
 mod external_copy;
 mod image;

@@ -159,6 +159,9 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::ClearUnusualChange { vm: key, expected } => {
             (if *expected { "accept unusual change" } else { "clear unusual change" }, vm(key))
         }
+        Change::AcceptUnassessed { vm: key, .. } => {
+            ("accept unfinished check for unusual change", vm(key))
+        }
         Change::Offsite(change) => change.describe(state),
         Change::Import(change) => change.describe(),
         Change::Verified { point, level, .. } => {

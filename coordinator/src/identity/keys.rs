@@ -258,6 +258,7 @@ impl FabricKeys for KeyRing {
             copies: Vec::new(),
             verdict: None,
             change_warning: String::new(),
+            unassessed: false,
             ..point_view(state, point)
         };
         let description =

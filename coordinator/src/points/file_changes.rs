@@ -2,92 +2,115 @@
 //!
 //! The leader reads them itself. A host must not gain access to stored data by reporting unusual figures.
 
-use std::collections::BTreeMap;
+mod queue;
+
 use std::sync::{Arc, OnceLock};
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, join_all};
+use outrider_control::alarm_rules::unusual_change::MAX_FAILING_CHECK_MS;
 use outrider_control::unusual_change::{self, BackupFigures};
-use outrider_proto::ids::{ChunkId, PointId, VmKey};
+use outrider_proto::answer::Answer;
+use outrider_proto::ids::VmKey;
 use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::points::{CommitProposal, Point};
 use outrider_state::{Change, State, levels};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
+use self::queue::{ComparisonKey, ComparisonQueue};
 use crate::api::operator::read_access;
-use crate::frontend::{ComparedFiles, FileComparer, StorageOutage};
+use crate::frontend::{ComparedFiles, FileComparer};
 use crate::leader::Leader;
 
-/// A call waits this long for the result.
-const POLL_TIME: Duration = Duration::from_secs(2);
-/// Including the wait for other comparisons.
-const TIMEOUT: Duration = Duration::from_secs(300);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Between the starts of a comparison during an outage of storage.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-const MAX_COMPARISONS: usize = 4096;
-/// A comparison takes up to about 200 MB.
-static PERMIT: Semaphore = Semaphore::const_new(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-type Comparison = Shared<BoxFuture<'static, ComparedFiles>>;
-
-/// The recent comparisons with their starts, by earlier point and new manifest.
 #[derive(Default)]
 pub(crate) struct FileComparisons {
     pub(crate) comparer: OnceLock<Arc<FileComparer>>,
-    recent: Mutex<BTreeMap<(PointId, String), (Instant, Comparison)>>,
-    last_outage: Arc<Mutex<Option<Instant>>>,
-    /// Since when other work has waited for a point that storage does not deliver.
-    awaited: Mutex<BTreeMap<PointId, Instant>>,
+    queue: Mutex<ComparisonQueue>,
+    asked: Notify,
 }
 
 impl FileComparisons {
-    fn has_waited_too_long(&self, point: PointId) -> bool {
-        let mut awaited = self.awaited.lock();
-        awaited.retain(|_, since| since.elapsed() < 4 * TIMEOUT);
-        awaited.entry(point).or_insert_with(Instant::now).elapsed() > TIMEOUT
+    /// Queues a comparison, or keeps it queued. Returns the result of its last attempt.
+    fn ask(&self, key: ComparisonKey, is_urgent: bool) -> Option<ComparedFiles> {
+        let result = self.queue.lock().ask(key, is_urgent, Instant::now());
+        self.asked.notify_one();
+        result
     }
 }
 
-/// The assessment for a commit; `None` while members of older releases would ignore it.
+/// The assessment for a commit; `None` while members of older releases would ignore it, or would
+/// drop a pending one for it.
 ///
-/// An agent waits only for its VM's previous backup, or while the members are being upgraded.
+/// An agent waits only while the members are being upgraded, and never for a comparison that fails.
 pub(super) async fn assessment(
     leader: &Leader,
     proposal: &CommitProposal,
     can_wait: bool,
 ) -> Poll<Option<ChangeAssessment>> {
-    let replica = leader.member().replica();
-    let (level, job) = replica.read(|state| {
-        (state.members.level, state.jobs.get(proposal.job).map(|job| (job.vm.clone(), job.domain)))
-    });
-    let job = job.filter(|(vm, _)| level >= levels::UNUSUAL_CHANGE && vm.profile().has_disks);
-    let Some((vm, domain)) = job else { return Poll::Ready(None) };
-    if conclude(leader, &vm, true).await.is_none() && can_wait {
-        return Poll::Pending;
+    let result = leader.member().replica().read(|state| assess(leader, state, proposal, can_wait));
+    if result.is_pending() {
+        sleep(POLL_INTERVAL).await;
     }
+    result
+}
+
+fn assess(
+    leader: &Leader,
+    state: &State,
+    proposal: &CommitProposal,
+    can_wait: bool,
+) -> Poll<Option<ChangeAssessment>> {
+    let level = state.members.level;
+    let job = state.jobs.get(proposal.job);
+    let job = job.filter(|job| level >= levels::UNUSUAL_CHANGE && job.vm.profile().has_disks);
+    let Some(job) = job else { return Poll::Ready(None) };
     let CommitProposal { stats, taken_ms, parent, point, manifest, .. } = *proposal;
-    let assess = |files| {
+    let assess_with = |files| {
         let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
-        replica.read(|state| unusual_change::assess(state, &vm, &backup, domain))
+        unusual_change::assess(state, &job.vm, &backup, job.domain)
     };
-    let mut change = assess(None);
-    if level >= levels::LATE_ASSESSMENTS && leader.file_comparisons.comparer.get().is_some() {
-        return Poll::Ready(Some(change));
+    let comparisons = &leader.file_comparisons;
+    let mut change = assess_with(None);
+
+    if let Some((_, pending)) = state.changes.pending.get(&job.vm) {
+        if level >= levels::OPEN_ASSESSMENTS {
+            // It stays open even if the earlier one ends before this commit, which changes the history.
+            let compare_with = pending.compare_with;
+            let history = change.history;
+            let open = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
+            return Poll::Ready(Some(open));
+        }
+        let result = needed_comparison(state, &job.vm).and_then(|key| comparisons.ask(key, true));
+        let has_failed = matches!(result, Some(Answer::Unknown { .. }));
+        return if can_wait && !has_failed { Poll::Pending } else { Poll::Ready(None) };
     }
-    if let Some(earlier) = change.compare_with.filter(|_| can_wait) {
-        change = assess(ready!(poll(leader, earlier, point, manifest).await).unwrap_or_default());
+
+    if comparisons.comparer.get().is_some() {
+        if level >= levels::LATE_ASSESSMENTS {
+            return Poll::Ready(Some(change));
+        }
+        // Members of these releases cannot keep a result open.
+        if let Some(earlier) = change.compare_with.filter(|_| can_wait) {
+            match comparisons.ask(ComparisonKey { earlier, point, manifest }, true) {
+                None => return Poll::Pending,
+                Some(Answer::Yes(files)) => change = assess_with(Some(files)),
+                Some(Answer::No | Answer::Unknown { .. }) => {}
+            }
+        }
     }
     Poll::Ready(Some(ChangeAssessment { compare_with: None, ..change }))
 }
 
 /// Ends the pending assessments, also those that another leader has left.
 pub(crate) async fn keep_concluding(leader: Arc<Leader>) {
+    tokio::join!(conclude_pending(&leader), run_comparisons(&leader));
+}
+
+async fn conclude_pending(leader: &Leader) {
     let replica = leader.member().replica();
     let mut changes = replica.changes();
     loop {
@@ -96,102 +119,119 @@ pub(crate) async fn keep_concluding(leader: Arc<Leader>) {
             continue;
         }
         if leader.member().leads().is_some() && leader.keys().is_some() {
-            join_all(Vec::from_iter(vms.iter().map(|vm| conclude(&leader, vm, false)))).await;
+            for vm in &vms {
+                advance(leader, vm).await;
+            }
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// `None` if the VM still has a pending assessment afterwards.
-async fn conclude(leader: &Leader, vm: &VmKey, is_committing: bool) -> Option<()> {
+/// Records what has become of a VM's pending assessment, and of those that wait for it.
+async fn advance(leader: &Leader, vm: &VmKey) {
     let replica = leader.member().replica();
-    let pending = replica.read(|state| {
-        let (id, by_figures) = state.changes.pending.get(vm)?;
-        Some((*id, by_figures.compare_with.zip(state.points.get(id).map(|it| it.manifest))))
-    });
-    let Some((point, inputs)) = pending else { return Some(()) };
-    let files = match inputs {
-        Some((earlier, manifest)) => poll(leader, earlier, point, manifest).await,
-        None => Poll::Ready(Ok(None)),
-    };
-    let Poll::Ready(files) = files else { return None };
-    // The verdict waits for storage, but holds up no backup and no switch for ever.
-    let gives_up = || {
-        (is_committing || replica.read(|state| is_switching(state, vm)))
-            && leader.file_comparisons.has_waited_too_long(point)
-    };
-    if files.is_err() && !gives_up() {
-        sleep(RETRY_PAUSE).await;
-        return None;
+    while let Some(change) = replica.read(|state| next_change(leader, state, vm)) {
+        let is_unusual = matches!(
+            &change,
+            Change::EndAssessment { assessment, .. } if assessment.passed_limit_bytes.is_some()
+        );
+        if let Err(error) = leader.propose(change).await {
+            tracing::debug!(%error, %vm, "the assessment stays pending");
+            return;
+        }
+        if is_unusual {
+            leader.request_state_backup();
+        }
     }
-    let files = files.unwrap_or_default();
-    let assessment = Box::new(replica.read(|state| unusual_change::conclude(state, vm, files))?);
-    let is_unusual = assessment.passed_limit_bytes.is_some();
-    if let Err(error) =
-        leader.propose(Change::EndAssessment { vm: vm.clone(), point, assessment }).await
+}
+
+/// `None` while there is nothing new.
+fn next_change(leader: &Leader, state: &State, vm: &VmKey) -> Option<Change> {
+    let point = state.unassessed_point(vm)?;
+    let end = |files| {
+        let assessment = Box::new(unusual_change::conclude(state, vm, files)?);
+        Some(Change::EndAssessment { vm: vm.clone(), point, assessment })
+    };
+    let Some(key) = needed_comparison(state, vm) else { return end(None) };
+    let reason = match leader.file_comparisons.ask(key, is_switching(state, vm))? {
+        Answer::Yes(files) => return end(Some(files)),
+        Answer::No => return end(None),
+        Answer::Unknown { reason } => reason,
+    };
+
+    // Files can excuse unusual figures, but their alarm does not wait for ever for that.
+    let committed_ms = state.points.get(&point)?.committed_ms;
+    let age_ms = leader.member().clock().unix_millis().saturating_sub(committed_ms);
+    if age_ms >= MAX_FAILING_CHECK_MS
+        && unusual_change::reassess(state, vm)?.passed_limit_bytes.is_some()
     {
-        tracing::debug!(%error, %point, "the assessment stays pending");
-        sleep(RETRY_PAUSE).await;
-        return None;
+        return end(None);
     }
-    if is_unusual {
-        leader.request_state_backup();
-    }
-    Some(())
+
+    let is_new = state.assessment_failure(vm) != Some(reason.as_str());
+    (is_new && state.members.level >= levels::OPEN_ASSESSMENTS).then(|| Change::AssessmentFailed {
+        vm: vm.clone(),
+        point,
+        reason,
+    })
+}
+
+fn needed_comparison(state: &State, vm: &VmKey) -> Option<ComparisonKey> {
+    let earlier = unusual_change::reassess(state, vm)?.compare_with?;
+    let point = state.points.get(&state.unassessed_point(vm)?)?;
+    // An operator may have deleted it.
+    state.points.get(&earlier)?;
+    Some(ComparisonKey { earlier, point: point.id, manifest: point.manifest })
 }
 
 fn is_switching(state: &State, vm: &VmKey) -> bool {
     let mut standbys = state.standbys.vms.iter();
-    standbys.any(|(original, it)| it.operation.is_some() && it.active().unwrap_or(original) == vm)
+    standbys.any(|(original, standby)| {
+        standby.operation.is_some() && standby.active().unwrap_or(original) == vm
+    })
 }
 
-/// Starts or joins a comparison. Its result is `None` if the files cannot be read in time.
-async fn poll(
-    leader: &Leader,
-    earlier: PointId,
-    id: PointId,
-    manifest: ChunkId,
-) -> Poll<ComparedFiles> {
-    match join(leader, earlier, id, manifest) {
-        Some(comparison) => timeout(POLL_TIME, comparison).await.map_or(Poll::Pending, Poll::Ready),
-        None => Poll::Ready(Ok(None)),
+/// Runs one comparison at a time, because each takes up to about 200 MB.
+async fn run_comparisons(leader: &Leader) {
+    let FileComparisons { queue, asked, .. } = &leader.file_comparisons;
+    loop {
+        let next = queue.lock().next(Instant::now());
+        let Some(key) = next else {
+            asked.notified().await;
+            continue;
+        };
+        // As when an operator has accepted the point, or another member leads.
+        let abandoned = async {
+            while queue.lock().is_wanted(key, Instant::now()) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = compare(leader, key) => queue.lock().record(key, result, Instant::now()),
+            () = abandoned => {}
+        }
     }
 }
 
-fn join(leader: &Leader, earlier: PointId, id: PointId, manifest: ChunkId) -> Option<Comparison> {
-    let key = (earlier, manifest.to_string());
-    let mut recent = leader.file_comparisons.recent.lock();
-    recent.retain(|_, (start, comparison)| {
-        let is_void = comparison.peek().is_some_and(Result::is_err);
-        start.elapsed() < if is_void { OUTAGE_PAUSE } else { 2 * TIMEOUT }
-    });
-    if let Some((_, comparison)) = recent.get(&key) {
-        return Some(comparison.clone());
-    }
-    (recent.len() < MAX_COMPARISONS).then_some(())?;
-    let comparer = Arc::clone(leader.file_comparisons.comparer.get()?);
-    let before = leader.member().replica().read(|state| state.points.get(&earlier).cloned())?;
-    let after = Point { id, manifest, ..before.clone() };
-    let access = |point| read_access(leader, point, &comparer.reader).ok();
-    let points = [access(&before)?, access(&after)?];
-    let task = AbortOnDropHandle::new(tokio::spawn(timeout(TIMEOUT, async move {
-        let _permit = PERMIT.acquire().await;
-        let changes = (comparer.compare)(points).await;
-        tracing::info!(
-            vm = before.vm_name,
-            ?changes,
-            "compared the files with an earlier recovery point"
-        );
-        changes
-    })));
-    let (start, last_outage) = (Instant::now(), Arc::clone(&leader.file_comparisons.last_outage));
-    let comparison = task.map(move |ended| match ended {
-        Ok(Ok(changes)) => changes.inspect_err(|_| *last_outage.lock() = Some(Instant::now())),
-        // An outage has used up its time.
-        _ if *last_outage.lock() > Some(start) => Err(StorageOutage),
-        _ => Ok(None),
-    });
-    let comparison = comparison.boxed().shared();
-    recent.insert(key, (start, comparison.clone()));
-    Some(comparison)
+async fn compare(leader: &Leader, key: ComparisonKey) -> ComparedFiles {
+    let Some(comparer) = leader.file_comparisons.comparer.get() else {
+        return Answer::unknown("the leader cannot read files yet");
+    };
+    let before = leader.member().replica().read(|state| state.points.get(&key.earlier).cloned());
+    let Some(before) = before else {
+        return Answer::unknown(format!("recovery point {} was deleted", key.earlier));
+    };
+    let after = Point { id: key.point, manifest: key.manifest, ..before.clone() };
+    let points = match [&before, &after].map(|point| read_access(leader, point, &comparer.reader)) {
+        [Ok(before), Ok(after)] => [before, after],
+        [Err(status), _] | [_, Err(status)] => return Answer::unknown(status.message()),
+    };
+
+    let changes = (comparer.compare)(points).await;
+    tracing::info!(
+        vm = before.vm_name,
+        ?changes,
+        "compared the files with an earlier recovery point"
+    );
+    changes
 }

@@ -345,6 +345,18 @@ pub enum Change {
         point: PointId,
         assessment: Box<crate::points::unusual_change::ChangeAssessment>,
     },
+    /// An attempt to compare them has not finished. The assessment stays pending.
+    AssessmentFailed {
+        vm: VmKey,
+        point: PointId,
+        reason: String,
+    },
+    /// An operator accepts the point of a pending assessment, and the later ones, without a result.
+    AcceptUnassessed {
+        vm: VmKey,
+        point: PointId,
+        expected: bool,
+    },
     /// An operator has looked into an unusual change. If it was `expected`, it stays in the VM's
     /// history.
     ClearUnusualChange {

@@ -109,6 +109,8 @@ const KEY_ROTATION: u32 = 9;
 pub const UNUSUAL_CHANGE: u32 = 9;
 /// Since this level, the files of an unusual backup are compared after its commit.
 pub const LATE_ASSESSMENTS: u32 = 11;
+/// Since this level, an assessment stays pending while its VM is backed up again.
+pub const OPEN_ASSESSMENTS: u32 = 12;
 /// Since this level, recovery points are copied to off-site targets.
 pub const OFFSITE: u32 = 9;
 /// Since this level, the leader queues whatever copy policies lack, no policy takes over a copy that was
@@ -340,6 +342,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::ConfirmGuardians { .. } => GUARDIANS,
         Change::RotateKey { .. } => KEY_ROTATION,
         Change::EndAssessment { .. } => LATE_ASSESSMENTS,
+        Change::AssessmentFailed { .. } | Change::AcceptUnassessed { .. } => OPEN_ASSESSMENTS,
         Change::ClearUnusualChange { .. } => UNUSUAL_CHANGE,
         Change::InheritVm { .. } => INHERITING,
         Change::AdoptLineage(_) => WORKLOADS,

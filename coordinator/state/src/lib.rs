@@ -273,6 +273,12 @@ impl State {
             Change::EndAssessment { vm, point, assessment } => {
                 self.end_assessment(&vm, point, *assessment, now)
             }
+            Change::AssessmentFailed { vm, point, reason } => {
+                self.note_assessment_failure(vm, point, reason)
+            }
+            Change::AcceptUnassessed { vm, point, expected } => {
+                self.accept_unassessed(&vm, point, expected)
+            }
             Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected),
             Change::VmSeen(seen) => {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))

@@ -139,6 +139,8 @@ parts! {
         histories:             copied    removed   own       by_vm     no;
         unusual:               same      kept      jointly   all       no;
         pending:               copied    removed   jointly   by_vm     no;
+        queued:                copied    removed   jointly   by_vm     no;
+        failures:              anew      removed   own       by_vm     no;
     }
     Verifications {
         points:                same      kept      own       all       no;

@@ -144,6 +144,8 @@ view! {
         unusual_change: Option<UnusualChange>,
         /// The point that is still being checked for unusual change; empty otherwise.
         unassessed_point_id: String,
+        /// Why the last attempt of that check has not finished; empty if none has failed.
+        assessment_failure: String,
         recovery: Option<RecoveryStatus>,
     }
 }

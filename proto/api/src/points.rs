@@ -77,6 +77,8 @@ view! {
         remedy: String,
         /// Why it may be forged or lack writes; empty if it is trusted.
         suspicion: String,
+        /// It is still being checked for unusual change, or waits for that.
+        unassessed: bool,
         /// Who holds it, and why; empty if it is not held.
         hold: String = point.verdict.as_ref().map(|it| it.hold.clone()).unwrap_or_default(),
         omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),

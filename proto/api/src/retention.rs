@@ -52,6 +52,9 @@ view! {
 view! {
     RetainedPoints from |reply: rpc::KeptPoints| {
         points: Vec<RetainedPoint>,
+        /// The point that `vm clear-change` accepts without its check for unusual change.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        accepted_point_id: String,
         #[serde(flatten)]
         effect: RetentionEffect = reply.effect.as_ref().into(),
     }

@@ -98,6 +98,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 true,
                 &RetainedPoints {
                     points: outrider_api::list(&points),
+                    accepted_point_id: String::new(),
                     effect: RetentionEffect::default(),
                 },
             );
@@ -169,6 +170,9 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
             text.push_str(&format!(", {} WAL files up to {last}", run.segments.len()));
         }
         _ => {}
+    }
+    if p.unassessed {
+        text.push_str(", not yet checked for unusual change");
     }
     if p.tracking_unproven {
         text.push_str(", tracking unproven");
@@ -243,6 +247,9 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     }
     if !p.suspicion.is_empty() {
         println!("suspect     {}", p.suspicion);
+    }
+    if !p.change_warning.is_empty() {
+        println!("warning     {}", p.change_warning);
     }
     if let Some(proof) = &p.proof {
         println!("tested      {}", proven(proof));

@@ -67,6 +67,9 @@ pub(super) enum Command {
         connection: Connection,
     },
     /// End the alarm about a VM's unusual change, and the hold on the last recovery point before it
+    ///
+    /// If the VM has no such alarm, but its check for unusual change has not finished, this accepts
+    /// its recovery points without that check.
     ClearChange(unusual_change::Args),
     /// List the latest migrations of VMs between hosts
     Moves {
@@ -338,6 +341,8 @@ fn note(v: &rpc::Vm) -> String {
         "seen on two hosts".to_owned()
     } else if let Some(change) = &v.unusual_change {
         format!("unusual change after {}", output::time(change.held_unix_ms))
+    } else if !v.assessment_failure.is_empty() {
+        "check for unusual change failed; will retry".to_owned()
     } else if !v.unassessed_point_id.is_empty() {
         "checking for unusual change".to_owned()
     } else if !v.duties.is_empty() && v.condition_why.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use outrider_process::identity::Identity;
@@ -67,11 +67,7 @@ impl OpenPoint {
             id: parse("Point", "point_id", &point.point_id)?,
             manifest_id: parse("Point", "manifest_id", &point.manifest_id)?,
             sealer,
-            backend: Arc::new(MeteredBackend {
-                inner: backend,
-                bytes: 0.into(),
-                has_met_outage: false.into(),
-            }),
+            backend: Arc::new(MeteredBackend { inner: backend, bytes: 0.into() }),
             client: None,
         })
     }
@@ -132,12 +128,6 @@ impl OpenPoint {
         self.backend.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a read has failed that may succeed later.
-    #[must_use]
-    pub fn has_met_outage(&self) -> bool {
-        self.backend.has_met_outage.load(Ordering::Relaxed)
-    }
-
     /// Closes the connections to storage nodes, if there are any.
     pub async fn close(self) {
         drop(self.backend);
@@ -191,7 +181,6 @@ async fn present(backend: &dyn ReadBackend, ids: &[ChunkId]) -> Result<Vec<Chunk
 struct MeteredBackend {
     inner: Arc<dyn ReadBackend>,
     bytes: AtomicU64,
-    has_met_outage: AtomicBool,
 }
 
 impl MeteredBackend {
@@ -199,11 +188,7 @@ impl MeteredBackend {
         &self,
         get: impl Future<Output = Result<Vec<Record>, BackendError>>,
     ) -> Result<Vec<Record>, BackendError> {
-        let records = get.await.inspect_err(|error| {
-            if error.is_outage() {
-                self.has_met_outage.store(true, Ordering::Relaxed);
-            }
-        })?;
+        let records = get.await?;
         let bytes = records.iter().map(|record| record.bytes().len() as u64).sum();
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(records)

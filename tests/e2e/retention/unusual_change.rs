@@ -3,7 +3,8 @@
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::BackupKind;
-use outrider_tests::command::{done, refused, text};
+use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -148,4 +149,51 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
     let is_original = [0, 1, 2].map(|at| versions["points"][at]["file"]["fingerprint"] == original);
     assert_eq!(is_original, [false, true, true], "{versions}");
     refused(&fabric, &["files", "versions", "/other", "--vm", "erp"], "is in none of");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_comparison_that_cannot_read_is_shown_and_keeps_all_points_until_it_is_accepted() {
+    let coordinator_settings = "retention = { collect_every = \"1s\" }\n".to_owned();
+    let plan = Plan { hosts: vec!["alpha".into()], coordinator_settings, ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
+    fabric.vm("erp", "alpha", 40 * MIB).await;
+    done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
+    done(&fabric, &["group", "retention", "set", "all", "--keep-last", "3"]);
+    // The partition table is in a chunk that is large enough to be corrupted.
+    encrypt(&fabric, "erp", MIB).await;
+    let clean = fabric.operator.backed_up("erp", BackupKind::Full).await.point_id;
+    let back_up = async |fabric: &Fabric| {
+        let job = fabric.operator.backup("erp", BackupKind::Incremental).await;
+        fabric.operator.done(&job.job_id).await.point_id
+    };
+
+    // By its figures this backup is harmless, so only its files could raise an alarm.
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    fabric.lab.guest_write(GuestWrite::at("erp", 0, 0, 40 * MIB, 2)).await.expect("written");
+    let mut points = vec![clean, back_up(&fabric).await];
+    let has_failed = async |fabric: &Fabric| {
+        eventually("the comparison has failed", async || {
+            let vm = fabric.operator.vm("erp").await.map_err(|error| error.to_string())?;
+            if vm.assessment_failure.is_empty() { Err(format!("{vm:?}")) } else { Ok(vm) }
+        })
+        .await
+    };
+    assert_eq!(has_failed(&fabric).await.unassessed_point_id, points[1]);
+
+    fabric.coordinators[0].kill();
+    fabric.start_coordinator(0).await;
+    fabric.settled().await;
+    for _ in 0..3 {
+        points.push(back_up(&fabric).await);
+    }
+    assert_eq!(has_failed(&fabric).await.unassessed_point_id, points[1]);
+    let listed = fabric.operator.points("erp").await;
+    let unassessed = Vec::from_iter(listed.iter().map(|point| point.unassessed));
+    assert_eq!(unassessed, [false, true, true, true, true]);
+    assert!(cli(&fabric, &["vm", "list"]).stdout.contains("check for unusual change failed"));
+    assert!(cli(&fabric, &["point", "list"]).stdout.contains("not yet checked"));
+
+    assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 2);
+    assert!(cli(&fabric, &["vm", "clear-change", "erp"]).stdout.starts_with("accepted"));
+    wait_for_points(&fabric, &Vec::from_iter(&points[2..])).await;
 }

@@ -70,8 +70,10 @@ export async function clearChange(wanted) {
   const [{ vm }, { expiring }] = await Promise.all([ask("GET", vmPath(wanted)), clear({ dry_run: true })]);
   const expected = h("input", { type: "checkbox", name: "expected" });
   const content = [expiring > 0 && h("p", null, badge("warn", t("action.clearExpires"))), option(expected, t("action.expected"))];
-  const answer = await confirm({ title: t("action.clearOf", { vm: vm.name }), text: t("action.clearNote"), content, name: vm.name, yes: t("clearChange"), submit: () => clear({ expected: expected.checked }) });
-  return report(answer, t("action.cleared"));
+  const isUnchecked = !vm.unusual_change;
+  const yes = isUnchecked ? t("action.acceptUnchecked") : t("clearChange");
+  const answer = await confirm({ title: isUnchecked ? yes : t("action.clearOf", { vm: vm.name }), text: t("action.clearNote"), content, name: vm.name, yes, submit: () => clear({ expected: expected.checked }) });
+  return report(answer, isUnchecked ? t("action.accepted") : t("action.cleared"));
 }
 
 export async function excludeDisk(vm, disk, title) {

@@ -7,6 +7,11 @@ use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
 
+/// How long after its commit a point may be unchecked if an attempt has failed.
+pub const MAX_FAILING_CHECK_MS: u64 = 5 * 60_000;
+/// The same while its comparison waits for others, or makes progress.
+const MAX_SLOW_CHECK_MS: u64 = 60 * 60_000;
+
 pub fn alarms(state: &State) -> Vec<Alarm> {
     let alarms = state.unusual_changes().map(|(held, change)| {
         let name = state.vms.get(&held.vm).map_or(&held.vm_name, |vm| &vm.name);
@@ -25,4 +30,32 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         Alarm::new(AlarmCode::UnusualChange, format!("vm/{}", held.vm), what, next)
     });
     alarms.collect()
+}
+
+pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    for (vm, (id, _)) in &state.changes.pending {
+        let Some(point) = state.points.get(id) else { continue };
+        let (limit_ms, reason) = match state.assessment_failure(vm) {
+            Some(failure) => (MAX_FAILING_CHECK_MS, failure),
+            None => (MAX_SLOW_CHECK_MS, "its comparison is slow, or waits for those of other VMs"),
+        };
+        if now_ms.saturating_sub(point.committed_ms) < limit_ms {
+            continue;
+        }
+
+        let name = state.vms.get(vm).map_or(&point.vm_name, |vm| &vm.name);
+        let what = format!(
+            "much has changed in recovery point {id} of VM {name:?}, and its check for encrypted \
+             files has not finished ({reason}); none of the VM's points expire, and its standby is \
+             not updated"
+        );
+        let next = format!(
+            "the check is repeated by itself; see `outrider status` for faults of storage. To do \
+             without it, open some of the VM's files, and run `outrider vm clear-change {}`",
+            quote(name)
+        );
+        alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));
+    }
+    alarms
 }

@@ -66,9 +66,14 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 /// after a false alarm an earlier point would lose data.
 pub fn change_warning(state: &State, point: &Point) -> Option<String> {
     let Some((held, _)) = state.unusual_change_of(&point.vm) else {
-        let text = "Much has changed in this point, and it is still being checked for encrypted \
-                    files. That takes up to five minutes while storage answers.";
-        return (state.unassessed_point(&point.vm) == Some(point.id)).then(|| text.to_owned());
+        return state.is_unassessed(point).then(|| {
+            let text = "Much has changed in this point or before it, and it is still being checked \
+                        for encrypted files.";
+            match state.assessment_failure(&point.vm) {
+                Some(failure) => format!("{text} The last attempt has failed: {failure}."),
+                None => text.to_owned(),
+            }
+        });
     };
     order::is_later(point, held).then(|| {
         format!(

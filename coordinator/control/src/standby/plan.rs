@@ -141,7 +141,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
             warnings.extend(clean.filter(|it| it.number < point.number).map(unusual));
             warnings.extend(state.suspicion(point).map(|it| format!("its point is suspect: {it}")));
-            if state.unassessed_point(&point.vm) == Some(point.id) {
+            if state.is_unassessed(point) {
                 warnings.push("its point is still being checked for an unusual change".into());
             }
             if let lacking @ 1.. = point.missing_disks().len() + point.excluded_disks.len() {

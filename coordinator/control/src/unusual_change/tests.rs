@@ -5,7 +5,7 @@ use outrider_state::testing::World;
 use outrider_state::{Change, Outcome};
 
 use super::*;
-use crate::alarm_rules::unusual_change::alarms;
+use crate::alarm_rules::unusual_change::{alarms, unfinished_checks};
 use crate::standby::wanted_point;
 
 const GIB: u64 = 1 << 30;
@@ -45,6 +45,29 @@ impl Guest {
         sent_bytes: u64,
         compare: impl FnOnce(PointId) -> Option<FileChanges>,
     ) -> PointId {
+        let (point, files, at_once) = self.commit_pending(read_bytes, sent_bytes, compare);
+        let Self { w, vm } = self;
+        if let Some(assessment) = conclude(&w.state, vm, files) {
+            assert_eq!(assessment, ChangeAssessment { compare_with: None, ..at_once });
+            let (vm, kept) = (vm.clone(), w.state.history(vm).len());
+            self.expire();
+            assert_eq!((self.w.state.history(&vm).len(), self.held()), (kept, None));
+            assert_eq!(wanted_point(&self.w.state, &vm, &Default::default()), None);
+            self.w.apply(Change::EndAssessment { vm, point, assessment: assessment.into() });
+        }
+        let wanted = wanted_point(&self.w.state, &self.vm, &Default::default());
+        assert_eq!(wanted.map(|it| it.id), self.held().or(Some(point)));
+        self.expire();
+        point
+    }
+
+    /// Also returns the result of the comparison, and the assessment that follows from it.
+    fn commit_pending(
+        &mut self,
+        read_bytes: u64,
+        sent_bytes: u64,
+        compare: impl FnOnce(PointId) -> Option<FileChanges>,
+    ) -> (PointId, Option<FileChanges>, ChangeAssessment) {
         let Self { w, vm } = self;
         w.now += DAY_MS;
         let stats = RunStats { read_bytes, sent_bytes, chunks_new: 1, ..RunStats::default() };
@@ -62,18 +85,26 @@ impl Guest {
         };
         w.finish(job, epoch, true, None);
         w.apply(Change::SourcesClosed { job, epoch });
-        if let Some(assessment) = conclude(&w.state, vm, files) {
-            assert_eq!(assessment, ChangeAssessment { compare_with: None, ..at_once });
-            let (vm, kept) = (vm.clone(), w.state.history(vm).len());
-            self.expire();
-            assert_eq!((self.w.state.history(&vm).len(), self.held()), (kept, None));
-            assert_eq!(wanted_point(&self.w.state, &vm, &Default::default()), None);
-            self.w.apply(Change::EndAssessment { vm, point, assessment: assessment.into() });
-        }
-        let wanted = wanted_point(&self.w.state, &self.vm, &Default::default());
-        assert_eq!(wanted.map(|it| it.id), self.held().or(Some(point)));
+        (point, files, at_once)
+    }
+
+    /// Commits a backup of compressible data, whose assessment no leader ends.
+    fn back_up_unassessed(&mut self, bytes: u64) -> PointId {
+        let (point, ..) = self.commit_pending(bytes, bytes / 2, |_| None);
         self.expire();
         point
+    }
+
+    fn end_assessment(&mut self, files: Option<FileChanges>) {
+        let Self { w, vm } = self;
+        let point = w.state.unassessed_point(vm).expect("pending");
+        let assessment = conclude(&w.state, vm, files).expect("pending").into();
+        w.apply(Change::EndAssessment { vm: vm.clone(), point, assessment });
+        self.expire();
+    }
+
+    fn compares_with(&self) -> Option<PointId> {
+        reassess(&self.w.state, &self.vm).expect("pending").compare_with
     }
 
     fn expire(&mut self) {
@@ -210,4 +241,59 @@ fn the_files_decide_about_data_that_an_interrupted_backup_has_sent() {
             assert_eq!(result.passed_limit_bytes.is_some(), is_alarm, "{gib:?}");
         }
     }
+}
+
+#[test]
+fn later_backups_end_no_pending_assessment_and_are_assessed_after_it() {
+    let mut guest = Guest::after_usual_days(10);
+    let first = guest.back_up(GIB, 0);
+    let harmless = guest.back_up_unassessed(20 * GIB);
+    let clean = guest.back_up_unassessed(GIB);
+    let encrypted = guest.back_up_unassessed(20 * GIB);
+    for _ in 0..4 {
+        guest.back_up_unassessed(GIB);
+    }
+    let state = &guest.w.state;
+    let is_unassessed = [first, harmless, encrypted]
+        .map(|id| state.is_unassessed(state.points.get(&id).expect("kept")));
+    assert_eq!(is_unassessed, [false, true, true]);
+
+    assert_eq!(guest.compares_with(), Some(first));
+    guest.end_assessment(Some(FileChanges::default()));
+    assert_eq!(guest.compares_with(), None);
+    guest.end_assessment(None);
+    assert_eq!(guest.compares_with(), Some(clean));
+    guest.end_assessment(Some(FileChanges { encrypted_bytes: 20 * GIB, ..Default::default() }));
+    for _ in 0..4 {
+        guest.end_assessment(None);
+    }
+
+    assert_eq!(guest.w.state.unassessed_point(&guest.vm), None);
+    assert_eq!(guest.held(), Some(clean));
+    assert!(!guest.w.state.points.contains_key(&first));
+}
+
+#[test]
+fn a_failing_comparison_raises_an_alarm_and_keeps_all_points_until_it_is_accepted() {
+    let mut guest = Guest::after_usual_days(10);
+    let clean = guest.back_up(GIB, 0);
+    let point = guest.back_up_unassessed(20 * GIB);
+    let vm = guest.vm.clone();
+    let soon_ms = guest.w.now + 10 * 60_000;
+    assert_eq!(unfinished_checks(&guest.w.state, soon_ms), []);
+    assert_eq!(unfinished_checks(&guest.w.state, soon_ms + DAY_MS).len(), 1);
+    guest.w.apply(Change::AssessmentFailed { vm: vm.clone(), point, reason: "no answer".into() });
+    assert!(unfinished_checks(&guest.w.state, soon_ms)[0].what.contains("no answer"));
+
+    guest.w.apply(Change::AcceptUnassessed { vm: vm.clone(), point: clean, expected: false });
+    for _ in 0..4 {
+        guest.back_up_unassessed(GIB);
+    }
+    assert!(guest.w.state.points.contains_key(&clean));
+    assert_eq!(wanted_point(&guest.w.state, &vm, &Default::default()), None);
+
+    guest.w.apply(Change::AcceptUnassessed { vm, point, expected: false });
+    guest.expire();
+    assert!(!guest.w.state.points.contains_key(&clean));
+    assert_eq!(unfinished_checks(&guest.w.state, guest.w.now), []);
 }

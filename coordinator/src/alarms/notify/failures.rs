@@ -157,6 +157,15 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1 };
         s.w.state.changes.unusual.insert(s.point, change);
     }),
+    ("the files of a backup cannot be compared", ChangeUnchecked, |s| {
+        let open = unusual_change::ChangeAssessment {
+            history: Default::default(),
+            passed_limit_bytes: None,
+            compare_with: Some(s.point),
+        };
+        s.w.state.changes.pending.insert(s.vm.clone(), (s.point, open));
+        s.w.now += 2 * HOUR;
+    }),
     ("an old key file is put back", KeyFileOutdated, |s| {
         s.w.apply(Change::CreateKeys(Box::new(outrider_state::testing::keys())));
         s.w.apply(Change::RotateKey { key_id: "new".into(), by: "ann".into(), after: 0 });

@@ -159,6 +159,7 @@ pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                     .unassessed_point(&key)
                     .map(|id| id.to_string())
                     .unwrap_or_default(),
+                assessment_failure: state.assessment_failure(&key).unwrap_or_default().to_owned(),
                 unusual_change: state.unusual_change_of(&key).map(|(held, change)| {
                     rpc::UnusualChange {
                         held_point_id: held.id.to_string(),
@@ -443,6 +444,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         verdict: Some(state.verdict(&point.id)).filter(|it| !it.is_empty()).map(Into::into),
         suspicion: state.suspicion(point).unwrap_or_default(),
         change_warning: change_warning(state, point).unwrap_or_default(),
+        unassessed: state.is_unassessed(point),
         damage,
         remedy,
         point_id: point.id.to_string(),

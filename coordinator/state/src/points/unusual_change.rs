@@ -5,6 +5,7 @@
 //! commit. So retention never sees the new point without the hold, and releases that assess
 //! differently still apply the same log. Where the guest's files have to be compared, the commit
 //! records a pending assessment instead, which stops the VM's retention and standby until it ends.
+//! Only a result or an operator ends it. Later backups of the VM are assessed after it, in order.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,12 @@ pub struct VmChanges {
     /// Backups whose files are still being compared, with what their figures alone show.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     pub pending: OrdMap<VmKey, (PointId, ChangeAssessment)>,
+    /// The later points of those VMs, oldest first.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub queued: OrdMap<VmKey, Vec<PointId>>,
+    /// Why the last attempt to end a pending assessment has failed.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub failures: OrdMap<VmKey, String>,
 }
 
 /// What the backups of a VM have shown. It outlives their recovery points.
@@ -81,7 +88,11 @@ pub struct ChangeAssessment {
 
 impl VmChanges {
     pub(crate) fn is_empty(&self) -> bool {
-        self.histories.is_empty() && self.unusual.is_empty() && self.pending.is_empty()
+        self.histories.is_empty()
+            && self.unusual.is_empty()
+            && self.pending.is_empty()
+            && self.queued.is_empty()
+            && self.failures.is_empty()
     }
 }
 
@@ -103,6 +114,18 @@ impl State {
         self.changes.pending.get(vm).map(|(point, _)| *point)
     }
 
+    /// Whether a point is that one, or waits for its result.
+    pub fn is_unassessed(&self, point: &Point) -> bool {
+        let queued = self.changes.queued.get(&point.vm);
+        self.unassessed_point(&point.vm) == Some(point.id)
+            || queued.is_some_and(|queued| queued.contains(&point.id))
+    }
+
+    /// Why the last attempt to end the VM's pending assessment has failed.
+    pub fn assessment_failure(&self, vm: &VmKey) -> Option<&str> {
+        self.changes.failures.get(vm).map(String::as_str)
+    }
+
     /// The point that will be held if the VM's pending assessment finds an unusual change.
     pub fn point_before_unassessed(&self, vm: &VmKey) -> Option<&Point> {
         self.points.get(&self.changes.pending.get(vm)?.1.compare_with?)
@@ -110,6 +133,12 @@ impl State {
 
     /// Records the assessment of a point that is about to be added.
     pub(crate) fn note_change(&mut self, point: &Point, assessment: ChangeAssessment, now: u64) {
+        if self.members.level >= levels::OPEN_ASSESSMENTS
+            && self.changes.pending.contains_key(&point.vm)
+        {
+            self.changes.queued.entry(point.vm.clone()).or_default().push(point.id);
+            return;
+        }
         if let Some((_, overtaken)) = self.changes.pending.remove(&point.vm) {
             self.apply_assessment(&point.vm, overtaken, now);
         }
@@ -126,9 +155,56 @@ impl State {
         assessment: ChangeAssessment,
         now: u64,
     ) -> Outcome {
-        if self.unassessed_point(vm) == Some(point) {
-            self.changes.pending.remove(vm);
-            self.apply_assessment(vm, assessment, now);
+        if self.unassessed_point(vm) != Some(point) {
+            return Outcome::Done;
+        }
+        self.changes.pending.remove(vm);
+        self.changes.failures.remove(vm);
+        let history = assessment.history.clone();
+        self.apply_assessment(vm, assessment, now);
+
+        let queued = self.changes.queued.remove(vm).unwrap_or_default();
+        if let Some((next, later)) = queued.split_first() {
+            // The leader derives the figures of the next point from the catalogue.
+            let compare_with = Some(history.rise.map_or(point, |rise| rise.after));
+            let open = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
+            self.changes.pending.insert(vm.clone(), (*next, open));
+            if !later.is_empty() {
+                self.changes.queued.insert(vm.clone(), later.to_vec());
+            }
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn note_assessment_failure(
+        &mut self,
+        vm: VmKey,
+        point: PointId,
+        reason: String,
+    ) -> Outcome {
+        if self.unassessed_point(&vm) == Some(point) {
+            self.changes.failures.insert(vm, reason);
+        }
+        Outcome::Done
+    }
+
+    /// Changes nothing if the result has arrived meanwhile, because the operator has not seen it.
+    pub(crate) fn accept_unassessed(
+        &mut self,
+        vm: &VmKey,
+        point: PointId,
+        expected: bool,
+    ) -> Outcome {
+        if self.unassessed_point(vm) != Some(point) {
+            return Outcome::Done;
+        }
+        self.changes.queued.remove(vm);
+        self.changes.failures.remove(vm);
+        if let Some((_, by_figures)) = self.changes.pending.remove(vm)
+            && expected
+        {
+            let history = ChangeHistory { rise: None, ..by_figures.history };
+            self.changes.histories.insert(vm.clone(), history);
         }
         Outcome::Done
     }
@@ -194,7 +270,18 @@ impl State {
     /// Keeps the holds of a state that is merged into this one, or that this one replaces.
     pub(crate) fn adopt_unusual_changes(&mut self, other: VmChanges) {
         for (vm, pending) in other.pending {
-            self.changes.pending.entry(vm).or_insert(pending);
+            let mut queued = self.changes.queued.remove(&vm).unwrap_or_default();
+            let theirs = other.queued.get(&vm).into_iter().flatten().copied();
+            let their_first = pending.0;
+            let first = self.changes.pending.entry(vm.clone()).or_insert(pending).0;
+            for point in [their_first].into_iter().chain(theirs) {
+                if point != first && !queued.contains(&point) {
+                    queued.push(point);
+                }
+            }
+            if !queued.is_empty() && self.members.level >= levels::OPEN_ASSESSMENTS {
+                self.changes.queued.insert(vm, queued);
+            }
         }
         for (held, change) in other.unusual {
             if self.points.contains_key(&held) {

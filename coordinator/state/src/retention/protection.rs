@@ -28,7 +28,7 @@ pub enum PointProtection {
     Relocated,
     /// The VM has changed more than usual since the point, but not enough for an alarm.
     BeforeRise,
-    /// The VM's last backup is still being checked for unusual change.
+    /// A backup of the VM is still being checked for unusual change.
     AwaitsAssessment,
     /// The point still has to be copied to this target.
     AwaitsCopy {
@@ -65,7 +65,7 @@ impl std::fmt::Display for PointProtection {
                 f.write_str("its VM has written more incompressible data than usual since then")
             }
             Self::AwaitsAssessment => {
-                f.write_str("its VM's last backup is still being checked for unusual change")
+                f.write_str("a backup of its VM is still being checked for unusual change")
             }
             Self::AwaitsCopy { target } => {
                 write!(f, "it still has to be copied to target {target:?}")

@@ -31,6 +31,22 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
         output::result(true, &RetainedPoints::from(&reply));
         return Ok(ExitCode::SUCCESS);
     }
+    if !reply.accepted_point_id.is_empty() {
+        let id = &reply.accepted_point_id;
+        if dry_run {
+            println!(
+                "recovery point {id} is still being checked for unusual change, and would be \
+                 accepted without that check; nothing was changed"
+            );
+        } else {
+            println!(
+                "accepted: recovery point {id} and later ones were not checked for unusual \
+                 change, and retention applies again"
+            );
+        }
+        effect::print(reply.effect.as_ref());
+        return Ok(ExitCode::SUCCESS);
+    }
     let Some(held) = reply.points.first().and_then(|kept| kept.point.as_ref()) else {
         println!("VM {vm:?} has no unusual change");
         return Ok(ExitCode::SUCCESS);

@@ -58,6 +58,7 @@ export const vm = definePage({
       pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), replays && may("restore-operator") && action(t("restore"), () => recoverDatabase(found), { kind: "primary" }), !replays && offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
       experimentalNotice(found?.kind),
       found?.unusual_change && changeNotice(found),
+      found?.unassessed_point_id && !found.unusual_change && uncheckedNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
         facts([
@@ -96,6 +97,11 @@ function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name)
 function changeNotice(/** @type {Api.Vm} */ { vm: key, unusual_change: change }) {
   const restoreHeld = may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(key)}?point=${change.held_point_id}` }, t("vm.restoreHeld"));
   return unusualChange(change, { next: t("vm.checkFiles"), actions: [restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
+}
+
+function uncheckedNotice(/** @type {Api.Vm} */ { vm: key, assessment_failure: reason }) {
+  const accept = reason && may("admin") && action(t("action.acceptUnchecked"), () => clearChange(key));
+  return h("div", { class: "notice plain" }, problem({ what: t("vm.unchecked"), next: reason && t("vm.checkFailed", { reason }), actions: [accept], open: true }));
 }
 
 function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, present) {

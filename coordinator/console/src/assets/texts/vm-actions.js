@@ -45,6 +45,8 @@ addTexts({
   "action.deleted": ["Deleted.", "Gelöscht.", "已删除。"],
   "action.undelete": ["Undelete", "Zurückholen", "撤销删除"],
   "action.undeleted": ["Undeleted, and on hold.", "Zurückgeholt und aufbewahrt.", "已撤销删除并设为保留。"],
+  "action.acceptUnchecked": ["Accept without the check", "Ohne Prüfung annehmen", "不经检查直接接受"],
+  "action.accepted": ["Accepted without the check.", "Ohne Prüfung angenommen.", "已不经检查接受。"],
   "action.clearOf": ["Clear the unusual change of {vm}?", "Ungewöhnliche Änderung von {vm} aufheben?", "清除 {vm} 的异常变更？"],
   "action.clearNote": ["Do this only when its files are intact or restored. Retention applies again to the last recovery point before the change.", "Nur wenn ihre Dateien intakt oder wiederhergestellt sind. Für den letzten Wiederherstellungspunkt vor der Änderung gilt wieder die Aufbewahrungsregel.", "仅在其文件完好或已恢复时才这样做。变更前的最后一个恢复点将重新受保留策略约束。"],
   "action.clearExpires": ["That point expires at once.", "Dieser Punkt läuft sofort ab.", "该恢复点将立即过期。"],

@@ -4,6 +4,8 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "vm.addGuest": ["Add an agent in the guest", "Agent im Gast hinzufügen", "在来宾中添加代理"],
+  "vm.unchecked": ["Much has changed in a backup, which is still being checked for encrypted files. Until then, no recovery point expires.", "In einer Sicherung hat sich viel geändert. Sie wird noch auf verschlüsselte Dateien geprüft; bis dahin läuft kein Wiederherstellungspunkt ab.", "某次备份变化很大，仍在检查其中是否有被加密的文件。在此之前，恢复点不会过期。"],
+  "vm.checkFailed": ["The last attempt has failed, and is repeated: {reason}", "Der letzte Versuch ist fehlgeschlagen und wird wiederholt: {reason}", "上次尝试失败，将会重试：{reason}"],
   "vm.guests": ["Agent in the guest", "Agent im Gast", "来宾中的代理"],
   "vm.role": ["Cluster role", "Clusterrolle", "群集角色"],
   "vm.fullBackup": ["Full backup", "Vollsicherung", "完整备份"],

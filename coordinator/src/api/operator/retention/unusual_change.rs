@@ -1,5 +1,6 @@
-//! Lets an operator clear an unusual change of a VM.
+//! Lets an operator clear an unusual change of a VM, or do without its unfinished check.
 
+use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_state::{Change, Command, State};
 use tonic::Status;
@@ -9,7 +10,7 @@ use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 
 impl OperatorService {
-    /// Returns the point that was held; none if the VM has no unusual change.
+    /// Returns the point that was held; none if the VM has no unusual change, and no unfinished check.
     pub async fn clear_unusual_change(
         &self,
         request: rpc::ClearUnusualChangeRequest,
@@ -18,7 +19,7 @@ impl OperatorService {
         let mut state = self.read(State::clone);
         let vm = names::vm_with_points(&state, &vm).map_err(named)?;
         let Some(held) = state.unusual_change_of(&vm).map(|(held, _)| held.id) else {
-            return Ok(rpc::KeptPoints::default());
+            return Box::pin(self.accept_unassessed(state, vm, expected, dry_run)).await;
         };
         let change = Change::ClearUnusualChange { vm, expected };
         state.apply(Command { at_ms: self.now(), change: change.clone() });
@@ -35,5 +36,44 @@ impl OperatorService {
         let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %held, expected, "an unusual change was cleared");
         Ok(self.shown_durably(&[held], effect).await)
+    }
+
+    async fn accept_unassessed(
+        &self,
+        mut state: State,
+        vm: VmKey,
+        expected: bool,
+        dry_run: bool,
+    ) -> Result<rpc::KeptPoints, Status> {
+        let Some(point) = state.unassessed_point(&vm) else {
+            return Ok(rpc::KeptPoints::default());
+        };
+        let earlier = Vec::from_iter(state.point_before_unassessed(&vm).map(|earlier| earlier.id));
+        let all_points = Vec::from_iter(state.points.of(&vm).map(|point| point.id));
+        let accepted_point_id = point.to_string();
+
+        let change = Change::AcceptUnassessed { vm: vm.clone(), point, expected };
+        state.apply(Command { at_ms: self.now(), change: change.clone() });
+        let effect = effects::of_points(&state, &all_points, self.now());
+        if dry_run {
+            let shown = self.shown(&earlier);
+            return Ok(rpc::KeptPoints { effect: Some(effect), accepted_point_id, ..shown });
+        }
+
+        // Points may expire at once, so this counts as a deletion.
+        let what = format!("accept {point} without its check for unusual change");
+        self.approved(&what).await?;
+        self.propose(change).await?;
+        self.settled(&what).await?;
+        if self.read(|now| {
+            now.unusual_change_of(&vm).is_some() || now.changes.pending.contains_key(&vm)
+        }) {
+            return Err(Status::failed_precondition(
+                "nothing was accepted, because the check has just moved on; see `outrider vm list`",
+            ));
+        }
+        let by = &self.caller.name;
+        tracing::info!(operator = by, point_id = %point, "a point was accepted without its check");
+        Ok(rpc::KeptPoints { accepted_point_id, ..self.shown_durably(&earlier, effect).await })
     }
 }

@@ -153,7 +153,7 @@ fn change_time(state: &State, vm: &str) -> Option<u64> {
 fn assessed<'s>(state: &State, point: &'s Point) -> Result<&'s Point, String> {
     match state.point_before_unassessed(&point.vm) {
         Some(before) if order::is_later(point, before) => Err(format!(
-            "its last backup is still being checked for unusual change: try again in a few \
+            "a backup of it is still being checked for unusual change: try again in a few \
              minutes, or choose the earlier recovery point {}",
             before.id
         )),
