@@ -77,6 +77,15 @@ impl Peers {
         &self.health
     }
 
+    /// Bytes that the current connection to a node has carried.
+    pub(crate) fn traffic(&self, node: &str) -> u64 {
+        let link = self.links.lock().get(node).cloned();
+        link.map_or(0, |link| match &*link.lock() {
+            LinkState::Up(up) => up.session.traffic(),
+            _ => 0,
+        })
+    }
+
     /// Whether a PG has `min_durable` healthy replicas without this one.
     pub(crate) fn is_spare(&self, layout: &Layout, pg: PgId, node: &StorageNode) -> bool {
         let others = layout.replicas_of(pg).filter(|other| other.name != node.name);

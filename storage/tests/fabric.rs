@@ -5,6 +5,8 @@ mod bad_replicas;
 mod cluster;
 #[path = "fabric/hard_disks.rs"]
 mod hard_disks;
+#[path = "fabric/slow_links.rs"]
+mod slow_links;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -336,7 +336,10 @@ fn context(
     let folds = LeaderFolds { coordinator, job: lease.job(), epoch: lease.epoch() };
     let store = agent.storage.open_long_job(access, Arc::new(folds)).with_keys(sealer.clone());
     let timeout = agent.config.jobs.storage_patience;
-    let store = RetryingStore::new(Arc::new(store), timeout, lease.clone());
+    let mut store = RetryingStore::new(Arc::new(store), timeout, lease.clone());
+    if matches!(message.work, Some(Work::Backup(_) | Work::ExtendedBackup(_))) {
+        store = store.for_backup();
+    }
     // A VM that runs from its recovery point must not wait for the end of a pause.
     let restores = match &message.work {
         Some(Work::Restore(work)) => !work.instant,

@@ -12,7 +12,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
 use outrider_proto::seal::SealError;
-use outrider_repository::BackendError;
+use outrider_repository::{BackendError, StreamReadError};
 
 use crate::backup::consistency::ConsistencyError;
 use crate::backup::precheck::Obstacle;
@@ -320,7 +320,11 @@ impl JobError {
             Self::ReceiptsMissing { .. } => error_code::RECEIPTS_MISSING,
             Self::Hook { .. } => error_code::HOOK_FAILED,
             Self::Stream(_) => error_code::STREAM_FAILED,
-            Self::Restore(RestoreError::Store(e)) => of_store(e),
+            Self::Restore(
+                RestoreError::Store(e)
+                | RestoreError::Tree(PipelineError::Store(e))
+                | RestoreError::Stream(StreamReadError::Backend(e)),
+            ) => of_store(e),
             Self::Restore(RestoreError::Disk(DiskError::Io { source, .. }))
             | Self::File { source, .. }
                 if is_full(source) =>
@@ -397,6 +401,16 @@ mod tests {
     use std::io::ErrorKind;
 
     use super::*;
+
+    #[test]
+    fn a_restore_that_cannot_reach_a_page_or_a_stream_has_lost_nothing() {
+        let outage = || BackendError::Unavailable { reason: "s1 is down".to_owned() };
+        let of_page = RestoreError::Tree(PipelineError::Store(outage()));
+        let of_stream = RestoreError::Stream(StreamReadError::Backend(outage()));
+        for error in [of_page, of_stream].map(JobError::Restore) {
+            assert_eq!((error.code(), error.retry()), (error_code::STORAGE_UNREACHABLE, true));
+        }
+    }
 
     #[test]
     fn only_a_full_volume_is_reported_as_too_little_space() {

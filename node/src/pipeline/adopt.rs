@@ -7,7 +7,6 @@ use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::records_of;
 use outrider_proto::tree::open_page;
-use outrider_repository::BackendError;
 
 use super::stats::JobCounters;
 use super::tree_reader::fetch_page;
@@ -53,7 +52,7 @@ impl Pipeline {
         let records = match self.store.get(&ids).await {
             Ok(records) => records,
             // One of the pages is damaged, so these leaves are captured again.
-            Err(BackendError::Missing { .. }) => return Ok(()),
+            Err(error) if error.lacks_record() => return Ok(()),
             Err(e) => return Err(e.into()),
         };
         let mut children: HashMap<ChunkId, Vec<ChunkId>> = HashMap::new();

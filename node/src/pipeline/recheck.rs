@@ -9,7 +9,6 @@ use outrider_proto::page::records_of;
 use outrider_proto::tree::open_page;
 
 use super::{LeafKey, Pipeline, PipelineError};
-use outrider_repository::BackendError;
 
 /// Leaves per batch.
 const LEAVES_PER_BATCH: usize = 64;
@@ -73,7 +72,7 @@ impl Pipeline {
         for (key, page) in part {
             let record = match self.store.get(&[*page]).await {
                 Ok(records) => records.into_iter().next(),
-                Err(BackendError::Missing { .. }) => None,
+                Err(error) if error.lacks_record() => None,
                 Err(e) => return Err(e.into()),
             };
             let Some(record) = record else {

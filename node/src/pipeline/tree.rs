@@ -7,7 +7,6 @@ use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::FANOUT;
 use outrider_proto::record::Record;
-use outrider_repository::BackendError;
 
 use super::stats::JobCounters;
 use super::tree_reader::fetch_page;
@@ -143,7 +142,7 @@ type PagePosition = (usize, u8, u64);
 pub(super) fn readable<T>(found: Result<T, PipelineError>) -> Result<Option<T>, PipelineError> {
     match found {
         Ok(found) => Ok(Some(found)),
-        Err(PipelineError::Store(BackendError::Missing { .. })) => Ok(None),
+        Err(PipelineError::Store(error)) if error.lacks_record() => Ok(None),
         Err(error) => Err(error),
     }
 }

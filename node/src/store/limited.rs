@@ -107,7 +107,7 @@ impl ReadBackend for LimitedStore {
 
 #[async_trait]
 impl WriteBackend for LimitedStore {
-    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
+    async fn unreadable(&self, ids: &[ChunkId]) -> Result<HashSet<ChunkId>, BackendError> {
         self.inner.unreadable(ids).await
     }
 

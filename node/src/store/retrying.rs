@@ -21,17 +21,20 @@ use super::{ChunkStore, NamedList};
 /// First and longest pause.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// How long to wait for a storage node that may have a chunk: long enough for a restart.
+/// How long a backup waits for a storage node that may have a page: long enough for a restart.
 const NODE_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
-/// After a node did not come back, it is not waited for again for this long.
+/// After a node did not come back, it is not waited for again until no read has needed it for this
+/// long.
 const NODE_DOWN_COOLDOWN: Duration = Duration::from_secs(300);
 
 /// Retries requests that fail with [`BackendError::Unavailable`] or [`BackendError::Full`], until they
-/// succeed or `timeout` has passed.
+/// succeed or have failed for `timeout`. A read also waits that long for a node that may have a chunk
+/// which the others lack.
 pub struct RetryingStore {
     inner: Arc<dyn ChunkStore>,
     timeout: Duration,
     lease: Lease,
+    /// How long a read waits for a node that may have a chunk.
     restart: Duration,
     /// Until this time, a node that does not answer counts as gone.
     gone_until: Mutex<Option<Instant>>,
@@ -41,7 +44,13 @@ impl RetryingStore {
     /// Wraps a store. The reasons for waiting are reported through the lease.
     #[must_use]
     pub fn new(inner: Arc<dyn ChunkStore>, timeout: Duration, lease: Lease) -> Self {
-        Self { inner, timeout, lease, restart: NODE_RESTART_TIMEOUT, gone_until: Mutex::default() }
+        Self { inner, timeout, lease, restart: timeout, gone_until: Mutex::default() }
+    }
+
+    /// Waits only briefly for a single node, because a backup can read its source instead.
+    #[must_use]
+    pub fn for_backup(self) -> Self {
+        Self { restart: NODE_RESTART_TIMEOUT, ..self }
     }
 
     fn gone_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -53,7 +62,8 @@ impl RetryingStore {
         F: Fn() -> Fut,
         Fut: Future<Output = Result<T, BackendError>>,
     {
-        let until = Instant::now() + self.timeout;
+        // The first call may have worked for longer than the timeout before it failed.
+        let mut deadline = None;
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
         let mut waited = false;
         loop {
@@ -69,7 +79,8 @@ impl RetryingStore {
                 }
             };
             let pause = backoff.next_wait();
-            if Instant::now() + pause >= until {
+            let now = Instant::now();
+            if now + pause >= *deadline.get_or_insert(now + self.timeout) {
                 return Err(failure);
             }
             tracing::warn!(error = %failure, ?pause, "waiting for storage");
@@ -84,26 +95,30 @@ impl RetryingStore {
     where
         Fut: Future<Output = Result<Vec<Record>, BackendError>>,
     {
-        let until = Instant::now() + self.restart;
+        let mut deadline = None;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
         loop {
-            let (id, reason) = match self.again(&get).await {
-                Err(BackendError::Unsure { id, reason }) => (id, reason),
-                done => return done,
-            };
-            let now = Instant::now();
-            let gone = self.gone_until().is_some_and(|until| now < until);
-            if gone || now >= until {
-                if !gone {
-                    *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
+            let failure = match self.again(&get).await {
+                Err(failure @ BackendError::Unsure { .. }) => failure,
+                done => {
+                    if deadline.is_some() {
+                        self.lease.report_wait("");
+                    }
+                    return done;
                 }
-                tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
-                return Err(BackendError::Missing { id });
+            };
+
+            let now = Instant::now();
+            let is_gone = self.gone_until().is_some_and(|until| now < until);
+            if is_gone || now >= *deadline.get_or_insert(now + self.restart) {
+                *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
+                self.lease.report_wait("");
+                tracing::warn!(error = %failure, "a storage node did not come back");
+                return Err(failure);
             }
-            self.lease.report_wait(&format!(
-                "a storage node may have a chunk that others lack: {reason}"
-            ));
-            tokio::time::sleep(MIN_BACKOFF).await;
-            self.lease.report_wait("");
+
+            self.lease.report_wait(&failure.to_string());
+            tokio::time::sleep(backoff.next_wait()).await;
         }
     }
 }
@@ -140,8 +155,8 @@ impl ReadBackend for RetryingStore {
 
 #[async_trait]
 impl WriteBackend for RetryingStore {
-    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
-        self.inner.unreadable(ids).await
+    async fn unreadable(&self, ids: &[ChunkId]) -> Result<HashSet<ChunkId>, BackendError> {
+        self.again(|| self.inner.unreadable(ids)).await
     }
 
     async fn put(&self, record: Record) -> Result<(), BackendError> {
@@ -221,18 +236,19 @@ mod tests {
         let inner = Arc::new(MemoryStore::new());
         let mut store = RetryingStore::new(inner.clone(), hour, lease);
         let id = ChunkId([7; 32]);
+        let unsure = |result| matches!(result, Err(BackendError::Unsure { .. }));
         let missing =
             |result| matches!(result, Err(BackendError::Missing { id: found }) if found == id);
 
-        store.restart = hour;
+        assert_eq!(store.restart, hour, "a restore waits for the whole timeout");
         inner.restart_a_replica(3);
         assert!(missing(store.get(&[id]).await), "the replica is back and has no copy either");
 
         inner.restart_a_replica(usize::MAX);
         store.restart = Duration::ZERO;
-        assert!(missing(store.get(&[id]).await), "the wait is over");
+        assert!(unsure(store.get(&[id]).await), "the wait is over, and proves no loss");
         // This would take an hour if the client waited for the missing node again.
         store.restart = hour;
-        assert!(missing(store.get(&[id]).await), "it is known to be gone");
+        assert!(unsure(store.get(&[id]).await), "it is known to be gone");
     }
 }

@@ -60,6 +60,18 @@ pub enum TransportError {
 }
 
 impl TransportError {
+    /// Name of the storage node; empty if only its address is known.
+    #[must_use]
+    pub fn node(&self) -> &str {
+        match self {
+            Self::Unreachable { node, .. }
+            | Self::WrongPeer { node, .. }
+            | Self::Lost { node, .. }
+            | Self::Refused { node, .. }
+            | Self::Protocol { node, .. } => node,
+        }
+    }
+
     /// The refusal, if the node refused the request.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
@@ -154,7 +166,7 @@ pub enum ClientError {
         id: ChunkId,
         /// Its PG.
         pg: PgId,
-        /// The error of the last node that could not be reached.
+        /// The error of a node that may have a copy, but did not answer. `None`: all have answered.
         last: Option<TransportError>,
     },
     /// The job's store is closed.

@@ -22,10 +22,9 @@ pub struct Limits {
     pub ids_per_get: usize,
     /// Time limit for a connection attempt.
     pub connect: Duration,
-    /// Time limit for a request. A node that exceeds it counts as lost.
+    /// How long a request waits without progress on its connection. The node then counts as lost.
     pub request: Duration,
-    /// Time limit for a barrier at a storage node. It is longer than the node's own limit for its
-    /// replicas.
+    /// The same for a barrier. It is longer than the node's own limit for its replicas.
     pub barrier: Duration,
     /// Number of times that a barrier looks up ids without sufficient receipts before it gives up.
     pub barrier_attempts: u32,

@@ -1,6 +1,7 @@
 //! Turns the requests of a session into frames, and checks the frames of their answers.
 
 mod handshake;
+mod progress;
 
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::Record;
 
 pub use self::handshake::Handshake;
+pub use self::progress::MIN_PROGRESS_BYTES;
+use self::progress::OpenRequests;
 use crate::error::TransportError;
 use crate::limits::Limits;
 use crate::transport::{
@@ -38,6 +41,12 @@ pub trait FrameConnection: Send + Sync + 'static {
         expected: &'static str,
     ) -> impl Future<Output = Result<Frame, TransportError>> + Send;
 
+    /// Bytes that the connection has carried in both directions. One that does not count them
+    /// shows progress only by its answers.
+    fn traffic(&self) -> u64 {
+        0
+    }
+
     /// Whether the connection has ended.
     fn is_closed(&self) -> bool;
 
@@ -51,6 +60,7 @@ pub struct FrameSession<C> {
     connection: C,
     opened: SessionInfo,
     limits: Limits,
+    requests: OpenRequests,
 }
 
 impl<C: FrameConnection> FrameSession<C> {
@@ -71,12 +81,14 @@ impl<C: FrameConnection> FrameSession<C> {
         }
     }
 
+    /// Runs a request, which fails after `limit` without progress.
     async fn within<T>(
         &self,
         limit: Duration,
         request: impl Future<Output = Result<T, TransportError>> + Send,
     ) -> Result<T, TransportError> {
-        tokio::time::timeout(limit, request).await.unwrap_or_else(|_| {
+        let traffic = || self.connection.traffic();
+        self.requests.run(limit, traffic, request).await.unwrap_or_else(|| {
             Err(TransportError::Lost {
                 node: self.opened.node.clone(),
                 why: format!("no answer within {limit:?}"),
@@ -231,16 +243,25 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
         pgs: Vec<(PgId, u32)>,
     ) -> Result<Vec<Bytes>, TransportError> {
         let WindowHead { job, session, window, layout_epoch } = head;
-        self.within(self.limits.barrier, async {
-            let traceparent = current_traceparent().unwrap_or_default();
-            let barrier = Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent };
-            let mut recv = self.ask(barrier).await?;
-            match self.answer(&mut recv, "Receipts").await? {
-                Frame::Receipts { receipts } => Ok(receipts),
-                other => Err(self.unexpected("Receipts", other)),
+        loop {
+            let request = self.within(self.limits.barrier, async {
+                let traceparent = current_traceparent().unwrap_or_default();
+                let pgs = pgs.clone();
+                let barrier =
+                    Frame::Barrier { job, session, window, layout_epoch, pgs, traceparent };
+                let mut recv = self.ask(barrier).await?;
+                match self.answer(&mut recv, "Receipts").await? {
+                    Frame::Receipts { receipts } => Ok(receipts),
+                    other => Err(self.unexpected("Receipts", other)),
+                }
+            });
+
+            // An answer without even the node's own receipt says that it is still forwarding.
+            let receipts = request.await?;
+            if !receipts.is_empty() {
+                return Ok(receipts);
             }
-        })
-        .await
+        }
     }
 
     async fn put_named(
@@ -338,6 +359,10 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
             }
         })
         .await
+    }
+
+    fn traffic(&self) -> u64 {
+        self.connection.traffic()
     }
 
     fn is_closed(&self) -> bool {

@@ -227,6 +227,11 @@ pub trait ChunkSession: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Bytes that the connection has carried in both directions; 0 if it does not count them.
+    fn traffic(&self) -> u64 {
+        0
+    }
+
     /// Whether the connection is closed.
     fn is_closed(&self) -> bool;
 

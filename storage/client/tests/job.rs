@@ -310,6 +310,33 @@ async fn a_node_that_fails_does_not_vouch_for_its_records() {
     }
     for node in &nodes[..2] {
         fixture.tier.stop(&node.name);
-        assert_eq!(store.unreadable(&ids).await, ids[..50].iter().copied().collect());
+        assert_eq!(store.unreadable(&ids).await, Ok(ids[..50].iter().copied().collect()));
     }
+
+    fixture.tier.stop(&nodes[2].name);
+    let unverified = store.unreadable(&ids).await.expect_err("no answer is not a pass");
+    assert!(unverified.may_succeed_later(), "{unverified}");
+}
+
+#[tokio::test]
+async fn a_record_is_lost_only_when_each_of_its_replicas_has_answered() {
+    let (fixture, store) = fixture(3, 2, 2);
+    let ids = put_all(&store, 0..1).await;
+    store.barrier().await.expect("durable");
+    let layout = fixture.tier.layout();
+    let pg = store.pg_of(&ids[0]).expect("a layout");
+    let (replicas, others): (Vec<_>, Vec<_>) =
+        layout.nodes.iter().map(|node| node.name.as_str()).partition(|name| layout.keeps(name, pg));
+    replicas.iter().for_each(|name| fixture.tier.lose(name, ids[0]));
+
+    fixture.tier.stop(others[0]);
+    assert_eq!(store.get(&ids).await, Err(ClientError::Missing { id: ids[0], pg, last: None }));
+
+    fixture.tier.stop(replicas[0]);
+    let unsure = store.get(&ids).await.expect_err("no copy");
+    let ClientError::Missing { last: Some(silent), .. } = unsure else { panic!("{unsure}") };
+    assert_eq!(silent.node(), replicas[0]);
+
+    fixture.tier.stop(replicas[1]);
+    assert!(matches!(store.get(&ids).await, Err(ClientError::NoReplica { .. })));
 }

@@ -40,9 +40,9 @@ pub trait WriteBackend: ReadBackend {
     async fn barrier(&self) -> Result<(), BarrierError>;
 
     /// Reads one copy of each record where it is stored, and returns those to put again. A backend
-    /// that cannot do so returns none.
-    async fn unreadable(&self, _ids: &[ChunkId]) -> HashSet<ChunkId> {
-        HashSet::new()
+    /// that cannot do so returns none. A record that gets no answer fails the call.
+    async fn unreadable(&self, _ids: &[ChunkId]) -> Result<HashSet<ChunkId>, BackendError> {
+        Ok(HashSet::new())
     }
 
     /// The records to put: those that are not durable, and those that are corrupt. The caller holds
@@ -56,7 +56,7 @@ pub trait WriteBackend: ReadBackend {
         let (mut stored, absent): (Vec<ChunkId>, _) =
             ids.iter().partition(|_| answers.next() == Some(Presence::Yes));
         stored.retain(|id| !trusted.contains(id));
-        Ok(self.unreadable(&stored).await.into_iter().chain(absent).collect())
+        Ok(self.unreadable(&stored).await?.into_iter().chain(absent).collect())
     }
 }
 
@@ -91,8 +91,8 @@ pub enum BackendError {
     },
     /// No replica has a readable copy.
     #[error(
-        "chunk {id:?} is on none of its storage nodes: start the nodes that are down. If none has it, back the \
-         VM up: that stores again what its disks still have; or use another recovery point"
+        "chunk {id:?} is on none of its storage nodes, or they cannot read it. Back the VM up: \
+         that stores again what its disks still have; or use another recovery point"
     )]
     Missing {
         /// Id of the chunk.
@@ -110,11 +110,14 @@ pub enum BackendError {
         location: String,
     },
     /// No replica that answers has a readable copy, but replicas that do not answer may have one.
-    #[error("no storage node that answers has chunk {id:?}, and others do not answer: {reason}")]
+    #[error(
+        "no storage node that answers has chunk {id:?}, and one that may have it does not answer: \
+         {reason}"
+    )]
     Unsure {
         /// Id of the chunk.
         id: ChunkId,
-        /// The error of the last node that could not be reached.
+        /// The error of such a node, and what to do about it.
         reason: String,
     },
     /// A retry would fail again.

@@ -11,8 +11,8 @@ use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::model::{FieldError, required};
 use outrider_proto::record::Record;
-use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::{rpc, shell};
 use outrider_storage_client::{
     self as client, ClientError, ClientRole, JobStore, Limits, StoreClient, TransportError,
 };
@@ -85,8 +85,8 @@ impl ReadBackend for JobStore {
 
 #[async_trait]
 impl WriteBackend for JobStore {
-    async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
-        Self::unreadable(self, ids).await
+    async fn unreadable(&self, ids: &[ChunkId]) -> Result<HashSet<ChunkId>, BackendError> {
+        Ok(Self::unreadable(self, ids).await?)
     }
 
     async fn put(&self, record: Record) -> Result<(), BackendError> {
@@ -110,7 +110,13 @@ impl From<ClientError> for BackendError {
         match error {
             ClientError::Fenced { .. } => Self::Fenced { reason },
             ClientError::Missing { id, last: Some(last), .. } => {
-                Self::Unsure { id, reason: last.to_string() }
+                let node =
+                    if last.node().is_empty() { "NODE".into() } else { shell::quote(last.node()) };
+                let reason = format!(
+                    "{last}. Start that node. If it is gone for good, give it up with `outrider \
+                     storage remove {node} --force`; `--zero-lost` then restores the rest"
+                );
+                Self::Unsure { id, reason }
             }
             ClientError::Missing { id, .. } => Self::Missing { id },
             error if error.refusal() == Some(Refusal::Full) => Self::Full { reason },

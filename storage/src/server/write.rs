@@ -12,6 +12,7 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::receipt::Receipt;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
+use outrider_storage_client::session::MIN_PROGRESS_BYTES;
 use outrider_storage_client::transport::{NumberedRecord, WindowHead};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
@@ -144,6 +145,8 @@ pub(super) fn others<'a>(
 }
 
 /// Closes a window: syncs it, and collects receipts until each PG has `min_durable` of them.
+/// If the time runs out while a slow link still carries the window's records, the answer is empty,
+/// and the client asks again.
 pub(super) async fn barrier(
     context: &RequestContext,
     access: &SessionAccess,
@@ -163,6 +166,7 @@ pub(super) async fn barrier(
         .map(|&(pg, puts)| (pg, (puts, usize::from(layout.min_durable.max(1)))))
         .collect();
     let mut asked = FuturesUnordered::new();
+    let mut traffic_before = Vec::new();
     if !access.is_storage() {
         let mut by_replica: BTreeMap<&str, Vec<(PgId, u32)>> = BTreeMap::new();
         for &(pg, puts) in pgs.iter().filter(|(_, puts)| *puts > 0) {
@@ -171,6 +175,7 @@ pub(super) async fn barrier(
             }
         }
         for (name, pgs) in by_replica {
+            traffic_before.push((name, context.peers.traffic(name)));
             let replica = layout.node(name);
             asked.extend(replica.map(|replica| ask_replica(context, replica, head, pgs)));
         }
@@ -204,6 +209,16 @@ pub(super) async fn barrier(
             else => break,
         }
     }
+
+    let is_forwarding = |(name, before): &(&str, u64)| {
+        !context.windows.forwarded(head, name).is_empty()
+            && context.peers.traffic(name).saturating_sub(*before) >= MIN_PROGRESS_BYTES
+    };
+    if !lacking.is_empty() && Instant::now() >= deadline && traffic_before.iter().any(is_forwarding)
+    {
+        receipts.clear();
+    }
+
     context.metrics.barriers.inc();
     Ok(send.end_with(Frame::Receipts { receipts }).await?)
 }

@@ -13,7 +13,7 @@ use outrider_storage::Append;
 use outrider_storage_client::ClientRole;
 use tokio::sync::Mutex;
 
-use crate::cluster::{Cluster, DEADLINE, record, sealer, until};
+use crate::cluster::{Cluster, DEADLINE, corrupt, record, sealer, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_forges_a_record_and_its_checksums_is_passed_over() {
@@ -48,6 +48,23 @@ async fn a_replica_that_forges_a_record_and_its_checksums_is_passed_over() {
     assert_eq!(store.get_unverified(&[good.id()]).await.expect("read"), first);
     let read = store.get(&[good.id()]).await.expect("read");
     assert_eq!(read[0].bytes(), good.bytes());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_record_is_not_passed_while_its_only_node_does_not_answer() {
+    let mut cluster = Cluster::start(1, 1, 1).await;
+    let client = cluster.client(&cluster.agent("hv1"), ClientRole::Agent);
+    let store = cluster.job(&client, "hv1", Operations::BACKUP);
+    let ids = [record(1).id()];
+    store.put(record(1)).await.expect("sent");
+    store.barrier().await.expect("durable");
+    corrupt(&cluster.config("s1").data_dir, &record(1));
+    assert_eq!(store.unreadable(&ids).await, Ok(ids.into()));
+
+    cluster.stop_node("s1").await;
+    let unverified = store.unreadable(&ids).await.expect_err("nothing was verified");
+    assert!(unverified.may_succeed_later(), "{unverified}");
     cluster.shutdown().await;
 }
 

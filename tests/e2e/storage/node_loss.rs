@@ -4,9 +4,11 @@
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::cli;
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
+use outrider_tests::restores::copy_to;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -127,6 +129,28 @@ async fn jobs_go_on_when_the_leader_is_killed() {
     let place = usize::try_from(leader).expect("small") - 1;
     fabric.coordinators[place].kill();
     fabric.assert_next_incremental_is_exact(VM, 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_waits_for_its_only_storage_node_and_writes_no_zeros_meanwhile() {
+    let mut fabric = Fabric::start(Plan { storage_patience: "10m", ..Plan::default() }).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    fabric.storage[0].kill();
+    let request = rpc::RestoreRequest { zero_lost: true, ..copy_to(&point, "beta", "patient") };
+    let job = fabric.operator.restore(request).await.expect("the restore starts");
+    eventually("the restore shows that it waits", async || {
+        let shown = format!("{:?}", cli(&fabric, &["job", "show", &job.job_id]));
+        if shown.contains("storage cannot be used right now") { Ok(()) } else { Err(shown) }
+    })
+    .await;
+
+    fabric.storage[0].restart();
+    fabric.storage[0].ready().await;
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.state.starts_with("completed") && job.error_code.is_empty(), "{job:?}");
+    fabric.assert_disks_are(&fabric.seen("patient").await, &point).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

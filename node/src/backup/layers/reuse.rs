@@ -7,7 +7,6 @@ use outrider_disk::{RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::journal::JournalLayer;
 use outrider_proto::manifest::Manifest;
-use outrider_repository::BackendError;
 
 use super::find::{TreeDisk, TreeLayer};
 use super::{LayerInputs, StoredLayers};
@@ -52,7 +51,7 @@ impl StoredLayers {
         let found = match compared.await {
             Ok(found) => found,
             // Storage has lost its pages, so the layer is read.
-            Err(PipelineError::Store(BackendError::Missing { .. })) => return Ok(None),
+            Err(PipelineError::Store(error)) if error.lacks_record() => return Ok(None),
             Err(e) => return Err(e.into()),
         };
         layer.source.close();

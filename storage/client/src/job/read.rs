@@ -22,6 +22,15 @@ use crate::error::ClientError;
 use super::JobStore;
 use super::sessions::NodeSession;
 
+/// Why the nodes that one read has asked did not return its records.
+#[derive(Default)]
+struct ReadReplies {
+    /// The nodes that have answered without a good copy.
+    lacking: HashMap<ChunkId, Vec<String>>,
+    /// The error of each node whose request has failed.
+    failures: HashMap<String, TransportError>,
+}
+
 impl JobStore {
     /// Lets reads pass over a replica that has changed a record and its checksums. Without keys, such a
     /// record is returned, and fails when it is opened.
@@ -34,7 +43,8 @@ impl JobStore {
     /// header, lengths, payload hash, id.
     ///
     /// # Errors
-    /// [`ClientError::Missing`] if no replica has a readable copy.
+    /// [`ClientError::Missing`] if no node that answers has a readable copy;
+    /// [`ClientError::NoReplica`] if none answers.
     pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ClientError> {
         // With one copy, there is no other one to ask for.
         let has_replicas = self.inner.layout()?.replicas > 1;
@@ -57,30 +67,49 @@ impl JobStore {
     /// Announces records to the nodes that will be asked for them first, and waits until these are
     /// prepared. Failures are left to the requests that follow.
     pub async fn read_ahead(&self, ids: &[ChunkId]) {
-        let announced =
-            self.by_first_node(ids, &[]).await.into_iter().map(|(session, ids)| async move {
+        let announced = self.by_first_node(ids, &[], &mut None).await.into_iter().map(
+            |(session, ids)| async move {
                 let request = session.link().read_ahead(ids);
                 if let Err(error) = self.inner.health.measure(session.node(), 1, request).await {
                     tracing::debug!(%error, node = session.node(), "records were not read ahead");
                 }
-            });
+            },
+        );
         join_all(announced).await;
     }
 
     /// The fingerprints of up to one leaf page of chunks. It lacks those whose nodes all fail.
     pub async fn fingerprints(&self, ids: &[ChunkId]) -> HashMap<ChunkId, Bytes> {
-        self.ask_one_replica(ids, |node, ids| async move { node.link().fingerprints(ids).await })
-            .await
+        let ask = |node: Arc<NodeSession>, ids| async move { node.link().fingerprints(ids).await };
+        self.ask_one_replica(ids, ask, &mut None).await
     }
 
     /// The records that the first of their replicas to answer cannot read from its disk. It lacks
     /// those of a node that runs release 0.3.
-    pub async fn unreadable(&self, ids: &[ChunkId]) -> HashSet<ChunkId> {
-        let Ok(epoch) = self.inner.layout().map(|it| it.epoch) else { return HashSet::new() };
-        let answers = self.ask_one_replica(ids, |node, ids| async move {
-            node.link().verify_local(epoch, ids).await
-        });
-        answers.await.into_iter().filter(|(_, it)| *it == Presence::No).map(|(id, _)| id).collect()
+    ///
+    /// # Errors
+    /// [`ClientError::NoReplica`] if a record stays unverified. Sending it again would not do: a node
+    /// discards a record that it believes it has.
+    pub async fn unreadable(&self, ids: &[ChunkId]) -> Result<HashSet<ChunkId>, ClientError> {
+        let epoch = self.inner.layout()?.epoch;
+        let ask =
+            |node: Arc<NodeSession>, ids| async move { node.link().verify_local(epoch, ids).await };
+        let mut last = None;
+        let mut answers = self.ask_one_replica(ids, ask, &mut last).await;
+
+        // A node answers only when it has read all records, so a slow disk gets fewer at a time.
+        let open: Vec<_> = ids.iter().filter(|id| !answers.contains_key(*id)).copied().collect();
+        for part in open.chunks(self.inner.limits.ids_per_get.max(1)) {
+            answers.extend(self.ask_one_replica(part, ask, &mut last).await);
+            if let Some(id) = part.iter().find(|id| !answers.contains_key(*id)) {
+                let pg = self.pg_of(id).ok_or(ClientError::NoLayout)?;
+                let refusal = last.as_ref().and_then(ClientError::final_refusal);
+                return Err(refusal.unwrap_or(ClientError::NoReplica { pg, last }));
+            }
+        }
+
+        answers.retain(|_, presence| *presence == Presence::No);
+        Ok(answers.into_keys().collect())
     }
 
     /// Asks about each record where a read would go, and the next replica if that node fails.
@@ -88,6 +117,7 @@ impl JobStore {
         &self,
         ids: &[ChunkId],
         ask: impl Fn(Arc<NodeSession>, Vec<ChunkId>) -> F,
+        last: &mut Option<TransportError>,
     ) -> HashMap<ChunkId, T>
     where
         F: Future<Output = Result<Vec<T>, TransportError>>,
@@ -96,7 +126,7 @@ impl JobStore {
         while !open.is_empty() {
             let batch = Vec::from_iter(open.drain(..open.len().min(MAX_IDS)));
             let mut requests = Vec::new();
-            for (session, ids) in self.by_first_node(&batch, &failed).await {
+            for (session, ids) in self.by_first_node(&batch, &failed, last).await {
                 let (node, request) = (session.node().to_owned(), ask(session, ids.clone()));
                 requests.push(async move {
                     (self.inner.health.measure(&node, ids.len(), request).await, node, ids)
@@ -107,6 +137,7 @@ impl JobStore {
                     Ok(answer) => answers.extend(ids.into_iter().zip(answer)),
                     Err(error) => {
                         tracing::debug!(%error, node, "another replica is asked");
+                        *last = Some(error);
                         failed.push(node);
                         open.extend(ids);
                     }
@@ -121,6 +152,7 @@ impl JobStore {
         &self,
         ids: &[ChunkId],
         failed: &[String],
+        last: &mut Option<TransportError>,
     ) -> Vec<(Arc<NodeSession>, Vec<ChunkId>)> {
         let Ok(layout) = self.inner.layout() else { return Vec::new() };
         let mut by_pg: BTreeMap<PgId, Option<Arc<NodeSession>>> = BTreeMap::new();
@@ -130,8 +162,13 @@ impl JobStore {
             let Some(pg) = layout.pg_of(id) else { break };
             let session = match by_pg.entry(pg) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new
-                    .insert(self.inner.any_session(&layout, pg, &mut tried, &mut None).await.ok()),
+                Entry::Vacant(new) => {
+                    let session = self.inner.any_session(&layout, pg, &mut tried, last).await;
+                    if let Err(ClientError::NoReplica { last: failure, .. }) = &session {
+                        last.clone_from(failure);
+                    }
+                    new.insert(session.ok())
+                }
             };
             if let Some(session) = session {
                 let of_node = by_node.entry(session.node().to_owned());
@@ -151,6 +188,7 @@ impl JobStore {
         let mut tried: HashMap<PgId, Vec<String>> = HashMap::new();
         let mut open: Vec<usize> = (0..ids.len()).collect();
         let mut last = None;
+        let mut replies = ReadReplies::default();
         while !open.is_empty() {
             let mut by_node: HashMap<String, (Arc<NodeSession>, Vec<usize>)> = HashMap::new();
             for &index in &open {
@@ -160,7 +198,8 @@ impl JobStore {
                     Ok(session) => session,
                     Err(ClientError::NoReplica { last: failure, .. }) => {
                         let Some(other) = self.any_other(&layout, tried).await else {
-                            return Err(ClientError::Missing { id: ids[index], pg, last: failure });
+                            let error = self.not_found(&layout, pg, ids[index], &replies, failure);
+                            return Err(error.await);
                         };
                         last = failure;
                         other
@@ -190,17 +229,24 @@ impl JobStore {
                     Ok(given) => given,
                     Err(error) => {
                         self.inner.failed_over(&session, &error)?;
+                        replies.failures.insert(session.node().to_owned(), error.clone());
                         last = Some(error);
                         Vec::new()
                     }
                 };
                 let mut given = given.into_iter();
                 for index in part {
-                    match given.next().flatten() {
-                        Some(record) if is_good(&record, ids[index], is_intact, session.node()) => {
+                    match given.next() {
+                        Some(Some(record))
+                            if is_good(&record, ids[index], is_intact, session.node()) =>
+                        {
                             records[index] = Some(record);
                         }
-                        _ => {
+                        reply => {
+                            if reply.is_some() {
+                                let nodes = replies.lacking.entry(ids[index]).or_default();
+                                nodes.push(session.node().to_owned());
+                            }
                             let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
                             session.add_to(tried.entry(pg).or_default());
                             open.push(index);
@@ -215,6 +261,38 @@ impl JobStore {
         state.stats.got_bytes += records.iter().map(|r| r.bytes().len() as u64).sum::<u64>();
         drop(state);
         Ok(records)
+    }
+
+    /// The error for a record that no node has returned. It is lost only if each replica has said
+    /// so, and each node from which its PG is moving.
+    async fn not_found(
+        &self,
+        layout: &Layout,
+        pg: PgId,
+        id: ChunkId,
+        replies: &ReadReplies,
+        last: Option<TransportError>,
+    ) -> ClientError {
+        let Some(lacking) = replies.lacking.get(&id) else {
+            return ClientError::NoReplica { pg, last };
+        };
+
+        let sources = layout.move_of(pg).into_iter().flat_map(|moving| &moving.sources);
+        let places = sources.flat_map(|source| &source.nodes);
+        let former = places.filter_map(|place| layout.nodes.get(usize::from(*place)));
+        let silent =
+            layout.replicas_of(pg).chain(former).find(|node| !lacking.contains(&node.name));
+        let Some(silent) = silent else { return ClientError::Missing { id, pg, last: None } };
+
+        let failure = match replies.failures.get(&silent.name) {
+            Some(failure) => Some(failure.clone()),
+            None => self.inner.sessions.with(silent, layout.epoch).await.err(),
+        };
+        let failure = failure.unwrap_or_else(|| TransportError::Lost {
+            node: silent.name.clone(),
+            why: "it did not answer".to_owned(),
+        });
+        ClientError::Missing { id, pg, last: Some(failure) }
     }
 
     /// A session with any node that has not been tried.

@@ -44,6 +44,11 @@ impl FrameConnection for QuicConnection {
         answer.expect(expected).await.map_err(|e| failure(&self.node, &self.connection, &e))
     }
 
+    fn traffic(&self) -> u64 {
+        let stats = self.connection.stats();
+        stats.udp_rx.bytes + stats.udp_tx.bytes
+    }
+
     fn is_closed(&self) -> bool {
         self.connection.close_reason().is_some()
     }

@@ -3,6 +3,7 @@
 use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, common_version};
 use outrider_proto::ids::FabricId;
 
+use super::progress::OpenRequests;
 use super::{FrameConnection, FrameSession, unexpected};
 use crate::error::TransportError;
 use crate::limits::Limits;
@@ -53,7 +54,7 @@ impl Handshake<'_> {
                 found: format!("{} of fabric {}", opened.node, opened.fabric),
             });
         }
-        Ok(FrameSession { connection, opened, limits })
+        Ok(FrameSession { connection, opened, limits, requests: OpenRequests::default() })
     }
 
     fn agreed_version(self, hello: Frame) -> Result<u16, TransportError> {

@@ -263,7 +263,7 @@ pub(super) async fn lacking(
     let (stored, mut lacking): (Vec<ChunkId>, _) =
         ids.iter().partition(|_| answers.next() == Some(Presence::Yes));
     if verify {
-        let corrupt = store.unreadable(&stored).await;
+        let corrupt = store.unreadable(&stored).await?;
         lacking.extend(stored.iter().filter(|id| corrupt.contains(*id)));
     }
     Ok(lacking)
