@@ -79,7 +79,9 @@ pub(crate) fn refusal(dir: &Path) -> Option<String> {
 /// Whether a data folder has no segment file. False if that cannot be read.
 pub(crate) fn lacks_segments(dir: &Path) -> bool {
     match std::fs::read_dir(dir.join("segments")) {
-        Ok(files) => !files.flatten().any(|file| segment::parse_name(&file.path()).is_some()),
+        Ok(mut files) => {
+            files.all(|file| file.is_ok_and(|file| segment::parse_name(&file.path()).is_none()))
+        }
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }

@@ -13,7 +13,9 @@ pub enum OpenError {
     Fs(#[from] FsError),
     /// A segment cannot be read or repaired.
     #[error(
-        "segment {path} cannot be opened: {source}; check the disk, and start this node with an empty data_dir if it is lost (the others hold replicas)"
+        "segment {path} cannot be opened: {source}; check the disk, its free space and the \
+         permissions of the file, and start the node again. Keep its data_dir: it may hold the \
+         only copy of some backups"
     )]
     Segment {
         /// The file.
@@ -39,7 +41,9 @@ pub enum OpenError {
     },
     /// A small state file has unexpected content.
     #[error(
-        "{path} is damaged: it holds {found:?}, expected {expected}; restore it, or start with an empty data_dir"
+        "{path} is damaged: it holds {found:?}, expected {expected}; restore this file, or move \
+         it away: {without}. Keep the rest of the folder, which may hold the only copy of some \
+         backups"
     )]
     State {
         /// The file.
@@ -48,6 +52,8 @@ pub enum OpenError {
         found: String,
         /// The expected content.
         expected: &'static str,
+        /// What follows from a start without the file.
+        without: &'static str,
     },
 }
 

@@ -41,6 +41,8 @@ pub struct Location {
 pub const FULLY_INDEXED: u64 = u64::MAX;
 /// The indexed length of a sealed segment of named records, which have a table of their own.
 pub const NAMES_ONLY: u64 = u64::MAX - 1;
+/// The indexed length of a sealed segment with unreadable ranges whose records the tables lack.
+pub const PARTLY_INDEXED: u64 = u64::MAX - 2;
 /// Number of entries that are read at once for a summary.
 const SUMMARY_BATCH: usize = 4096;
 

@@ -87,14 +87,19 @@ impl PointLocks {
     /// [`OpenError`]. A damaged file is never treated as an empty one.
     pub fn open(data_dir: &Path, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let path = data_dir.join(FILE);
+        let damaged = |found| OpenError::State {
+            path: path.clone(),
+            found,
+            expected: "the locks of recovery points",
+            without: "the node then enforces only the locks that the coordinators send it",
+        };
         let kept = match std::fs::read(&path) {
-            Ok(bytes) => decode(&bytes).ok_or_else(|| OpenError::State {
-                path: path.clone(),
-                found: format!("{} bytes", bytes.len()),
-                expected: "the locks of recovery points",
-            })?,
+            Ok(bytes) => decode(&bytes).ok_or_else(|| damaged(format!("{} bytes", bytes.len())))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => LockFile::default(),
-            Err(error) => return Err(FsError::io("read", &path)(error).into()),
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                return Err(FsError::io("read", &path)(error).into());
+            }
+            Err(error) => return Err(damaged(format!("bytes that cannot be read: {error}"))),
         };
         let started = clock.monotonic();
         Ok(Self { path, clock, started, state: Mutex::new(kept), saving: Mutex::default() })

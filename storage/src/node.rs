@@ -215,6 +215,7 @@ impl StorageServer {
         let listener = server::listener(&identity, window)?;
         let environment = Environment {
             disk,
+            medium: outrider_format::Medium::default(),
             probe: system_probe(),
             tables: None,
             clock: Arc::new(SystemClock::new()),
@@ -245,6 +246,7 @@ impl StorageServer {
     ) -> Result<Self, StorageError> {
         let Environment {
             disk,
+            medium,
             probe,
             tables,
             clock,
@@ -273,6 +275,7 @@ impl StorageServer {
             table_cache: limits.table_cache.as_u64(),
             registered_incarnation: registered_incarnation.unwrap_or(NodeIncarnation(0)),
             tables,
+            medium,
             clock: Arc::clone(&clock),
             ..StoreConfig::new(config.fabric, config.name.clone())
         };

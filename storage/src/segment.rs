@@ -1,5 +1,7 @@
 //! The segment files of a store.
 
+#[cfg(test)]
+pub(crate) mod bad_sectors;
 pub(crate) mod binding;
 pub mod reader;
 pub mod recovery;

@@ -18,13 +18,16 @@ pub(crate) mod reserve;
 mod scrub;
 mod space;
 mod tables;
+mod unreadable;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
+use outrider_format::segment::SegmentNumber;
 use outrider_process::io::fs::{self, DirLock};
 use outrider_process::runtime::blocking;
 use outrider_proto::digest::{Digest, IdRange};
@@ -50,6 +53,7 @@ use self::opening::StoreParts;
 use self::read_ahead::ReadAhead;
 use self::reserve::{Reserve, has_room};
 pub use self::space::ReopenReason;
+use self::unreadable::UnreadableRecords;
 
 /// A record to append, with its provenance.
 #[derive(Debug, Clone)]
@@ -115,6 +119,10 @@ pub(crate) struct StoreState {
     full: std::sync::atomic::AtomicBool,
     /// Records that this node cannot read.
     losses: Losses,
+    /// Those among them that are still in the tables.
+    unreadable: UnreadableRecords,
+    /// Segments with ranges that this start could not read, and whose records the tables lack.
+    partly_indexed: BTreeSet<SegmentNumber>,
     /// Records that the current GC run is about to remove.
     condemned: RwLock<Option<Arc<CondemnedSet>>>,
 }
@@ -199,6 +207,8 @@ impl Store {
             received_bytes: AtomicU64::new(0),
             full: false.into(),
             losses: Losses::open(dir),
+            unreadable: UnreadableRecords::default(),
+            partly_indexed: report.partly_indexed,
             condemned: RwLock::new(None),
             config,
         });
@@ -207,19 +217,24 @@ impl Store {
         let thread = committer.start();
         let thread =
             thread.map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
-        Ok(Self {
+        let store = Self {
             queue: Arc::new(Semaphore::new(shared.config.queue_bytes.max(1))),
             disk: Arc::new(DiskDetector::new(shared.config.disk_type)),
             ahead: Arc::new(ReadAhead::new(shared.config.read_ahead_memory)),
+            reader: Arc::new(SegmentReader::new(segments, shared.config.medium.clone())),
             shared,
-            reader: Arc::new(SegmentReader::new(segments)),
             incarnation,
             commands: Some(commands),
             thread: Mutex::new(thread),
             db,
             dir: dir.to_owned(),
             _locks: locks,
-        })
+        };
+
+        if let Err(error) = store.mark_known_damage(&report.damage) {
+            tracing::warn!(%error, "unreadable records were not marked; their next read does so");
+        }
+        Ok(store)
     }
 
     /// The incarnation of this start.
@@ -273,7 +288,7 @@ impl Store {
     }
 
     /// Whether a chunk is durable on this node and will remain so. Chunks that the current
-    /// GC run is about to remove do not count.
+    /// GC run is about to remove do not count, nor do those whose last read has failed.
     ///
     /// # Errors
     /// [`StoreError::Tables`].
@@ -286,7 +301,7 @@ impl Store {
             }
             None => self.shared.index.contains(id),
         };
-        found.map_err(|e| self.shared.tables(&e))
+        Ok(found.map_err(|e| self.shared.tables(&e))? && !self.is_unreadable(id)?)
     }
 
     /// Up to `limit` durable ids that follow `after` and are not greater than `last`, in order.
@@ -346,7 +361,10 @@ impl Store {
     /// # Errors
     /// [`StoreError::Tables`].
     pub fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<NamedEntry>, StoreError> {
-        self.shared.named.list(space as u8, prefix).map_err(|e| self.shared.tables(&e))
+        let listed = self.shared.named.list(space as u8, prefix);
+        let mut entries = listed.map_err(|e| self.shared.tables(&e))?;
+        entries.retain(|entry| self.shared.offers(entry));
+        Ok(entries)
     }
 
     /// Up to `limit` names of a space that follow `after`, in key order, without their content.
@@ -359,8 +377,19 @@ impl Store {
         after: &[u8],
         limit: usize,
     ) -> Result<Vec<NamedEntry>, StoreError> {
-        let listed = self.shared.named.list_after(space as u8, after, limit);
-        listed.map_err(|e| self.shared.tables(&e))
+        let mut after = after.to_vec();
+        loop {
+            let listed = self.shared.named.list_after(space as u8, &after, limit);
+            let mut entries = listed.map_err(|e| self.shared.tables(&e))?;
+            let Some(last) = entries.last() else { return Ok(entries) };
+            after.clone_from(&last.key);
+
+            // An empty page would end the caller's listing.
+            entries.retain(|entry| self.shared.offers(entry));
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+        }
     }
 
     /// The table entry of a name.
@@ -368,7 +397,8 @@ impl Store {
     /// # Errors
     /// [`StoreError::Tables`].
     pub fn find_named(&self, space: Space, key: &[u8]) -> Result<Option<NamedEntry>, StoreError> {
-        self.shared.named.get(space as u8, key).map_err(|e| self.shared.tables(&e))
+        let entry = self.shared.named.get(space as u8, key).map_err(|e| self.shared.tables(&e))?;
+        Ok(entry.filter(|entry| self.shared.offers(entry)))
     }
 
     /// Bytes that the store may still take before it reaches its quota.
@@ -467,6 +497,11 @@ impl std::fmt::Debug for Store {
 }
 
 impl StoreState {
+    /// Whether lookups and listings show a named record.
+    fn offers(&self, entry: &NamedEntry) -> bool {
+        !self.unreadable.holds(&entry.id, &entry.location)
+    }
+
     fn check_failed(&self) -> Result<(), StoreError> {
         self.failed.get().map_or(Ok(()), |failure| Err(self.failure(failure)))
     }

@@ -1,13 +1,14 @@
 //! Checks the segments of a stopped storage node, and repairs them where no intact record can be
 //! lost.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::FormatError;
 use crate::footer::{Footer, FooterLine};
-use crate::inspect::{Inspection, inspect};
+use crate::inspect::{Inspection, inspect_on};
+use crate::medium::Medium;
 use crate::scan::{Extent, scan, scan_part};
 use crate::segment;
 
@@ -59,21 +60,37 @@ pub fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Reads and checks a whole segment.
 ///
 /// # Errors
-/// [`FormatError::Io`]: the disk cannot read it.
+/// [`FormatError::Io`]: the file is missing, or this user may not read it. Errors of the disk are
+/// part of the result.
 pub fn check(path: &Path) -> Result<CheckResult, FormatError> {
-    let found = match inspect(path) {
+    check_on(&Medium::default(), path)
+}
+
+/// As [`check`], on another disk.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_on(medium: &Medium, path: &Path) -> Result<CheckResult, FormatError> {
+    use io::ErrorKind::{NotFound, PermissionDenied};
+
+    let unreadable = |problem| CheckResult {
+        path: path.to_owned(),
+        verdict: Verdict::Unreadable,
+        records: 0,
+        bytes: std::fs::metadata(path).map_or(0, |metadata| metadata.len()),
+        problems: vec![problem],
+    };
+    let found = match inspect_on(medium, path) {
         Ok(found) => found,
         Err(FormatError::Malformed { source, .. }) => {
-            let bytes = std::fs::metadata(path).map_or(0, |m| m.len());
-            let problems = vec![format!("its header is damaged: {source}")];
-            let path = path.to_owned();
-            return Ok(CheckResult {
-                path,
-                verdict: Verdict::Unreadable,
-                records: 0,
-                bytes,
-                problems,
-            });
+            return Ok(unreadable(format!("its header is damaged: {source}")));
+        }
+        Err(FormatError::Io { source, .. })
+            if !matches!(source.kind(), NotFound | PermissionDenied) =>
+        {
+            return Ok(unreadable(format!(
+                "its header cannot be read: {source}; keep the file, as the node reads the rest"
+            )));
         }
         Err(error) => return Err(error),
     };
@@ -81,7 +98,8 @@ pub fn check(path: &Path) -> Result<CheckResult, FormatError> {
     let is_footer = |offset: u64, len: u64| {
         found.footer_problem.is_some() && offset.saturating_add(len) >= found.file_len
     };
-    let damage = found.scan.damage.iter().filter(|d| !is_footer(d.offset, d.len));
+    let damage =
+        found.scan.damage.iter().filter(|d| d.is_unreadable || !is_footer(d.offset, d.len));
     let mut problems: Vec<String> =
         damage.map(|d| format!("{} bytes at {} are damaged: {}", d.len, d.offset, d.why)).collect();
     let torn = torn(&found);
@@ -108,24 +126,41 @@ fn torn(found: &Inspection) -> u64 {
 /// * Unacknowledged bytes are cut off if the durable length of the segment is known and they
 ///   contain no intact record.
 /// * A damaged footer is replaced.
+/// * A segment with read errors stays as it is, because those bytes may be intact records.
 ///
 /// # Errors
 /// [`FormatError::Io`].
 pub fn repair(path: &Path) -> Result<Option<String>, FormatError> {
-    let Ok(found) = inspect(path) else { return Ok(None) };
+    repair_on(&Medium::default(), path)
+}
+
+/// As [`repair`], on another disk.
+///
+/// # Errors
+/// As [`repair`].
+pub fn repair_on(medium: &Medium, path: &Path) -> Result<Option<String>, FormatError> {
+    let Ok(found) = inspect_on(medium, path) else { return Ok(None) };
+    if found.scan.has_read_errors() {
+        return Ok(None);
+    }
+
     let io = |source| FormatError::Io { path: path.to_owned(), source };
     let len = found.file_len;
+    let file = medium.open(path).map_err(io)?;
     if found.footer_problem.is_some() {
-        let file = File::open(path).map_err(io)?;
         let mut lines = Vec::new();
-        scan(&file, Extent { len, watermark: len }, |record| {
+        let rescan = scan(&file, Extent { len, watermark: len }, |record| {
             let (id, pg) = (record.record.id(), record.head.provenance.pg);
             let bytes = u32::try_from(record.head.len()).unwrap_or(u32::MAX);
             lines.push(FooterLine { id, offset: record.offset, len: bytes, pg });
         })
         .map_err(io)?;
+        if rescan.has_read_errors() {
+            return Ok(None);
+        }
+
         // There is no intact record between the last record and the end.
-        let end = found.scan.damage.last().filter(|d| d.offset.saturating_add(d.len) >= len);
+        let end = rescan.damage.last().filter(|d| d.offset.saturating_add(d.len) >= len);
         let end = end.map_or(len, |damage| damage.offset);
         let (count, footer) = (lines.len(), Footer::new(lines, end).encode());
         finish(path, end, &footer).map_err(io)?;
@@ -135,12 +170,12 @@ pub fn repair(path: &Path) -> Result<Option<String>, FormatError> {
         return Ok(None);
     }
     let end = found.scan.verified_len;
-    let file = OpenOptions::new().read(true).write(true).open(path).map_err(io)?;
-    let behind = scan_part(&file, Extent { len, watermark: len }, end..u64::MAX, drop);
-    if behind.map_err(io)?.records > 0 {
+    let behind =
+        scan_part(&file, Extent { len, watermark: len }, end..u64::MAX, drop).map_err(io)?;
+    if behind.records > 0 || behind.has_read_errors() {
         return Ok(None);
     }
-    file.set_len(end).and_then(|()| file.sync_all()).map_err(io)?;
+    finish(path, end, &[]).map_err(io)?;
     Ok(Some(format!("{} torn bytes were cut off", len - end)))
 }
 

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use outrider_proto::ids::PgId;
 
 use crate::error::FormatError;
 use crate::footer::Footer;
+use crate::medium::Medium;
 use crate::read_at::ReadAt;
 use crate::scan::{Extent, ScanReport, scan};
 use crate::segment::{self, HEADER_LEN, SegmentHeader};
-use crate::watermark::{self, Watermarks};
+use crate::watermark::Watermarks;
 
 /// Everything that is known about a segment without a key.
 #[derive(Debug)]
@@ -42,14 +42,18 @@ pub struct Inspection {
 /// Reads a whole segment file and verifies all its records.
 ///
 /// The watermark of an unsealed segment is read from `WATERMARKS` in the same folder. Without a
-/// watermark, nothing is reported as damage.
+/// watermark, only read errors are reported as damage.
 ///
 /// # Errors
 /// [`FormatError`] if the file cannot be read or has no segment header.
 pub fn inspect(path: &Path) -> Result<Inspection, FormatError> {
+    inspect_on(&Medium::default(), path)
+}
+
+pub(crate) fn inspect_on(medium: &Medium, path: &Path) -> Result<Inspection, FormatError> {
     let io = |source| FormatError::Io { path: path.to_owned(), source };
-    let file = File::open(path).map_err(io)?;
-    let file_len = file.metadata().map_err(io)?.len();
+    let file = medium.open(path).map_err(io)?;
+    let file_len = file.size().map_err(io)?;
     let mut head = vec![0; usize::try_from(HEADER_LEN.min(file_len)).unwrap_or(0)];
     file.read_exact_at(&mut head, 0).map_err(io)?;
     let header = SegmentHeader::decode(&head)
@@ -64,8 +68,8 @@ pub fn inspect(path: &Path) -> Result<Inspection, FormatError> {
         }
         known = Some(extent.len);
     } else {
-        let beside = path.parent().unwrap_or(Path::new(".")).join(watermark::FILE_NAME);
-        if let Some(marks) = std::fs::read(beside).ok().and_then(|b| Watermarks::decode(&b)) {
+        let folder = path.parent().unwrap_or(Path::new("."));
+        if let Ok(Some(marks)) = Watermarks::read(medium, folder) {
             known = marks.lengths.get(&header.number).copied();
         }
     }

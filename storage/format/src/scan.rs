@@ -3,6 +3,9 @@
 //! Below the watermark, an invalid record is *damage*: it is reported, and the scan continues at
 //! the next valid record. Above the watermark, the first invalid byte ends the segment: the data
 //! that follows was never acknowledged and may be cut off.
+//!
+//! A range that the disk cannot read is damage wherever it lies. Its content is unknown, so it does
+//! not show where the segment ends.
 
 use std::io;
 use std::ops::Range;
@@ -12,7 +15,7 @@ use outrider_proto::record::Record;
 use outrider_proto::wire::DecodeError;
 
 use crate::entry::{EntryHead, MAX_ENTRY, NAME_LEN, PREFIX_LEN};
-use crate::read_at::ReadAt;
+use crate::read_at::{ReadAt, UnreadableRange};
 use crate::segment::{ALIGNMENT, HEADER_LEN};
 
 /// A valid record found by a scan.
@@ -35,6 +38,8 @@ pub struct Damage {
     pub len: u64,
     /// The problem at its start.
     pub why: String,
+    /// Whether the disk returned an error within it. The range may then hold intact records.
+    pub is_unreadable: bool,
 }
 
 /// The result of a scan.
@@ -49,6 +54,14 @@ pub struct ScanReport {
     pub verified_len: u64,
 }
 
+impl ScanReport {
+    /// Whether the scan may have missed records, because the disk returned errors.
+    #[must_use]
+    pub fn has_read_errors(&self) -> bool {
+        self.damage.iter().any(|damage| damage.is_unreadable)
+    }
+}
+
 /// The part of a segment to scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
@@ -61,8 +74,7 @@ pub struct Extent {
 /// Scans the records of a segment in order. `visit` is called for each valid record.
 ///
 /// # Errors
-/// The operating system's error. The caller has to handle an unreadable disk; it is never treated
-/// as an empty one.
+/// `UnexpectedEof` if the file is shorter than the extent. Read errors are in the report.
 pub fn scan(
     file: &(impl ReadAt + ?Sized),
     extent: Extent,
@@ -94,16 +106,25 @@ pub fn scan_part(
                 at = next.min(extent.len);
                 report.verified_len = at;
             }
-            Err(_) if at >= extent.watermark => break,
+            Err(_) if at >= window.search_end(extent, at) => break,
             Err(why) => {
                 let begin = at;
                 at += ALIGNMENT;
-                while at < extent.watermark && window.entry(at)?.is_err() {
+                while at < window.search_end(extent, begin) && window.entry(at)?.is_err() {
                     at += ALIGNMENT;
                 }
                 let end = at.min(extent.len);
-                let why = why.to_string();
-                report.damage.push(Damage { offset: begin, len: end - begin, why });
+
+                let read_error = window.read_error(begin..end);
+                report.damage.push(Damage {
+                    offset: begin,
+                    len: end - begin,
+                    why: read_error.map_or_else(
+                        || why.to_string(),
+                        |error| format!("the disk cannot read them: {error}"),
+                    ),
+                    is_unreadable: read_error.is_some(),
+                });
                 report.verified_len = end;
             }
         }
@@ -113,6 +134,7 @@ pub fn scan_part(
             offset: extent.len,
             len: extent.watermark - extent.len,
             why: "the file is shorter than what was durable".to_owned(),
+            is_unreadable: false,
         });
     }
     Ok(report)
@@ -124,6 +146,8 @@ struct ScanBuffer<'a, F: ?Sized> {
     len: u64,
     start: u64,
     bytes: Bytes,
+    /// What could not be read so far. The buffer has zeros there.
+    gaps: Vec<UnreadableRange>,
 }
 
 /// Why there is no valid entry at an offset.
@@ -142,7 +166,18 @@ const MAX_HEAD_LEN: usize = PREFIX_LEN + NAME_LEN + outrider_proto::record::HEAD
 
 impl<'a, F: ReadAt + ?Sized> ScanBuffer<'a, F> {
     fn new(file: &'a F, len: u64) -> Self {
-        Self { file, len, start: 0, bytes: Bytes::new() }
+        Self { file, len, start: 0, bytes: Bytes::new(), gaps: Vec::new() }
+    }
+
+    /// How far the next record is searched after an invalid one at `from`.
+    fn search_end(&self, extent: Extent, from: u64) -> u64 {
+        if self.read_error(from..extent.len).is_some() { extent.len } else { extent.watermark }
+    }
+
+    fn read_error(&self, range: Range<u64>) -> Option<&io::Error> {
+        let overlaps =
+            |gap: &&UnreadableRange| gap.range.start < range.end && range.start < gap.range.end;
+        self.gaps.iter().find(overlaps).map(|gap| &gap.error)
     }
 
     /// Reads up to `want` bytes at an offset.
@@ -152,7 +187,7 @@ impl<'a, F: ReadAt + ?Sized> ScanBuffer<'a, F> {
         let end = offset + want as u64;
         if offset < self.start || end > self.start + self.bytes.len() as u64 {
             let mut buffer = vec![0; left.min(want.max(READ_LEN))];
-            self.file.read_exact_at(&mut buffer, offset)?;
+            self.gaps.extend(self.file.read_around(&mut buffer, offset)?);
             self.start = offset;
             self.bytes = buffer.into();
         }

@@ -16,9 +16,13 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 
 use outrider_proto::wire::{DecodeError, Put, Reader};
 
+use crate::medium::Medium;
+use crate::read_at::ReadAt;
 use crate::segment::SegmentNumber;
 
 /// Name of the file in a store's segment folder.
@@ -66,6 +70,21 @@ impl Watermarks {
         out.put_u32(crc);
         out.resize(SLOT_LEN, 0);
         out
+    }
+
+    /// Reads the watermarks of a segment folder; `None` if there are no valid ones.
+    ///
+    /// # Errors
+    /// The operating system's error, also if it affects only one slot: that may be the newer one.
+    pub fn read(medium: &Medium, dir: &Path) -> io::Result<Option<Self>> {
+        let file = match medium.open(&dir.join(FILE_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+
+        let mut bytes = vec![0; file.size()?.min(FILE_LEN as u64) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(Self::decode(&bytes))
     }
 
     /// The newest valid slot of a file; `None` if neither is valid.

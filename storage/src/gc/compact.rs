@@ -5,7 +5,6 @@
 //! that have the least data to write.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +12,10 @@ use std::time::Duration;
 use futures::future::join;
 use futures::{StreamExt, TryStreamExt};
 use outrider_format::entry::padded;
-use outrider_format::footer::{Footer, FooterLine};
+use outrider_format::footer::Footer;
 use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
+use outrider_format::{MediumFile, ReadAt};
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::record;
@@ -95,6 +95,8 @@ enum CompactionError {
     NoRoom(u64),
     #[error("its file cannot be removed")]
     NotRemoved,
+    #[error("it may hold needed records that cannot be read now")]
+    Unreadable,
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -154,6 +156,10 @@ pub(super) async fn compact(
                 freed += file.len.saturating_sub(segment.written);
                 removed = Some(segment);
             }
+            // No remedy of a failed compaction applies, and lost records have their own alarm.
+            Err(error @ CompactionError::Unreadable) => {
+                tracing::warn!(segment = %file.number, %error, "a segment is kept");
+            }
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
                 failure.get_or_insert_default().add(file.number, garbage(&file), &error);
@@ -167,7 +173,7 @@ pub(super) async fn compact(
 /// A segment without a name. Its file system frees the blocks when the file is closed, which can take
 /// as long as writing them, so the writing thread must not be the last to have it.
 struct RemovedSegment {
-    file: File,
+    file: MediumFile,
     /// What was moved out of it, bytes.
     written: u64,
 }
@@ -209,8 +215,8 @@ async fn one(
         store.seal(file.number).await?;
     }
     match rewrite(store, file.number, rate, throttle).await {
-        Err(CompactionError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            // As in a scrub, corrupt records leave the tables and are repaired from other replicas.
+        Err(CompactionError::Io(_)) => {
+            // As in a scrub, this finds the damaged records, which other replicas then replace.
             store.examine(file.number, 0..u64::MAX).await?;
         }
         // Space was taken meanwhile. The second attempt finds out how much is missing.
@@ -226,23 +232,30 @@ async fn rewrite(
     rate: u64,
     throttle: &GcThrottle<'_>,
 ) -> Result<RemovedSegment, CompactionError> {
+    if store.must_keep(number)? {
+        return Err(CompactionError::Unreadable);
+    }
+
     let path = segment::path(&store.segments_dir(), number, true);
     let ((places, contents), file) = {
         let store = Arc::clone(store);
         blocking(move || {
-            let file = File::open(path)?;
+            let file = store.medium().open(&path)?;
             Ok((left_in(&store, &file, number)?, file))
         })
         .await?
     };
     check_room(store, &places).await?;
-    let reader = Arc::new(SegmentReader::new(store.segments_dir()));
+    let reader = Arc::new(SegmentReader::new(store.segments_dir(), store.medium()));
     let read = |part: Vec<Location>| {
         let reader = Arc::clone(&reader);
         blocking(move || {
             let mut moves = Vec::with_capacity(part.len());
             for run in part.chunk_by(are_close) {
-                let read = run.iter().zip(reader.read_run(run)?);
+                // A bad sector may lie in the garbage between the records.
+                let one_by_one =
+                    |_| run.iter().map(|at| reader.read(*at)).collect::<io::Result<_>>();
+                let read = run.iter().zip(reader.read_run(run).or_else(one_by_one)?);
                 moves.extend(read.map(|(at, (head, record))| RecordMove::new(*at, head, record)));
             }
             Ok(moves)
@@ -300,35 +313,22 @@ async fn blocking<T: Send + 'static>(
 /// held.
 fn left_in(
     store: &Store,
-    file: &File,
+    file: &MediumFile,
     number: SegmentNumber,
 ) -> io::Result<(Vec<Location>, SegmentContents)> {
-    use outrider_format::ReadAt;
-    let mut header = [0; HEADER_LEN as usize];
-    file.read_exact_at(&mut header, 0)?;
-    let header = SegmentHeader::decode(&header).map_err(io::Error::other)?;
-    let footer = Footer::read(file, file.metadata()?.len()).map_err(io::Error::other)?;
-    let place =
-        |line: &FooterLine| Location { segment: number, offset: line.offset, len: line.len };
     let failed = |error: StoreError| io::Error::other(error);
-    let (mut left, mut contents) = (Vec::new(), SegmentContents::default());
-    if matches!(header.kind, SegmentKind::Data | SegmentKind::Pages) {
-        for line in &footer.lines {
-            contents.ids.push(line.id);
-            if store.place(&line.id).map_err(failed)? == Some(place(line)) {
-                left.push(place(line));
-            }
-        }
-        // Sorted by offset, so that the disk is read sequentially.
-        left.sort_unstable_by_key(|at| at.offset);
-        return Ok((left, contents));
-    }
-    let extent = Extent { len: footer.records_end, watermark: footer.records_end };
-    let report = scan(file, extent, |found| {
-        contents.names.extend(found.head.name);
-    })?;
-    if !report.damage.is_empty() {
-        contents.names.extend(store.names_in(number).map_err(failed)?);
+    let contents = match contents_of(file) {
+        Some(contents) => contents,
+        // This takes longer, but the tables know all that has to move.
+        None => SegmentContents {
+            ids: store.ids_in(number).map_err(failed)?,
+            names: store.names_in(number).map_err(failed)?,
+        },
+    };
+
+    let mut left = Vec::new();
+    for id in &contents.ids {
+        left.extend(store.place(id).map_err(failed)?.filter(|at| at.segment == number));
     }
     for name in &contents.names {
         let Some(space) = space(name.space) else {
@@ -337,9 +337,29 @@ fn left_in(
         let entry = store.find_named(space, &name.key).map_err(failed)?;
         left.extend(entry.map(|entry| entry.location).filter(|at| at.segment == number));
     }
+
+    // Sorted by offset, so that the disk is read sequentially.
     left.sort_unstable_by_key(|at| at.offset);
     left.dedup();
     Ok((left, contents))
+}
+
+/// What a sealed segment holds according to its file; `None` if damage hides some of it.
+fn contents_of(file: &MediumFile) -> Option<SegmentContents> {
+    let mut header = [0; HEADER_LEN as usize];
+    file.read_exact_at(&mut header, 0).ok()?;
+    let header = SegmentHeader::decode(&header).ok()?;
+    let footer = Footer::read(file, file.size().ok()?).ok()?;
+
+    let mut contents = SegmentContents::default();
+    if matches!(header.kind, SegmentKind::Data | SegmentKind::Pages) {
+        contents.ids.extend(footer.lines.iter().map(|line| line.id));
+        return Some(contents);
+    }
+
+    let extent = Extent { len: footer.records_end, watermark: footer.records_end };
+    let report = scan(file, extent, |found| contents.names.extend(found.head.name)).ok()?;
+    report.damage.is_empty().then_some(contents)
 }
 
 fn space(number: u8) -> Option<Space> {

@@ -143,7 +143,7 @@ impl Defragmenter<'_> {
             }
             places = &places[batch.len()..];
             let began = tokio::time::Instant::now();
-            let reader = SegmentReader::new(store.segments_dir());
+            let reader = SegmentReader::new(store.segments_dir(), store.medium());
             let moves = blocking::spawn(move || read_in_order(&reader, &batch));
             let moves = moves.await.map_err(std::io::Error::other)?;
             let from: Vec<Location> = moves.iter().map(|one| one.from).collect();

@@ -15,7 +15,6 @@
 //! with that VM's points; to rule this out, nothing older than the damaged point could ever go.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
@@ -58,23 +57,31 @@ pub(super) struct RootHistory {
     pub(super) files: Vec<SegmentFile>,
     /// In the order of the segments.
     roots: Vec<Root>,
+    /// Whether read errors may hide some of them.
+    has_read_errors: bool,
 }
 
 impl RootHistory {
     pub(super) async fn read(store: &Arc<Store>) -> io::Result<Self> {
         let (files, dir) = (store.segment_files()?, store.segments_dir());
+        let medium = store.medium();
         let read = move || -> io::Result<Self> {
             let mut history = Self::default();
             for found in files {
-                let file = File::open(segment::path(&dir, found.number, found.sealed))?;
+                let file = medium.open(&segment::path(&dir, found.number, found.sealed))?;
                 let mut bytes = [0; HEADER_LEN as usize];
-                let is_read = file.read_exact_at(&mut bytes, 0).is_ok();
-                let header = SegmentHeader::decode(&bytes).ok().filter(|_| is_read);
-                if header.is_some_and(|header| header.kind == SegmentKind::Roots) {
+                let may_hold_roots = match file.read_exact_at(&mut bytes, 0) {
+                    Ok(()) => SegmentHeader::decode(&bytes)
+                        .is_ok_and(|header| header.kind == SegmentKind::Roots),
+                    Err(error) => error.kind() != io::ErrorKind::UnexpectedEof,
+                };
+                if may_hold_roots {
                     history.files.push(found);
-                    scan(&file, Extent { len: found.len, watermark: found.len }, |entry| {
+                    let extent = Extent { len: found.len, watermark: found.len };
+                    let report = scan(&file, extent, |entry| {
                         history.roots.extend(Root::decode(entry.record.clear()).ok());
                     })?;
+                    history.has_read_errors |= report.has_read_errors();
                 }
             }
             Ok(history)
@@ -127,8 +134,8 @@ pub(super) async fn removable(
         let last = last_damaged.entry(tree.vm_hash).or_default();
         *last = tree.taken_ms.max(*last);
     }
-    if !unknown.is_empty() {
-        // Any VM may be the damaged one.
+    if !unknown.is_empty() || history.has_read_errors {
+        // Any VM may be the damaged one, or any record may belong to one of its removed points.
         return Ok(HashSet::new());
     }
     let (mut of_damaged, mut of_others) = (Vec::new(), Vec::new());

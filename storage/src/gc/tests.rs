@@ -3,6 +3,7 @@
 mod defragment;
 mod interleavings;
 mod lost_pages;
+mod read_errors;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,6 +28,7 @@ use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRe
 
 use super::*;
 use crate::peers::PeerLimits;
+use crate::segment::bad_sectors::BadSectors;
 use crate::segment::disk::{Disk, DiskFile, SystemDisk};
 use crate::store::{Append, DiskType, IndexKind, StoreConfig};
 
@@ -102,6 +104,7 @@ fn page(links: &Links) -> Record {
 struct World {
     dir: tempfile::TempDir,
     disk: Arc<SmallDisk>,
+    sectors: Arc<BadSectors>,
     index: IndexKind,
     disk_type: DiskType,
     chunk: usize,
@@ -144,6 +147,7 @@ impl World {
         let mut world = Self {
             dir: tempfile::tempdir().expect("a folder"),
             disk,
+            sectors: Arc::default(),
             index,
             disk_type,
             chunk,
@@ -168,6 +172,7 @@ impl World {
             min_free: 256 << 10,
             index: self.index,
             disk_type: Some(self.disk_type),
+            medium: self.sectors.medium(),
             ..StoreConfig::new(FabricId::from_bytes([7; 16]), "s1")
         };
         let disk = Arc::clone(&self.disk) as Arc<dyn Disk>;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use outrider_format::Medium;
 use outrider_process::identity::Identity;
 use outrider_process::identity::sign::SigningKey;
 use outrider_process::io::disk::Disk;
@@ -17,6 +18,8 @@ use crate::store::TableSource;
 pub struct Environment {
     /// Writes the segments.
     pub disk: Arc<dyn Disk>,
+    /// Reads them.
+    pub medium: Medium,
     /// Measures the disk.
     pub probe: DiskProbe,
     /// Replaces the databases in the data folder.

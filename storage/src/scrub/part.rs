@@ -1,15 +1,15 @@
 //! Reads and verifies a part of a segment.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use outrider_format::Medium;
 use outrider_format::footer::Footer;
 use outrider_format::scan::{Extent, ScanReport, scan_part};
 use outrider_format::segment::{self, SegmentNumber};
-use outrider_format::watermark::{self, Watermarks};
+use outrider_format::watermark::Watermarks;
 use outrider_process::io::fs::forget_cached;
 use outrider_process::runtime::blocking;
 
@@ -27,7 +27,7 @@ pub(super) struct PartResult {
     /// Number of valid records.
     pub(super) records: u64,
     pub(super) bytes: u64,
-    /// Number of damaged records that were removed from the tables.
+    /// Number of damaged records that the tables had.
     pub(super) bad: u64,
     /// Offset of the next record; `None` at the end of the segment.
     pub(super) next: Option<u64>,
@@ -40,7 +40,8 @@ pub(super) async fn read(
     from: u64,
 ) -> Result<PartResult, ScrubError> {
     let dir = store.segments_dir();
-    let scanned = blocking::spawn(move || scan_from(&dir, file.number, from)).await;
+    let medium = store.medium();
+    let scanned = blocking::spawn(move || scan_from(&medium, &dir, file.number, from)).await;
     let (report, len) = match scanned.map_err(io::Error::other)? {
         Ok(Some(scanned)) => scanned,
         // A GC run has removed the segment.
@@ -94,17 +95,18 @@ fn exists(dir: &Path, number: SegmentNumber) -> bool {
 /// Scans a part and also returns where the segment's records end; `None` if the segment does not
 /// exist. Blocks.
 fn scan_from(
+    medium: &Medium,
     dir: &Path,
     number: SegmentNumber,
     from: u64,
 ) -> io::Result<Option<(ScanReport, u64)>> {
-    let open = |sealed| File::open(segment::path(dir, number, sealed)).map(|file| (file, sealed));
+    let open = |sealed| medium.open(&segment::path(dir, number, sealed)).map(|file| (file, sealed));
     let (file, sealed) = match open(true).or_else(|_| open(false)).or_else(|_| open(true)) {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let len = file.metadata()?.len();
+    let len = file.size()?;
     let len = if sealed {
         Footer::read(&file, len).map_or_else(
             |error| {
@@ -114,10 +116,11 @@ fn scan_from(
             |footer| footer.records_end,
         )
     } else {
-        let marks = std::fs::read(dir.join(watermark::FILE_NAME))?;
+        // Without watermarks, the caller reads the records one by one.
+        let marks = Watermarks::read(medium, dir).unwrap_or_default();
         // Data that is not durable yet was written only a moment ago and does not need to be
         // verified.
-        let durable = Watermarks::decode(&marks).and_then(|m| m.lengths.get(&number).copied());
+        let durable = marks.and_then(|m| m.lengths.get(&number).copied());
         durable.unwrap_or(0).min(len)
     };
     if from >= len {
@@ -127,8 +130,8 @@ fn scan_from(
     // Reads from the disk instead of the page cache, and does not displace other data from the
     // cache.
     let part: Range<u64> = from..from + PART_BYTES;
-    forget_cached(&file, from, PART_BYTES);
+    forget_cached(file.handle(), from, PART_BYTES);
     let report = scan_part(&file, Extent { len, watermark: len }, part, drop);
-    forget_cached(&file, from, PART_BYTES);
+    forget_cached(file.handle(), from, PART_BYTES);
     Ok(Some((report?, len)))
 }

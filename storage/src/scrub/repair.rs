@@ -114,6 +114,7 @@ impl Repairer {
         }
         let losses = self.store.losses();
         self.forget_readable().await?;
+        self.store.retry_roots().await?;
         let revision = losses.revision();
         let damaged: Vec<ChunkId> = losses.of(LossState::Damaged).into_iter().collect();
         self.damage.send_if_modified(|damage| {
@@ -176,7 +177,7 @@ impl Repairer {
             if self.store.get(id).await?.is_some() {
                 losses.stored([id].iter());
                 // Corruption that was found in the meantime must not be forgotten with it.
-                if self.store.place(&id)?.is_none() {
+                if self.store.place(&id)?.is_none() || self.store.is_unreadable(&id)? {
                     losses.note(id);
                 }
             }

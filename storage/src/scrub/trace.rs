@@ -44,7 +44,7 @@ pub(crate) struct TraceResult {
     pub(crate) met: BTreeSet<ChunkId>,
     /// Lost bases and patches whose chunks are also stored whole.
     pub(crate) replaced: BTreeSet<ChunkId>,
-    /// Whether the root records of all points could be read.
+    /// Whether the root records of all points could be read, and each page that a node may have.
     pub(crate) complete: bool,
 }
 
@@ -74,6 +74,8 @@ pub(crate) struct LossTrace<'a> {
     met: BTreeSet<ChunkId>,
     replaced: BTreeSet<ChunkId>,
     read: (u64, u64),
+    /// Whether a node that may have a page did not answer. Lost records may lie below that page.
+    has_unreached_pages: bool,
 }
 
 impl<'a> LossTrace<'a> {
@@ -98,6 +100,7 @@ impl<'a> LossTrace<'a> {
             met: BTreeSet::new(),
             replaced: BTreeSet::new(),
             read: (0, 0),
+            has_unreached_pages: false,
         }
     }
 
@@ -151,7 +154,7 @@ impl<'a> LossTrace<'a> {
             above: self.broken.into_keys().collect(),
             met: self.met,
             replaced: self.replaced,
-            complete,
+            complete: complete && !self.has_unreached_pages,
         })
     }
 
@@ -300,6 +303,7 @@ impl<'a> LossTrace<'a> {
                 ReplicaRead::Found(record) => records[at] = Some(record),
                 ReplicaRead::Nowhere => {}
                 ReplicaRead::Unknown { node, source } => {
+                    self.has_unreached_pages = true;
                     tracing::debug!(node, error = %source, page = %ids[at].short(), "a page cannot be read now");
                 }
             }

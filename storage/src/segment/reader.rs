@@ -1,18 +1,17 @@
 //! Reads records from segments, with a limited number of open files.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use outrider_format::ReadAt;
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
 use outrider_format::footer::Footer;
 use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, ALIGNMENT, SegmentNumber};
+use outrider_format::{Medium, MediumFile, ReadAt};
 use outrider_process::io::buffers::BufferPool;
 use outrider_process::io::uncached;
 use outrider_proto::ids::ChunkId;
@@ -66,7 +65,8 @@ pub struct ReadCounts {
 #[derive(Debug, Default)]
 pub struct SegmentReader {
     dir: PathBuf,
-    files: Mutex<HashMap<SegmentNumber, Arc<File>>>,
+    medium: Medium,
+    files: Mutex<HashMap<SegmentNumber, Arc<MediumFile>>>,
     buffers: Arc<BufferPool>,
     pub(crate) bytes: Counter,
     pub(crate) seeks: Counter,
@@ -79,8 +79,8 @@ pub struct SegmentReader {
 impl SegmentReader {
     /// Creates a reader for a segment folder.
     #[must_use]
-    pub fn new(dir: PathBuf) -> Self {
-        Self { dir, ..Self::default() }
+    pub fn new(dir: PathBuf, medium: Medium) -> Self {
+        Self { dir, medium, ..Self::default() }
     }
 
     /// Reads and verifies one entry. Blocks.
@@ -143,8 +143,8 @@ impl SegmentReader {
 
     /// The ids in a sealed segment, by offset; `None` without an intact footer. Blocks.
     pub(crate) fn ids(&self, number: SegmentNumber) -> Option<Vec<ChunkId>> {
-        let file = File::open(segment::path(&self.dir, number, true)).ok()?;
-        let mut lines = self.timed(|| Footer::read(&file, file.metadata()?.len())).ok()?.lines;
+        let file = self.medium.open(&segment::path(&self.dir, number, true)).ok()?;
+        let mut lines = self.timed(|| Footer::read(&file, file.size()?)).ok()?.lines;
         lines.sort_unstable_by_key(|line| line.offset);
         Some(lines.into_iter().map(|line| line.id).collect())
     }
@@ -158,8 +158,10 @@ impl SegmentReader {
         let file = self.file(segment)?;
         self.count(segment, offset, len);
         if len >= MIN_UNCACHED_READ
-            && let Some(bytes) =
-                self.timed(|| uncached::read(&file, offset, len as usize, &self.buffers))
+            && let Some(bytes) = self.timed(|| {
+                let handle = file.handle_for(offset..offset + len).ok()?;
+                uncached::read(handle, offset, len as usize, &self.buffers)
+            })
         {
             return Ok(bytes);
         }
@@ -189,13 +191,13 @@ impl SegmentReader {
             .inc_by(u64::from(segment != last_segment || offset.abs_diff(last_end) >= ALIGNMENT));
     }
 
-    fn file(&self, number: SegmentNumber) -> io::Result<Arc<File>> {
+    fn file(&self, number: SegmentNumber) -> io::Result<Arc<MediumFile>> {
         if let Some(file) = self.lock().get(&number) {
             return Ok(Arc::clone(file));
         }
         // A segment may be sealed between the first two attempts. The third one then finds it under
         // its sealed name.
-        let open = |sealed| File::open(segment::path(&self.dir, number, sealed));
+        let open = |sealed| self.medium.open(&segment::path(&self.dir, number, sealed));
         let file = Arc::new(open(true).or_else(|_| open(false)).or_else(|_| open(true))?);
         let mut files = self.lock();
         if files.len() >= OPEN_FILES {
@@ -205,7 +207,7 @@ impl SegmentReader {
         Ok(file)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<SegmentNumber, Arc<File>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<SegmentNumber, Arc<MediumFile>>> {
         self.files.lock()
     }
 }

@@ -4,23 +4,27 @@
 //! completely: damage below the watermark is reported, and incomplete data above it is cut off. The
 //! remaining data is written again and synced (see `write_again`). Only then are the tables updated
 //! to match.
+//!
+//! A read error shows nothing about the bytes, and may pass. So the tables keep what they have in
+//! an unreadable range, and an unsealed segment with one is sealed as it is, without a footer. If the
+//! tables do not know what such a range holds, each start tries it again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use outrider_format::ReadAt;
+use outrider_format::entry::Name;
 use outrider_format::footer::{Footer, FooterLine, TRAILER_LEN};
-use outrider_format::scan::{Damage, Extent, ScannedEntry, scan};
+use outrider_format::scan::{Damage, Extent, ScanReport, ScannedEntry, scan};
 use outrider_format::segment::{
     self, ALIGNMENT, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber, node_hash,
 };
 use outrider_format::watermark::{self, Watermarks};
-use outrider_proto::ids::NodeIncarnation;
+use outrider_format::{MediumFile, ReadAt};
+use outrider_proto::ids::{ChunkId, NodeIncarnation};
 
 use crate::error::OpenError;
-use crate::index::{ChunkIndex, FULLY_INDEXED, IndexError, Location, NAMES_ONLY};
+use crate::index::{ChunkIndex, FULLY_INDEXED, IndexError, Location, NAMES_ONLY, PARTLY_INDEXED};
 use crate::named::NamedTable;
 
 use super::binding::{Anchor, discard_stale_tables};
@@ -40,6 +44,8 @@ pub struct RecoveryReport {
     pub sealed: u64,
     /// Number of segments whose entries had to be indexed.
     pub indexed: u64,
+    /// Segments that may hold records which the tables lack.
+    pub partly_indexed: BTreeSet<SegmentNumber>,
 }
 
 /// The state from which the store continues.
@@ -68,16 +74,16 @@ pub fn recover(
         let path = path.to_owned();
         move |source| OpenError::Segment { path, source }
     };
-    let tables = |error: IndexError| OpenError::Segment {
-        path: place.dir.clone(),
-        source: io::Error::other(error.to_string()),
-    };
+    let tables = |source| tables_failed(place, source);
     let marks_path = place.dir.join(watermark::FILE_NAME);
-    let marks = match std::fs::read(&marks_path) {
-        Ok(bytes) => Watermarks::decode(&bytes),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(read_error(&marks_path)(error)),
-    };
+    let marks = Watermarks::read(&place.medium, &place.dir).unwrap_or_else(|error| {
+        tracing::error!(
+            %error,
+            path = %marks_path.display(),
+            "the watermarks cannot be read; check the disk"
+        );
+        None
+    });
     let segments = segments_in(&place.dir).map_err(read_error(&place.dir))?;
     discard_stale_tables(place, &segments, last, index, named).map_err(tables)?;
     let mut through: BTreeMap<SegmentNumber, u64> =
@@ -96,12 +102,12 @@ pub fn recover(
             index,
             named,
             number,
-            path: &path,
+            path: path.clone(),
+            indexed: through.remove(&number).unwrap_or(0),
             report: &mut recovered.report,
         };
-        let indexed = through.remove(&number).unwrap_or(0);
         if sealed {
-            one.sealed(indexed)?;
+            one.sealed()?;
             continue;
         }
         let known = marks.as_ref().map(|m| m.lengths.get(&number).copied().unwrap_or(0));
@@ -130,6 +136,10 @@ pub fn recover(
     Ok(recovered)
 }
 
+fn tables_failed(place: &SegmentPlace, source: IndexError) -> OpenError {
+    OpenError::Tables { path: place.dir.parent().unwrap_or(&place.dir).to_owned(), source }
+}
+
 fn segments_in(dir: &Path) -> io::Result<BTreeSet<(SegmentNumber, bool)>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir(dir)? {
@@ -145,18 +155,48 @@ const REWRITE_BYTES: u64 = 1 << 20;
 /// not sync, or failed to sync, is read from the page cache, whether or not it is on the disk.
 /// After a failed write-back, the system keeps such data in the cache but treats it as written, so
 /// a sync by a new process succeeds without storing it. Writing the data again marks it as
-/// modified, and the sync that follows covers it.
-fn write_again(file: &File, writable: &mut dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
+/// modified, and the sync that follows covers it. What cannot be read is not in the cache, and
+/// is left alone.
+fn write_again(
+    file: &MediumFile,
+    writable: &mut dyn DiskFile,
+    from: u64,
+    to: u64,
+) -> io::Result<()> {
     let mut buffer = Vec::new();
     let mut at = from;
     while at < to {
         let len = REWRITE_BYTES.min(to - at);
         buffer.resize(usize::try_from(len).unwrap_or(usize::MAX), 0);
-        file.read_exact_at(&mut buffer, at)?;
-        writable.write_at(at, &[&buffer])?;
-        at += len;
+        let gaps = file.read_around(&mut buffer, at)?.into_iter().map(|gap| gap.range);
+
+        let end = at + len;
+        let mut start = at;
+        for gap in gaps.chain(std::iter::once(end..end)) {
+            let readable = &buffer[(start - at) as usize..(gap.start - at) as usize];
+            if !readable.is_empty() {
+                writable.write_at(start, &[readable])?;
+            }
+            start = gap.end;
+        }
+        at = end;
     }
     Ok(())
+}
+
+/// What the first bytes of a segment show.
+#[derive(Clone, Copy)]
+enum HeaderState {
+    Intact(SegmentKind),
+    Corrupt,
+    Unreadable,
+}
+
+/// The intact records of a segment, and the ranges between them.
+struct ScannedSegment {
+    lines: Vec<FooterLine>,
+    names: Vec<(Name, ChunkId, Location)>,
+    report: ScanReport,
 }
 
 /// The recovery of one segment.
@@ -165,42 +205,70 @@ struct SegmentRecovery<'a> {
     index: &'a ChunkIndex,
     named: &'a NamedTable,
     number: SegmentNumber,
-    path: &'a Path,
+    path: PathBuf,
+    /// Its indexed length before this start.
+    indexed: u64,
     report: &'a mut RecoveryReport,
 }
 
 impl SegmentRecovery<'_> {
-    fn sealed(&mut self, indexed: u64) -> Result<(), OpenError> {
-        let file = File::open(self.path).map_err(|e| self.failed(e))?;
-        let len = file.metadata().map_err(|e| self.failed(e))?.len();
+    fn sealed(&mut self) -> Result<(), OpenError> {
+        let file = self.place.medium.open(&self.path).map_err(|e| self.failed(e))?;
+        let len = file.size().map_err(|e| self.failed(e))?;
         self.report.stored_bytes += len;
         self.report.sealed += 1;
         let scanned = || self.named.is_scanned(self.number).map_err(|e| self.tables(&e));
-        if indexed == FULLY_INDEXED || (indexed == NAMES_ONLY && scanned()?) {
+        if self.indexed == FULLY_INDEXED || (self.indexed == NAMES_ONLY && scanned()?) {
             return Ok(());
         }
+
         self.report.indexed += 1;
         let header = self.header(&file, len)?;
-        let chunks = header.as_ref().is_some_and(|header| holds_chunks(header.kind));
+        let chunks = matches!(header, HeaderState::Intact(kind) if holds_chunks(kind));
         self.bind(len.saturating_sub(TRAILER_LEN as u64), !chunks)?;
         match Footer::read(&file, len) {
-            Ok(footer) if chunks => {
-                let entries: Vec<_> =
-                    footer.lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
-                self.insert(&entries, FULLY_INDEXED)
-            }
+            Ok(footer) if chunks => self.insert(&footer.lines, FULLY_INDEXED),
             // The footer does not contain names, and does not tell whether there are any.
-            Ok(footer) => {
-                let extent = Extent { len: footer.records_end, watermark: footer.records_end };
-                self.scan(&file, extent, FULLY_INDEXED).map(drop)
+            Ok(footer) => self.index_by_scan(&file, footer.records_end, chunks),
+            Err(_) if matches!(header, HeaderState::Corrupt) => {
+                self.report.partly_indexed.insert(self.number);
+                Ok(())
             }
-            Err(_) if header.is_none() => Ok(()),
             Err(error) => {
-                let why = error.to_string();
-                self.damaged(vec![Damage { offset: 0, len, why }]);
+                self.file_damaged(len, error.to_string());
                 // The damaged footer appears as an additional damaged range at the end.
-                self.scan(&file, Extent { len, watermark: len }, FULLY_INDEXED).map(drop)
+                self.index_by_scan(&file, len, chunks)
             }
+        }
+    }
+
+    /// Indexes the first `len` bytes of a sealed segment. `chunks` says that its header shows them
+    /// to be chunks.
+    fn index_by_scan(
+        &mut self,
+        file: &MediumFile,
+        len: u64,
+        chunks: bool,
+    ) -> Result<(), OpenError> {
+        let scanned = self.scan(file, Extent { len, watermark: len })?;
+        self.update_tables(&scanned)?;
+
+        let known_len = if chunks && self.indexed < PARTLY_INDEXED { self.indexed } else { 0 };
+        let is_unknown =
+            |damage: &Damage| damage.is_unreadable && damage.offset + damage.len > known_len;
+        let lines = if scanned.names.is_empty() { scanned.lines.as_slice() } else { &[] };
+        if scanned.report.damage.iter().any(is_unknown) {
+            tracing::warn!(
+                segment = %self.number,
+                "this segment is kept whole, and read again at the next start"
+            );
+            self.report.partly_indexed.insert(self.number);
+            self.insert(lines, PARTLY_INDEXED)
+        } else if scanned.names.is_empty() {
+            self.insert(lines, FULLY_INDEXED)
+        } else {
+            self.named.set_scanned(self.number).map_err(|e| self.tables(&e))?;
+            self.insert(lines, NAMES_ONLY)
         }
     }
 
@@ -210,8 +278,8 @@ impl SegmentRecovery<'_> {
         &mut self,
         known: Option<u64>,
     ) -> Result<Option<(SegmentKind, OpenSegment)>, OpenError> {
-        let file = File::open(self.path).map_err(|e| self.failed(e))?;
-        let len = file.metadata().map_err(|e| self.failed(e))?.len();
+        let file = self.place.medium.open(&self.path).map_err(|e| self.failed(e))?;
+        let len = file.size().map_err(|e| self.failed(e))?;
         // What lies above the watermark cannot be made durable on a frozen disk.
         let durable = known.filter(|_| self.place.frozen);
         let len = durable.map_or(len, |durable| len.min(durable.max(HEADER_LEN)));
@@ -222,35 +290,40 @@ impl SegmentRecovery<'_> {
         let synced = known.unwrap_or(0);
         if len < HEADER_LEN && synced == 0 {
             // The process was killed while it created the file, which never contained any data.
-            std::fs::remove_file(self.path).map_err(|e| self.failed(e))?;
+            std::fs::remove_file(&self.path).map_err(|e| self.failed(e))?;
             self.index.forget(self.number).map_err(|e| self.tables(&e))?;
             return Ok(None);
         }
-        let Some(header) = self.header(&file, len)? else {
-            self.index.forget(self.number).map_err(|e| self.tables(&e))?;
-            return self.bind(0, false).map(|()| None);
+
+        let kind = match self.header(&file, len)? {
+            HeaderState::Intact(kind) => kind,
+            HeaderState::Unreadable => {
+                return self.seal_as_it_is(&file, synced, len).map(|()| None);
+            }
+            HeaderState::Corrupt => {
+                self.report.partly_indexed.insert(self.number);
+                self.index.forget(self.number).map_err(|e| self.tables(&e))?;
+                return self.bind(0, false).map(|()| None);
+            }
         };
         if !self.place.frozen && Footer::read(&file, len).is_ok() {
             // The process was killed after writing the footer and before renaming the file.
-            let disk = &self.place.disk;
-            let name = segment::path(&self.place.dir, self.number, true);
-            let mut writable = disk.open(self.path).map_err(|e| self.failed(e))?;
-            write_again(&file, &mut *writable, synced, len).map_err(|e| self.failed(e))?;
-            writable.sync().map_err(|e| self.failed(e))?;
-            disk.rename(self.path, &name).map_err(|e| self.failed(e))?;
-            let mut one = SegmentRecovery {
-                place: self.place,
-                index: self.index,
-                named: self.named,
-                number: self.number,
-                path: &name,
-                report: &mut *self.report,
-            };
-            return one.sealed(0).map(|()| None);
+            return self.seal_as_it_is(&file, synced, len).map(|()| None);
         }
-        let mut writable = self.place.disk.open(self.path).map_err(|e| self.failed(e))?;
-        let (lines, verified) = self.scan(&file, Extent { len, watermark }, 0)?;
-        let end = verified.max(HEADER_LEN);
+
+        let scanned = self.scan(&file, Extent { len, watermark })?;
+        if scanned.report.has_read_errors() {
+            // An append or a footer would fail if the bad sector is the last one.
+            return self.seal_as_it_is(&file, synced, len).map(|()| None);
+        }
+
+        let end = scanned.report.verified_len.max(HEADER_LEN);
+        if end < len {
+            self.named.cut(self.number, end, u64::MAX).map_err(|e| self.tables(&e))?;
+        }
+        self.update_tables(&scanned)?;
+
+        let mut writable = self.place.disk.open(&self.path).map_err(|e| self.failed(e))?;
         if end < len {
             tracing::info!(segment = %self.number, bytes = len - end, "torn bytes after the last record are cut; they were never acknowledged");
             writable.set_len(end).map_err(|e| self.failed(e))?;
@@ -258,46 +331,63 @@ impl SegmentRecovery<'_> {
         }
         write_again(&file, &mut *writable, synced, end).map_err(|e| self.failed(e))?;
         writable.sync().map_err(|e| self.failed(e))?;
-        let entries: Vec<_> =
-            lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
+
+        let lines = scanned.lines;
+        let chunks = holds_chunks(kind);
         self.index.forget(self.number).map_err(|e| self.tables(&e))?;
-        let chunks = holds_chunks(header.kind);
         self.bind(lines.last().map_or(0, |line| line.offset), !chunks)?;
-        self.insert(if chunks { &entries } else { &[] }, end)?;
+        self.insert(if chunks { &lines } else { &[] }, end)?;
         self.report.stored_bytes += end;
         self.report.indexed += 1;
         let open =
             OpenSegment { number: self.number, len: end, lines, dirty: false, file: writable };
-        Ok(Some((header.kind, open)))
+        Ok(Some((kind, open)))
     }
 
-    /// Checks that the segment belongs to this node. Returns `None` if the header is damaged; the
-    /// file is then not changed.
-    fn header(&mut self, file: &File, len: u64) -> Result<Option<SegmentHeader>, OpenError> {
-        let mut bytes = [0; HEADER_LEN as usize];
-        let read = file.read_exact_at(&mut bytes, 0).map_err(|e| e.to_string());
-        match read.and_then(|()| SegmentHeader::decode(&bytes).map_err(|e| e.to_string())) {
+    /// Makes the bytes from `synced` to `len` durable, and gives the file its sealed name.
+    fn seal_as_it_is(&mut self, file: &MediumFile, synced: u64, len: u64) -> Result<(), OpenError> {
+        if !self.place.frozen {
+            let disk = &self.place.disk;
+            let mut writable = disk.open(&self.path).map_err(|e| self.failed(e))?;
+            write_again(file, &mut *writable, synced, len).map_err(|e| self.failed(e))?;
+            writable.sync().map_err(|e| self.failed(e))?;
+
+            let sealed_path = segment::path(&self.place.dir, self.number, true);
+            disk.rename(&self.path, &sealed_path).map_err(|e| self.failed(e))?;
+            self.path = sealed_path;
+        }
+
+        // A power cut may have undone a rename that the index has seen.
+        if self.indexed > PARTLY_INDEXED {
+            self.indexed = 0;
+        }
+        self.sealed()
+    }
+
+    /// Reads the header, and checks that the segment belongs to this node.
+    fn header(&mut self, file: &MediumFile, len: u64) -> Result<HeaderState, OpenError> {
+        let mut bytes = vec![0; HEADER_LEN.min(len) as usize];
+        if let Err(error) = file.read_exact_at(&mut bytes, 0) {
+            self.file_damaged(len, format!("its header cannot be read: {error}"));
+            return Ok(HeaderState::Unreadable);
+        }
+
+        match SegmentHeader::decode(&bytes) {
             Ok(header)
                 if header.fabric == self.place.fabric
                     && header.node == node_hash(&self.place.node) =>
             {
-                Ok(Some(header))
+                Ok(HeaderState::Intact(header.kind))
             }
-            Ok(_) => Err(OpenError::Foreign { path: self.path.to_owned() }),
-            Err(why) => {
-                self.damaged(vec![Damage { offset: 0, len, why }]);
-                Ok(None)
+            Ok(_) => Err(OpenError::Foreign { path: self.path.clone() }),
+            Err(error) => {
+                self.file_damaged(len, error.to_string());
+                Ok(HeaderState::Corrupt)
             }
         }
     }
 
-    /// Scans the records. Adds names to their table and, for sealed segments, chunks to the index.
-    fn scan(
-        &mut self,
-        file: &File,
-        extent: Extent,
-        through: u64,
-    ) -> Result<(Vec<FooterLine>, u64), OpenError> {
+    fn scan(&self, file: &MediumFile, extent: Extent) -> Result<ScannedSegment, OpenError> {
         let mut lines = Vec::new();
         let mut names = Vec::new();
         let report = scan(file, extent, |ScannedEntry { offset, head, record }| {
@@ -305,47 +395,56 @@ impl SegmentRecovery<'_> {
             let pg = head.provenance.pg;
             lines.push(FooterLine { id: record.id(), offset, len, pg });
             if let Some(name) = head.name {
-                names.push((name, record.id(), offset, len));
+                names.push((name, record.id(), self.location(offset, len)));
             }
-        })
-        .map_err(|e| self.failed(e))?;
-        for damage in &report.damage {
-            let (from, to) = (damage.offset, damage.offset.saturating_add(damage.len));
-            self.index.cut(self.number, from, to).map_err(|e| self.tables(&e))?;
-            self.named.cut(self.number, from, to).map_err(|e| self.tables(&e))?;
-        }
-        if report.verified_len < extent.len {
-            self.named
-                .cut(self.number, report.verified_len, u64::MAX)
-                .map_err(|e| self.tables(&e))?;
-        }
-        self.damaged(report.damage);
-        for (name, id, offset, len) in &names {
-            let at = self.location(*offset, *len);
-            self.named.insert(name, *id, at).map_err(|e| self.tables(&e))?;
-        }
-        if through == FULLY_INDEXED && names.is_empty() {
-            let entries: Vec<_> =
-                lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
-            self.insert(&entries, FULLY_INDEXED)?;
-        } else if through == FULLY_INDEXED {
-            self.named.set_scanned(self.number).map_err(|e| self.tables(&e))?;
-            self.insert(&[], NAMES_ONLY)?;
-        }
-        Ok((lines, report.verified_len))
+        });
+        Ok(ScannedSegment { lines, names, report: report.map_err(|e| self.failed(e))? })
     }
 
-    fn insert(
-        &self,
-        entries: &[(outrider_proto::ids::ChunkId, Location)],
-        through: u64,
-    ) -> Result<(), OpenError> {
-        self.index.insert(entries, &[(self.number, through)]).map_err(|e| self.tables(&e))
+    /// Reports the damage, takes corrupt records out of the tables, and adds the names.
+    fn update_tables(&mut self, scanned: &ScannedSegment) -> Result<(), OpenError> {
+        for damage in &scanned.report.damage {
+            if !damage.is_unreadable {
+                let (from, to) = (damage.offset, damage.offset.saturating_add(damage.len));
+                self.index.cut(self.number, from, to).map_err(|e| self.tables(&e))?;
+                self.named.cut(self.number, from, to).map_err(|e| self.tables(&e))?;
+            }
+            self.damaged(damage.clone());
+        }
+
+        for (name, id, at) in &scanned.names {
+            if self.is_out_of_order() {
+                let known = self.named.get(name.space, &name.key).map_err(|e| self.tables(&e))?;
+                if known.is_some_and(|known| known.location > *at && known.fence >= name.fence) {
+                    continue;
+                }
+            }
+            self.named.insert(name, *id, *at).map_err(|e| self.tables(&e))?;
+        }
+        Ok(())
+    }
+
+    fn insert(&self, lines: &[FooterLine], through: u64) -> Result<(), OpenError> {
+        let mut entries = Vec::with_capacity(lines.len());
+        for line in lines {
+            let at = self.location(line.offset, line.len);
+            let is_replaced = self.is_out_of_order()
+                && self.index.get(&line.id).map_err(|e| self.tables(&e))? > Some(at);
+            if !is_replaced {
+                entries.push((line.id, at));
+            }
+        }
+        self.index.insert(&entries, &[(self.number, through)]).map_err(|e| self.tables(&e))
+    }
+
+    /// Whether the tables may have later copies of its records, which count instead of them.
+    fn is_out_of_order(&self) -> bool {
+        self.indexed == PARTLY_INDEXED
     }
 
     /// Anchors the tables at an offset. If that cannot be read, any file of this number matches.
     fn bind(&self, offset: u64, has_names: bool) -> Result<(), OpenError> {
-        let anchor = Anchor::read(self.path, offset).unwrap_or_else(|_| Anchor::new(0, &[]));
+        let anchor = Anchor::read(&self.path, offset).unwrap_or_else(|_| Anchor::new(0, &[]));
         let anchors = [(self.number, anchor)].into();
         if has_names {
             self.named.binding().bind(&anchors).map_err(|e| self.tables(&e))?;
@@ -357,18 +456,28 @@ impl SegmentRecovery<'_> {
         Location { segment: self.number, offset, len }
     }
 
-    fn damaged(&mut self, damage: Vec<Damage>) {
-        for one in damage {
-            tracing::error!(path = %self.path.display(), offset = one.offset, bytes = one.len, why = one.why, "damage in a segment: these bytes were durable and are not readable; replicas have copies");
-            self.report.damage.push((self.number, one));
-        }
+    /// Reports damage to the header or the footer, which does not say which records are affected.
+    fn file_damaged(&mut self, len: u64, why: String) {
+        self.damaged(Damage { offset: 0, len, why, is_unreadable: false });
+    }
+
+    fn damaged(&mut self, damage: Damage) {
+        tracing::error!(
+            path = %self.path.display(),
+            offset = damage.offset,
+            bytes = damage.len,
+            why = damage.why,
+            "damage in a segment; other replicas or the next backup replace its records, and \
+             `outrider storage verify` shows whether any are lost"
+        );
+        self.report.damage.push((self.number, damage));
     }
 
     fn failed(&self, source: io::Error) -> OpenError {
-        OpenError::Segment { path: self.path.to_owned(), source }
+        OpenError::Segment { path: self.path.clone(), source }
     }
 
     fn tables(&self, error: &IndexError) -> OpenError {
-        self.failed(io::Error::other(error.to_string()))
+        tables_failed(self.place, error.clone())
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use outrider_format::Medium;
 use outrider_format::entry::{Name, Provenance, encode_head, padded};
 use outrider_format::footer::{Footer, FooterLine};
 use outrider_format::segment::{
@@ -39,6 +40,8 @@ pub struct SegmentPlace {
     pub segment_size: u64,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// Reads from it.
+    pub medium: Medium,
     /// The disk discards writes, so only what is already durable counts.
     pub frozen: bool,
 }

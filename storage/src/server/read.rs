@@ -255,6 +255,9 @@ async fn answer(
     if found.is_none() && !access.is_storage() {
         found = from_others(context, id).await;
     }
+    if found.is_none() && context.store.is_behind_disk_outage(&id).await {
+        return refuse(Refusal::Io, format!("the disk of {} fails every read", context.name));
+    }
     let Some(record) = found else { return Ok(Frame::Missing { id }) };
     access.same_domain(record.header())?;
     if record.header().kind == Kind::Data {

@@ -13,7 +13,6 @@ use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
 use outrider_process::io::fs::is_out_of_space;
 use outrider_process::runtime::blocking;
-use outrider_proto::frame::Space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{self, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
@@ -183,7 +182,8 @@ impl Committer {
             }
             let known = self.shared.index.get(&id).map_err(|e| self.shared.tables(&e))?;
             // Condemned chunks are stored as new ones, because their old copy may be removed at any
-            // time.
+            // time. So are those that could not be read.
+            let known = known.filter(|at| !self.shared.unreadable.holds(&id, at));
             if known.is_some_and(|at| !self.shared.is_condemned(&id, &at)) {
                 continue;
             }
@@ -204,6 +204,7 @@ impl Committer {
         }
         let known =
             self.shared.named.get(name.space, &name.key).map_err(|e| self.shared.tables(&e))?;
+        let known = known.filter(|entry| self.shared.offers(entry));
         if known.is_some_and(|k| k.id == append.record.id() && k.fence == name.fence) {
             return Ok(());
         }
@@ -234,14 +235,7 @@ impl Committer {
             FoundBy::Name { space, key } => shared.named.remove(*space, key, &at),
         };
         if known.map_err(|e| shared.tables(&e))? {
-            shared.damaged.fetch_add(1, Ordering::Relaxed);
-            match found_by {
-                FoundBy::Id(id) => shared.losses.note(*id),
-                FoundBy::Name { space, .. } if *space == Space::Root as u8 => {
-                    shared.losses.note_lost_root();
-                }
-                FoundBy::Name { .. } => {}
-            }
+            shared.note_damage(found_by);
             tracing::error!(segment = %at.segment, offset = at.offset, why, ?found_by, "a durable record is damaged: this node no longer answers for it; it is repaired from another replica");
         }
         Ok(())
@@ -294,6 +288,7 @@ impl Committer {
         if let Err(error) = indexed.and(named) {
             return Err(self.fail_tables(&error));
         }
+        self.pending.iter().for_each(|(id, _)| self.shared.unreadable.clear(id));
         self.shared.losses.stored(self.pending.iter().map(|(id, _)| id));
         self.pending.clear();
         self.pending_ids.clear();

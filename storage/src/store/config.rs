@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use outrider_format::Medium;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{FabricId, NodeIncarnation};
 use serde::Deserialize;
@@ -63,6 +64,8 @@ pub struct StoreConfig {
     pub read_ahead_memory: u64,
     /// Replaces the databases in the data folder.
     pub tables: Option<TableSource>,
+    /// Reads the segments.
+    pub medium: Medium,
     /// Its time is the lowest incarnation of a start.
     pub clock: Arc<dyn Clock>,
     /// Cache size of the tables, bytes.
@@ -95,6 +98,7 @@ impl StoreConfig {
             patches: None,
             read_ahead_memory: 512 << 20,
             tables: None,
+            medium: Medium::default(),
             clock: Arc::new(SystemClock::new()),
             table_cache: 32 << 20,
             index_memory: 256 << 20,

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use outrider_format::Medium;
 use outrider_format::entry::{EntryHead, Name};
 use outrider_format::segment::{self, SegmentNumber};
 use outrider_process::runtime::blocking;
@@ -192,6 +193,11 @@ impl Store {
         Ok(found.map_err(|e| self.shared.tables(&e))?.into_iter().map(name).collect())
     }
 
+    /// The chunks that the index has in a segment.
+    pub(crate) fn ids_in(&self, segment: SegmentNumber) -> Result<Vec<ChunkId>, StoreError> {
+        self.shared.index.within(segment, 0, u64::MAX).map_err(|e| self.shared.tables(&e))
+    }
+
     /// Removes chunks that are still condemned at these positions. Returns how many were removed.
     pub(crate) async fn sweep(&self, entries: Vec<(ChunkId, Location)>) -> Result<u64, StoreError> {
         self.ask(|done| Command::Sweep { entries, done }).await
@@ -277,6 +283,11 @@ impl Store {
             records.into_iter().filter_map(sender).collect()
         });
         read.await.unwrap_or_default()
+    }
+
+    /// The disk from which the segments are read.
+    pub(crate) fn medium(&self) -> Medium {
+        self.shared.config.medium.clone()
     }
 
     /// The folder of the segments.

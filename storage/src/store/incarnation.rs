@@ -50,8 +50,20 @@ fn read(path: &Path) -> Result<u64, OpenError> {
             path: path.to_owned(),
             found: text.clone(),
             expected: "a number",
+            without: "the node then rebuilds its tables, and loses nothing",
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
-        Err(error) => Err(FsError::io("read", path)(error).into()),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(FsError::io("read", path)(error).into())
+        }
+        // The clock and the coordinators provide the next number, as for a folder that was set back.
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                path = %path.display(),
+                "the last incarnation cannot be read; the tables are rebuilt"
+            );
+            Ok(0)
+        }
     }
 }

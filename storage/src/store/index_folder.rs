@@ -55,6 +55,11 @@ pub(super) fn current(dir: &Path, config: &StoreConfig, last: NodeIncarnation) -
     path.is_dir().then_some(path)
 }
 
+/// Removes the index, so that the next start builds it.
+pub(super) fn discard(dir: &Path, config: &StoreConfig) -> Result<(), FsError> {
+    remove(&separate(dir, config).map_or_else(|| dir.join(LOCAL), |folder| folder.join(SEPARATE)))
+}
+
 fn separate<'a>(dir: &Path, config: &'a StoreConfig) -> Option<&'a Path> {
     config.index_dir.as_deref().filter(|separate| *separate != dir)
 }

@@ -7,6 +7,7 @@ use outrider_process::io::disk::Disk;
 use outrider_process::io::fs;
 
 use super::frozen::FrozenDisk;
+use super::reserve::has_room;
 use super::{StoreConfig, incarnation, index_folder, tables};
 use crate::error::OpenError;
 use crate::index::ChunkIndex;
@@ -27,6 +28,27 @@ pub(super) struct StoreParts {
 impl StoreParts {
     /// With `frozen`, this needs no space on the disk, and the result is good for reading only.
     pub(super) fn new(
+        dir: &Path,
+        config: &StoreConfig,
+        disk: Arc<dyn Disk>,
+        frozen: bool,
+    ) -> Result<Self, OpenError> {
+        match Self::open(dir, config, Arc::clone(&disk), frozen) {
+            // A table may open well, and fail at a bad sector when the recovery reads it.
+            Err(OpenError::Tables { source, .. }) if !frozen && has_room(dir) => {
+                tracing::warn!(
+                    error = %source,
+                    "the tables cannot be read; they are rebuilt from the segments"
+                );
+                tables::discard(dir)?;
+                index_folder::discard(dir, config)?;
+                Self::open(dir, config, disk, frozen)
+            }
+            opened => opened,
+        }
+    }
+
+    fn open(
         dir: &Path,
         config: &StoreConfig,
         disk: Arc<dyn Disk>,
@@ -55,6 +77,7 @@ impl StoreParts {
             incarnation,
             segment_size: config.segment_size,
             disk: if frozen { Arc::new(FrozenDisk(disk)) } else { disk },
+            medium: config.medium.clone(),
             frozen,
         };
         let RecoveredSegments { open, generation, next, report } =

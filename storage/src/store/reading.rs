@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use outrider_format::scan::decode_entry;
-use outrider_format::segment;
 use outrider_process::runtime::blocking;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
@@ -24,7 +23,7 @@ use crate::segment::reader::are_close;
 
 impl Store {
     /// Reads a durable chunk; `None` if it is missing or unreadable. Damaged records are counted
-    /// and reported, and their ids are removed from the index before this returns.
+    /// and reported, and the store accepts another copy of them when this returns.
     ///
     /// # Errors
     /// [`StoreError::Tables`].
@@ -34,7 +33,6 @@ impl Store {
             let read = self.read(id, at, FoundBy::Id(id)).await;
             // The record may have been moved to another segment in the meantime.
             if read.is_some() || self.place(&id)?.is_none_or(|now| now == at) {
-                self.note_lost_segment(read.is_none(), at);
                 return Ok(read);
             }
         }
@@ -61,9 +59,10 @@ impl Store {
         let mut found = Vec::with_capacity(ids.len());
         for id in ids {
             found.push(match good.get(id) {
-                Some(record) => Some(record.clone()),
-                // Finds out which record of a failed read is damaged or has moved.
-                None => self.get(*id).await?,
+                Some(record) if self.shared.unreadable.place(id).is_none() => Some(record.clone()),
+                // Finds out which record of a failed read is damaged or has moved, and whether a mark
+                // has to end.
+                _ => self.get(*id).await?,
             });
         }
         Ok(found)
@@ -96,8 +95,8 @@ impl Store {
             .unwrap_or_default()
     }
 
-    /// Reads a named record; `None` if it is unreadable. As with [`Store::get`], damaged records
-    /// are removed from the table.
+    /// Reads a named record; `None` if it is unreadable. As with [`Store::get`], a damaged record
+    /// can then be stored again.
     pub async fn get_named(&self, space: Space, entry: &NamedEntry) -> Option<Record> {
         let mut at = entry.location;
         loop {
@@ -107,10 +106,7 @@ impl Store {
             let now = self.find_named(space, &entry.key).ok().flatten();
             match now.filter(|now| now.id == entry.id && now.location != at) {
                 Some(now) if read.is_none() => at = now.location,
-                _ => {
-                    self.note_lost_segment(read.is_none(), at);
-                    return read;
-                }
+                _ => return read,
             }
         }
     }
@@ -140,40 +136,38 @@ impl Store {
         at: Location,
         found_by: FoundBy,
     ) -> Option<Record> {
-        use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+        use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
         let reader = Arc::clone(&self.reader);
         let read = blocking::spawn(move || reader.read(at)).await;
-        let why = match read {
-            Ok(Ok((_, record))) if record.id() == id => return Some(record),
-            Ok(Ok((_, other))) => format!("record {:?} is in its place", other.id()),
-            Ok(Err(error)) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
+        // A journal only saves work, so nothing is kept for the chance that its error passes.
+        let is_journal =
+            matches!(found_by, FoundBy::Name { space, .. } if space == Space::Journal as u8);
+
+        let why = match read.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+            Ok((_, record)) if record.id() == id => {
+                if self.shared.unreadable.holds(&id, &at) {
+                    self.shared.unreadable.clear(&id);
+                }
+                return Some(record);
+            }
+            Ok((_, other)) => format!("record {:?} is in its place", other.id()),
+            Err(error) if is_journal || matches!(error.kind(), InvalidData | UnexpectedEof) => {
                 error.to_string()
             }
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-                tracing::debug!(segment = %at.segment, "the segment was removed while it was read");
+            Err(error) if error.kind() == NotFound => {
+                self.mark_unreadable(id, found_by, at, "its segment file is missing");
                 return None;
             }
-            // The disk returned no data, so the record may be intact and readable later.
-            Ok(Err(error)) => return self.unreadable(at, &error),
-            Err(error) => return self.unreadable(at, &error),
+            Err(error) => {
+                self.mark_unreadable(id, found_by, at, &error.to_string());
+                return None;
+            }
         };
+
         let forgotten = self.ask(|done| Command::Damaged { found_by, at, why, done }).await;
         if let Err(error) = forgotten {
             tracing::error!(%error, segment = %at.segment, offset = at.offset, "a damaged record could not be taken out of the tables");
         }
-        None
-    }
-
-    /// Reports a segment that the tables refer to but that has no file.
-    fn note_lost_segment(&self, unread: bool, at: Location) {
-        let path = |sealed| segment::path(&self.segments_dir(), at.segment, sealed);
-        if unread && !path(true).exists() && !path(false).exists() {
-            tracing::error!(segment = %at.segment, "a segment file is missing; restart this storage node, which then fetches the records from the other replicas");
-        }
-    }
-
-    fn unreadable(&self, at: Location, error: &dyn std::fmt::Display) -> Option<Record> {
-        tracing::error!(segment = %at.segment, offset = at.offset, %error, "a durable record cannot be read; it has to be repaired from another replica");
         None
     }
 }

@@ -1,16 +1,18 @@
-//! The store's operations for scrubs: verifying records in the tables, and removing those that
-//! cannot be read.
+//! The store's operations for scrubs: verifying records in the tables, and having those
+//! replaced that cannot be read.
 
 use std::ops::Range;
 
-use outrider_format::segment::{self, HEADER_LEN, SegmentNumber};
+use outrider_format::scan::Damage;
+use outrider_format::segment::{self, SegmentNumber};
 use outrider_process::runtime::blocking;
+use outrider_proto::frame::Space;
 use outrider_proto::ids::ChunkId;
 
 use crate::empty_folder::lacks_segments;
 use crate::error::StoreError;
 use crate::index::Location;
-use crate::losses::Losses;
+use crate::losses::{LossState, Losses};
 
 use super::Store;
 use super::committer::{Command, FoundBy};
@@ -51,8 +53,8 @@ impl Store {
         Ok(listed.iter().map(|(_, _, at)| at.offset).min())
     }
 
-    /// Reads every record that the tables have in a part of a segment. Unreadable records are
-    /// removed from the tables, so that good copies can replace them. Returns how many there were.
+    /// Reads every record that the tables have in a part of a segment. Returns how many were
+    /// corrupt or unreadable; good copies can now replace them.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -71,15 +73,36 @@ impl Store {
                 continue;
             }
             bad += 1;
-            // Damaged records have already been removed. If the disk returned an error, reading
-            // another part of the segment shows whether only this record is affected or the whole
-            // disk.
-            if self.gives_others(at) {
-                let why = "it cannot be read".to_owned();
+            // The read has removed or marked the record. Only a deleted file needs more.
+            if self.is_deleted(segment) {
+                let why = "its segment file is missing".to_owned();
                 self.ask(|done| Command::Damaged { found_by, at, why, done }).await?;
             }
         }
         Ok(bad)
+    }
+
+    /// Marks what the recovery could not read, and what was lost when the node stopped. Otherwise a
+    /// backup could rely on these records until something reads them.
+    pub(super) fn mark_known_damage(
+        &self,
+        damage: &[(SegmentNumber, Damage)],
+    ) -> Result<(), StoreError> {
+        for (segment, damage) in damage.iter().filter(|(_, damage)| damage.is_unreadable) {
+            let part = damage.offset..damage.offset + damage.len;
+            for (found_by, id, at) in self.listed(*segment, part)? {
+                if !matches!(found_by, FoundBy::Name { space, .. } if space != Space::Root as u8) {
+                    self.mark_unreadable(id, found_by, at, &damage.why);
+                }
+            }
+        }
+
+        for id in self.losses().of(LossState::Lost) {
+            if let Some(at) = self.place(&id)? {
+                self.mark_unreadable(id, FoundBy::Id(id), at, "it was lost before this start");
+            }
+        }
+        Ok(())
     }
 
     fn listed(
@@ -100,15 +123,12 @@ impl Store {
         Ok(listed)
     }
 
-    /// Whether the disk can read other parts of the segment's file, or reports that the file does
-    /// not exist.
-    fn gives_others(&self, at: Location) -> bool {
-        use outrider_format::ReadAt;
+    /// Whether the disk reports that a segment has no file.
+    fn is_deleted(&self, number: SegmentNumber) -> bool {
         let dir = self.segments_dir();
-        let open = |sealed| std::fs::File::open(segment::path(&dir, at.segment, sealed));
-        match open(true).or_else(|_| open(false)) {
-            Ok(file) => file.read_exact_at(&mut [0; HEADER_LEN as usize], 0).is_ok(),
-            Err(error) => error.kind() == std::io::ErrorKind::NotFound && dir.is_dir(),
-        }
+        let is_absent =
+            |sealed| matches!(segment::path(&dir, number, sealed).try_exists(), Ok(false));
+        // The file may get its sealed name between two lookups.
+        [true, false, true].into_iter().all(is_absent) && dir.is_dir()
     }
 }

@@ -10,6 +10,9 @@ use crate::error::OpenError;
 use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable, OverlayTable};
 use crate::named::NamedTable;
 
+/// The database of the names, in the data folder.
+const FOLDER: &str = "tables";
+
 pub(super) fn open(
     dir: &Path,
     index: &Path,
@@ -17,7 +20,7 @@ pub(super) fn open(
 ) -> Result<(ChunkIndex, NamedTable, sled::Db), OpenError> {
     let cache = config.table_cache / 2;
     let mut is_stale = false;
-    let (named, db) = open_or_replace(&dir.join("tables"), |dir| {
+    let (named, db) = open_or_replace(&dir.join(FOLDER), |dir| {
         let db = sled::Config::new().path(dir).cache_capacity(cache).open()?;
         // Release 0.1 keeps its chunk index here, and changes segments without updating any other.
         is_stale = db.drop_tree("chunks")?;
@@ -55,6 +58,11 @@ pub(super) fn open_frozen(
         index.with_memory(config.index_memory),
         NamedTable::in_tables(&|_| Box::<MemoryTable>::default()),
     ))
+}
+
+/// Removes the table of names.
+pub(super) fn discard(dir: &Path) -> Result<(), FsError> {
+    remove(&dir.join(FOLDER))
 }
 
 fn open_or_replace<T>(

@@ -138,6 +138,9 @@ pub fn generate(seed: u64) -> Story {
     if shape.disk_kib > 0 {
         families.push((Generator::make_room, 2));
     }
+    if has_bad_sectors(seed) {
+        families.push((Generator::bad_sectors, 6));
+    }
     let (mut count, mut length) = (rng.random_range(2..=7), 15..40);
     // A third of the stories are short, and consist mostly of incidents.
     if seed % 3 == 2 {
@@ -168,6 +171,11 @@ pub fn generate(seed: u64) -> Story {
         generator.add_imports();
     }
     Story { shape: generator.shape, steps: generator.steps }
+}
+
+/// Whether disks return read errors in the story of a seed.
+pub(crate) fn has_bad_sectors(seed: u64) -> bool {
+    seed >= 5000 && seed % 10 == 3
 }
 
 /// Whether the story of a seed imports the history of another fabric.
@@ -310,6 +318,22 @@ impl Generator {
         }
         if self.rng.random() {
             self.command(Command::VerifyStorage);
+        }
+    }
+
+    /// A read, a backup or a start is the first to meet them.
+    fn bad_sectors(&mut self) {
+        let node = self.any_node();
+        for _ in 0..self.rng.random_range(1..=3) {
+            let record = self.rng.random_range(0..1000);
+            self.fault(Fault::BadSector(node.clone(), record));
+        }
+
+        match self.rng.random_range(0..4) {
+            0 => self.command(Command::VerifyStorage),
+            1 => self.command(Command::CollectGarbage),
+            2 => self.backup(),
+            _ => self.crash(node),
         }
     }
 

@@ -3,6 +3,7 @@
 //! | module | replaces |
 //! | --- | --- |
 //! | `disk` | the disk: files in memory, of which a power cut loses what was not synced |
+//! | `bad_sectors` | its read errors |
 //! | `mounts` | parts of it that are absent for a while |
 //! | `tables` | the databases of the index and the names |
 //! | `transport` | QUIC and TLS |
@@ -10,6 +11,7 @@
 //! | [`backup`] | `outrider export` |
 
 pub mod backup;
+mod bad_sectors;
 mod compaction;
 mod disk;
 mod mounts;
@@ -37,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
+use self::bad_sectors::BadSectors;
 use self::disk::{DiskImage, DiskSpace};
 use self::mounts::UnmountedDisk;
 use self::process::Process;
@@ -92,6 +95,8 @@ pub enum DiskFault {
     Free,
     /// A byte changes in the record that this number selects.
     Corrupt(u64),
+    /// Each read of that record fails.
+    BadSector(u64),
 }
 
 /// A node's call of `StorageRegistry.Attach`. Dropping it means that no leader was reached.
@@ -119,6 +124,7 @@ pub struct StorageTier {
     attachments: mpsc::UnboundedSender<Attachment>,
     machines: Arc<Mutex<BTreeMap<String, Machine>>>,
     targets: Arc<OnceLock<TargetConnector>>,
+    bad_sectors: Arc<BadSectors>,
 }
 
 struct Machine {
@@ -160,8 +166,8 @@ impl StorageTier {
         oracle: Oracle,
     ) -> (Self, mpsc::UnboundedReceiver<Attachment>) {
         let (attachments, calls) = mpsc::unbounded_channel();
-        let (machines, targets) = Default::default();
-        (Self { fabric, links, oracle, attachments, machines, targets }, calls)
+        let (machines, targets, bad_sectors) = Default::default();
+        (Self { fabric, links, oracle, attachments, machines, targets, bad_sectors }, calls)
     }
 
     /// Without this, nodes take no jobs on targets.
@@ -272,6 +278,11 @@ impl StorageTier {
                     self.corrupt(name, item);
                 }
             }
+            DiskFault::BadSector(selector) => {
+                if let Some(item) = select(&self.oracle.ledger(name).records(), selector) {
+                    self.make_unreadable(name, item);
+                }
+            }
         }
     }
 
@@ -317,6 +328,16 @@ impl StorageTier {
         match &machine.process {
             Some(process) => disk::corrupt(process.folder(), place),
             None => machine.image.corrupt(place),
+        }
+    }
+
+    fn make_unreadable(&self, name: &str, item: Item) {
+        let Some(place) = self.oracle.corrupted(name, item) else { return };
+        let offset = self.bad_sectors.choose(place);
+        let machine = &mut *self.machine(name);
+        match &machine.process {
+            Some(process) => disk::add_bad_sector(process.folder(), place, offset),
+            None => machine.image.add_bad_sector(place, offset),
         }
     }
 

@@ -216,6 +216,8 @@ pub enum Fault {
     Unmount(String, MountPoint),
     /// One record on a storage node is corrupt.
     Corrupt(String, u32),
+    /// Each read of one record on a storage node fails.
+    BadSector(String, u32),
     /// All copies of one page are corrupt.
     LosePage(u32),
     /// Something happens to the objects of the off-site target.
@@ -493,6 +495,7 @@ impl fmt::Display for Fault {
             Self::Cache(fault) => write!(f, "the caches of the bucket: {fault:?}"),
             Self::LosePage(_) => write!(f, "all copies of a page are corrupt"),
             Self::Corrupt(node, _) => write!(f, "a record on {node} is corrupt"),
+            Self::BadSector(node, _) => write!(f, "a record on {node} is on a bad sector"),
         }
     }
 }

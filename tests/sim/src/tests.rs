@@ -3,6 +3,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::generator::bucket::has_short_listings;
+use crate::generator::has_bad_sectors;
 use crate::generator::latency::has_long_tails;
 use crate::generator::sickness::{CASES, has_sickness};
 use crate::generator::sites::has_sites;
@@ -38,6 +39,15 @@ fn a_backup_keeps_its_checkpoint_until_a_restarted_node_has_reached_the_leader()
     let run = StoryRun::of(story.parse().unwrap());
     assert!(run.report.reached.contains("a commit lacked receipts"), "{run}");
     assert!(!run.report.reached.contains("an orphaned checkpoint was removed"), "{run}");
+}
+
+#[test]
+fn stories_with_bad_sectors_keep_all_invariants() {
+    let stored = include_str!("../stories/bad-sectors-on-the-only-node.jsonl").parse().unwrap();
+    let generated = (0..).filter(|seed| has_bad_sectors(*seed)).take(6).map(generate);
+    for run in std::iter::once(stored).chain(generated).map(StoryRun::of) {
+        assert!(run.report.failure.is_none(), "{run}");
+    }
 }
 
 #[test]

@@ -275,6 +275,10 @@ impl World {
             Fault::Corrupt(node, record) => {
                 self.disk_fault(&node, DiskFault::Corrupt(record.into())).await;
             }
+            Fault::BadSector(node, record) => {
+                self.claims.storage_lost();
+                self.disk_fault(&node, DiskFault::BadSector(record.into())).await;
+            }
             Fault::Bucket(fault) => self.bucket_fault(fault),
             Fault::Cache(fault) => self.cache_fault(fault).await,
             Fault::LosePage(page) => {

@@ -93,7 +93,7 @@ pub(crate) fn run(args: &Fsck, json: bool) -> CommandResult {
         if damaged > 0 {
             println!(
                 "{damaged} of them are damaged: start the storage node, and `outrider storage verify` repairs them from the replicas on \
-                 other nodes"
+                 other nodes. What no replica has, it reports, and the next backup stores again"
             );
         }
     }

@@ -67,7 +67,9 @@ impl AuditWalk<'_> {
             for record in &pages {
                 let Ok(chunks) = walk.visit(record) else { continue };
                 for id in chunks {
-                    if self.pg_here(&id).is_some() && !store.is_indexed(&id)? {
+                    if self.pg_here(&id).is_some()
+                        && (!store.is_indexed(&id)? || store.is_unreadable(&id)?)
+                    {
                         absent.insert(id);
                     }
                 }

@@ -9,7 +9,7 @@ use super::*;
 
 impl World {
     /// Backs up a VM whose disk has these chunks.
-    async fn point_of(&mut self, vm: u8, chunks: Range<u32>) -> Point {
+    pub(super) async fn point_of(&mut self, vm: u8, chunks: Range<u32>) -> Point {
         (self.vm, self.now) = (vm, self.now + 1);
         self.begin(None);
         for number in chunks {
@@ -19,7 +19,7 @@ impl World {
         self.points.last().expect("committed").clone()
     }
 
-    async fn remove_point(&mut self, point: &Point) {
+    pub(super) async fn remove_point(&mut self, point: &Point) {
         let place = self.points.iter().position(|other| other.id == point.id).expect("listed");
         self.remove(place).await.expect("removed");
     }
@@ -39,13 +39,13 @@ impl World {
         record
     }
 
-    async fn bring_back(&self, record: Record) {
+    pub(super) async fn bring_back(&self, record: Record) {
         self.send(record).await.expect("room");
         self.store().sync().await.expect("synced");
     }
 
     /// Runs a GC run to its end.
-    async fn collect_all(&mut self) {
+    pub(super) async fn collect_all(&mut self) {
         self.collect().await;
         while self.stage != GcStep::None {
             self.collect().await;

@@ -11,6 +11,7 @@ use outrider_format::segment::{self, SegmentNumber};
 use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
 use parking_lot::Mutex;
 
+use super::bad_sectors::{self, PATTERN};
 use super::tables::TableRows;
 use crate::oracle::Place;
 use crate::story::MountPoint;
@@ -108,11 +109,12 @@ impl DiskImage {
         }
     }
 
-    /// The numbers and lengths of the sealed segments of chunks and pages.
+    /// The numbers and lengths of the sealed segments of chunks and pages. It leaves out those
+    /// with bad sectors, which a node may have to keep.
     pub(super) fn sealed_segments(&self) -> BTreeMap<u64, u64> {
         let sealed = self.files.iter().filter_map(|(name, bytes)| {
             let (number, is_sealed) = segment::parse_name(name)?;
-            (is_sealed && matches!(bytes[KIND_OFFSET], 1 | 2))
+            (is_sealed && matches!(bytes[KIND_OFFSET], 1 | 2) && !bad_sectors::are_in(bytes))
                 .then_some((number.0, bytes.len() as u64))
         });
         sealed.collect()
@@ -134,15 +136,32 @@ impl DiskImage {
             }
         }
     }
+
+    pub(super) fn add_bad_sector(&mut self, place: Place, offset: u64) {
+        for name in segment_paths(Path::new(""), place) {
+            if let Some(bytes) = self.files.get_mut(&name) {
+                bytes[offset as usize..][..PATTERN.len()].copy_from_slice(&PATTERN);
+            }
+        }
+    }
 }
 
 /// Changes the last byte of a record in the folder of a running node.
 pub(super) fn corrupt(folder: &Path, place: Place) {
-    let open = |path| std::fs::File::options().read(true).write(true).open(path).ok();
-    let file = segment_paths(folder, place).into_iter().find_map(open).expect("its segment");
+    let file = open_segment(folder, place);
     let mut byte = [0];
     file.read_exact_at(&mut byte, place.last_byte()).expect("within the segment");
     file.write_all_at(&[!byte[0]], place.last_byte()).expect("written");
+}
+
+/// Makes a sector of a record unreadable in the folder of a running node.
+pub(super) fn add_bad_sector(folder: &Path, place: Place, offset: u64) {
+    open_segment(folder, place).write_all_at(&PATTERN, offset).expect("written");
+}
+
+fn open_segment(folder: &Path, place: Place) -> std::fs::File {
+    let open = |path| std::fs::File::options().read(true).write(true).open(path).ok();
+    segment_paths(folder, place).into_iter().find_map(open).expect("its segment")
 }
 
 fn segment_paths(folder: &Path, place: Place) -> [PathBuf; 2] {

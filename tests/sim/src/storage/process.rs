@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use outrider_format::Medium;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::metrics::Metrics;
 use outrider_proto::ids::{NodeIncarnation, PointId};
@@ -152,6 +153,7 @@ impl ProcessParts {
         Environment {
             probe: Arc::new(probe),
             disk: Arc::new(self.disk.clone()),
+            medium: Medium::with_faults(Arc::clone(&self.tier.bad_sectors) as _),
             tables: Some(self.tables.source()),
             clock: Arc::clone(&self.hardware.clock),
             transport: self.tier.transport(&self.hardware.name, Role::Storage),

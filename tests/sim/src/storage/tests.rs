@@ -132,7 +132,7 @@ fn each_disk_fault_is_seen_and_repaired_and_a_seed_replays_exactly() {
     let story = || async {
         let fabric = Fixture::start().await;
         let Fixture { tier, store, input, .. } = &fabric;
-        for fault in [DiskFault::Empty, DiskFault::Corrupt(3)] {
+        for fault in [DiskFault::Empty, DiskFault::Corrupt(3), DiskFault::BadSector(5)] {
             assert_eq!(fabric.unsettled(), None);
             tier.crash("s1").await;
             tier.disk_fault("s1", fault).await;

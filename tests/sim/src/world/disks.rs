@@ -52,7 +52,7 @@ impl World {
             Step::Operator(Command::ApplyLayout { .. }) => {
                 self.disks.has_changed_replicas.set(true);
             }
-            Step::Fault(Fault::Corrupt(..) | Fault::LosePage(_)) => {
+            Step::Fault(Fault::Corrupt(..) | Fault::BadSector(..) | Fault::LosePage(_)) => {
                 self.disks.has_corruption.set(true);
             }
             _ => {}
