@@ -5,6 +5,8 @@
 mod generator;
 pub(crate) mod oracle;
 pub mod story;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::generator::generate;
 
