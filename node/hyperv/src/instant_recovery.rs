@@ -94,12 +94,13 @@ impl ActiveExport {
 #[derive(Default)]
 pub(crate) struct Exports(Mutex<HashMap<JobId, ActiveExport>>);
 
-/// Whether a VM has exported disks, or is in the middle of their exchange. A backup would lack them.
+/// Whether a VM has exported disks, or is in the middle of their exchange. A backup would lack them,
+/// so a volume that does not answer counts as a yes.
 pub(crate) async fn is_exported(settings: &Object, disks: &[VmDisk]) -> bool {
     let Some(folder) = settings.str("ConfigurationDataRoot") else { return false };
     // The VM's volume is asked only in these rare cases: it may be paused.
     (disks.is_empty() || disks.iter().any(|disk| disk.format == DiskFileFormat::Device))
-        && tokio::fs::try_exists(Path::new(folder).join(RECORD_FILE)).await.unwrap_or(false)
+        && tokio::fs::try_exists(Path::new(folder).join(RECORD_FILE)).await.unwrap_or(true)
 }
 
 /// Each job has an address of its own, which is the same after a restart of the agent.

@@ -79,7 +79,7 @@ impl HyperV {
         let Some(exports) = self.active_settings(vm).await?.as_ref().map(exports_of) else {
             return Ok(());
         };
-        if !matches!(tokio::fs::try_exists(&exports).await, Ok(true)) {
+        if matches!(tokio::fs::try_exists(&exports).await, Ok(false)) {
             return Ok(());
         }
         if let Err(error) = unless_lease_lost(self.resume_merges(lease, vm).await)? {
