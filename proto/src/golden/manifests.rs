@@ -122,3 +122,24 @@ fn the_tree_and_the_manifest_of_a_stream_stay_the_same() {
         ],
     );
 }
+
+#[test]
+fn a_configuration_file_that_is_a_tree_stays_the_same() {
+    let sealer = sealer();
+    let root = ChunkId([21; 32]);
+    let mut manifest = manifest_with_tree();
+    manifest.config[0].size = 64 << 30;
+    manifest.config[0].chunks = vec![root];
+
+    let sealed = manifest.seal(&sealer).expect("seals");
+    let body = sealer.open(&sealed).expect("opens");
+    assert_eq!(body[..2], 6_u16.to_le_bytes(), "earlier releases would take the root for data");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+
+    let tree = manifest.config[0].tree(manifest.chunk_size).expect("it has many chunks");
+    assert_eq!((tree.root, tree.root_level), (root, 3));
+    compare(
+        "config-trees-v6.txt",
+        &[("links".into(), sealed.clear().to_vec()), ("manifest".into(), body)],
+    );
+}
