@@ -161,15 +161,21 @@ impl StateBackups {
         Ok(())
     }
 
-    /// Stores a key record. An existing file is replaced only if it fails its checksums.
+    /// Stores a key record. An existing file is replaced only if it fails its checksums, and set
+    /// aside if it cannot be read.
     fn write_key_record(&self, key: Vec<u8>, record: &[u8]) -> Result<(), StateBackupError> {
         let path = self.path(&key);
         let id_of = |bytes: Vec<u8>| Record::decode(bytes.into()).ok().map(|record| record.id());
         let existing = match std::fs::read(&path) {
             Ok(bytes) => id_of(bytes),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(FsError::io("read", &path)(error).into()),
+            Err(error) => {
+                tracing::warn!(%error, path = %path.display(), "replacing an unreadable key file");
+                set_aside(&path)?;
+                None
+            }
         };
+
         if existing.is_none() {
             fs::create_dir_durable(&self.key_dir)?;
             fs::write_atomic(&path, record)?;
@@ -216,6 +222,18 @@ impl StateBackups {
 
     fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeSet<Vec<u8>>> {
         self.keys.lock()
+    }
+}
+
+/// Renames an unreadable file. It is kept, because the error may pass and its content is unknown.
+fn set_aside(path: &Path) -> Result<(), FsError> {
+    let mut number = 1;
+    loop {
+        let aside = path.with_extension(format!("unreadable-{number}"));
+        if !aside.try_exists().map_err(FsError::io("look for", &aside))? {
+            return fs::rename(path, &aside);
+        }
+        number += 1;
     }
 }
 
@@ -336,5 +354,28 @@ mod tests {
         assert_eq!(copies.get(key.clone()).await, None);
         copies.put(key.clone(), record.clone()).await.expect("repaired");
         assert_eq!(copies.get(key).await, Some(record));
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_key_record_is_set_aside_and_stored_again() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let copies = open(dir.path());
+        let key = key_record_name(DomainId::random(), b"wrapped");
+        let record = sealed(&key, b"wrapped");
+        let path = copies.path(&key);
+        copies.put(key.clone(), record.clone()).await.expect("stored");
+
+        for number in 1..=2 {
+            // Reading a folder fails, also for root.
+            std::fs::remove_file(&path).expect("removed");
+            std::fs::create_dir(&path).expect("created");
+
+            copies.put(key.clone(), record.clone()).await.expect("stored again");
+            assert_eq!(copies.get(key.clone()).await, Some(record.clone()));
+            assert!(path.with_extension(format!("unreadable-{number}")).is_dir());
+        }
+
+        drop(copies);
+        assert_eq!(open(dir.path()).keys(KEY_RECORDS), [key]);
     }
 }
