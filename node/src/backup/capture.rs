@@ -20,6 +20,7 @@ use machine::machine;
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::layout::LAYOUT_FILE;
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{ConfigFile, ExcludedDisk, GuardianKeys, Machine, Manifest};
@@ -32,12 +33,12 @@ use read_plan::{parent_root, plan_reads, reuse};
 use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
 
 use super::config::ConfigSets;
-use super::confirm::{ReadChain, ReadCheckpoint};
+use super::confirm::{self, ReadChain, ReadCheckpoint};
 use super::layers::{self, StoredLayers};
 use super::{BackupAttempt, CheckpointOrigin, DiskFacts, OpenCheckpoint, exclude};
-use crate::job::{JobContext, JobError};
+use crate::job::{JobContext, JobError, is_missing};
 use crate::pipeline::journal::{Journal, JournalWriter};
-use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, SharedJournal, TreeRoot};
+use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, PipelineError, SharedJournal, TreeRoot};
 
 /// The result after everything was read and sent: the input of the manifest.
 pub(super) struct CaptureResult {
@@ -64,15 +65,17 @@ pub(super) struct CaptureResult {
 impl CaptureResult {
     /// The backup's checkpoint and the user checkpoints, as they were read.
     pub(super) fn read_checkpoints(&self, open: &OpenCheckpoint) -> Vec<ReadCheckpoint> {
-        let chain =
-            |disk: &SourceFacts| ReadChain { leaf: disk.path.clone(), stamps: disk.stamps.clone() };
-        let own = ReadCheckpoint {
-            checkpoint: open.checkpoint.clone(),
-            disks: self.disks.iter().map(chain).collect(),
-        };
+        let own =
+            ReadCheckpoint { checkpoint: open.checkpoint.clone(), disks: chains_of(&self.disks) };
         let of_users = self.layers.iter().flat_map(|layers| layers.read_checkpoints());
         std::iter::once(own).chain(of_users).collect()
     }
+}
+
+fn chains_of(disks: &[SourceFacts]) -> Vec<ReadChain> {
+    let chain =
+        |disk: &SourceFacts| ReadChain { leaf: disk.path.clone(), stamps: disk.stamps.clone() };
+    disks.iter().map(chain).collect()
 }
 
 /// Reads the missing parts of the checkpoint into storage.
@@ -83,10 +86,33 @@ pub(super) async fn run(
     journal: &Journal,
     warnings: &mut Vec<String>,
 ) -> Result<CaptureResult, JobError> {
-    let BackupAttempt { context, vm, work, stats, .. } = attempt;
+    let context = attempt.context;
     context.phase("opening the disks");
     let frozen = context.source.checkpoint_disks(&open.checkpoint).await?;
-    let mut disks = open_disks(context, frozen).await?;
+    let disks = open_disks(context, frozen).await?;
+    let chains = chains_of(&disks);
+
+    let read = read_disks(attempt, open, binding, journal, disks, warnings).boxed().await;
+
+    // A file that a merge writes to can look corrupt, although the VM's disk is healthy.
+    if let Err(JobError::Disk(error) | JobError::Pipeline(PipelineError::Source(error))) = &read
+        && !is_missing(error)
+        && confirm::are_files_unchanged(context, &chains).await? == Answer::No
+    {
+        return Err(JobError::CheckpointChanged { name: open.checkpoint.name.clone() });
+    }
+    read
+}
+
+async fn read_disks(
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
+    binding: Option<&Binding>,
+    journal: &Journal,
+    mut disks: Vec<SourceFacts>,
+    warnings: &mut Vec<String>,
+) -> Result<CaptureResult, JobError> {
+    let BackupAttempt { context, vm, work, stats, .. } = attempt;
     let excluded_disks = exclusions::take(&mut disks, &work.excluded_disks, &open.origin, warnings);
     let mut tracking = TrackingCheck::begin(attempt, open, binding, &disks).await?;
     let mut appender = JournalWriter::after(

@@ -76,8 +76,15 @@ pub(super) async fn is_unchanged(
     if answer != Answer::Yes(()) {
         return Ok(answer);
     }
+    are_files_unchanged(context, &read.disks).await
+}
 
-    for disk in read.disks.iter().filter(|disk| shows_writes(&disk.stamps)) {
+/// Whether the files show no write since their stamps were taken.
+pub(super) async fn are_files_unchanged(
+    context: &JobContext,
+    disks: &[ReadChain],
+) -> Result<Answer, JobError> {
+    for disk in disks.iter().filter(|disk| shows_writes(&disk.stamps)) {
         let sources = context.sources.clone();
         let leaf = disk.leaf.clone();
         let reopen = move || sources.open(&leaf).map(|opened| opened.stamps());

@@ -43,7 +43,7 @@ async fn overwrite(world: &World, seed: u64) {
     world.lab.guest_write(write).await.expect("the guest writes");
 }
 
-/// A full backup whose reads are blocked.
+/// A backup whose reads are blocked.
 struct HeldBackup {
     job: Job,
     attempt: Attempt,
@@ -53,9 +53,13 @@ struct HeldBackup {
 
 impl HeldBackup {
     async fn after(world: &World, budget: u64, times: JobTimes) -> Self {
+        Self::of_kind(BackupKind::Full, world, budget, times).await
+    }
+
+    async fn of_kind(kind: BackupKind, world: &World, budget: u64, times: JobTimes) -> Self {
         let spec = GateSpec { vm: world.name(), host: None, budget };
         let gate = world.lab.set_gate(spec).await.expect("a gate");
-        let job = Job::new(BackupKind::Full);
+        let job = Job::new(kind);
         let attempt = world.attempt_with(job, "alpha", 1, work(), times).await;
         world.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("it reads that far");
 
@@ -157,6 +161,27 @@ async fn a_merge_below_the_checkpoint_makes_the_backup_start_over() {
 
     backup.assert_starts_over(&world).await;
     world.assert_clean().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_a_merge_has_extended_is_not_reported_as_corrupt() {
+    let empty = || DiskSource::Empty { size: DISK_BYTES, block_size: 0 };
+    let world = World::new(CheckpointOnMigration::Travels, vec![empty(), empty()]).await;
+    let older = world.lab.user_checkpoint(&world.name(), "older").await.expect("made");
+    world.back_up("alpha", BackupKind::Full).await;
+
+    // The second disk's allocation table is read late, and then names blocks beyond its old end.
+    overwrite(&world, 2).await;
+    let write = GuestWrite::at(&world.name(), 1, 0, 3 * MIB, 3);
+    world.lab.guest_write(write).await.expect("the guest writes");
+    let backup = HeldBackup::of_kind(BackupKind::Incremental, &world, 3 * MIB, times()).await;
+    remove_and_merge(&world, older).await;
+
+    let job = backup.job;
+    let report = backup.finish(&world).await;
+    assert!(report.data_safe && report.host_clean, "{report:?}");
+    assert!(report.warnings.join("; ").contains("started over"), "{report:?}");
+    world.judge(job).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
