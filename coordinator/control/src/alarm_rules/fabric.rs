@@ -104,10 +104,11 @@ pub fn alarms(
         }
     }
     for (vm, tries) in state.failed_cleanups.iter().filter(|(_, tries)| tries.failed > 0) {
+        let name = state.vms.get(vm).map_or_else(|| vm.to_string(), |vm| format!("{:?}", vm.name));
         alarms.push(Alarm::new(
             AlarmCode::HostNotClean,
             format!("vm/{vm}"),
-            format!("the host of VM {vm} is not clean after {} tries", tries.failed),
+            format!("the host of VM {name} is not clean after {} tries", tries.failed),
             "look for a stuck or failed merge there; `outrider job list` shows what to do",
         ));
     }

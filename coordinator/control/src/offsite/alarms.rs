@@ -99,9 +99,11 @@ fn integrity(
             ),
             format!(
                 "those whose data the fabric or a target of the same storage node still has are \
-                 repaired; `outrider target points {quoted}` lists the others: bring each back \
-                 from another target with `outrider target retrieve` and run `outrider target \
-                 maintain {quoted}`, or give it up with `outrider target delete-points`{place}"
+                 repaired. If the target had a fault that has passed, run `outrider target \
+                 verify {quoted} --percent 100` first. `outrider target points {quoted}` lists \
+                 the others: bring each back from another target with `outrider target \
+                 retrieve` and run `outrider target maintain {quoted}`, or give it up with \
+                 `outrider target delete-points`{place}"
             ),
         ));
     }
