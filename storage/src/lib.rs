@@ -41,6 +41,7 @@ pub mod revoked;
 pub mod scrub;
 pub mod segment;
 pub mod server;
+mod set_aside;
 pub mod state_backups;
 pub mod store;
 pub mod targets;

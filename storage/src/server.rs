@@ -141,7 +141,7 @@ impl From<StateBackupError> for RequestError {
             StateBackupError::Generation(_)
             | StateBackupError::Outdated
             | StateBackupError::KeyExists => Refusal::Denied,
-            StateBackupError::Fs(_) => Refusal::Io,
+            StateBackupError::Fs(_) | StateBackupError::Unlistable { .. } => Refusal::Io,
             StateBackupError::Closed => Refusal::Unavailable,
         };
         Self::Refused(refusal, with_causes(&error))

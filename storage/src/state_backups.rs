@@ -20,6 +20,8 @@ use outrider_proto::state_backup::{
 };
 use parking_lot::Mutex;
 
+use crate::set_aside::set_aside;
+
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
 /// Subfolder for key records. Older releases remove every file in [`FOLDER`] that they do not know.
@@ -43,6 +45,19 @@ pub enum StateBackupError {
     /// The node has another key record under this name.
     #[error("this node holds another key record of that name, and never replaces one")]
     KeyExists,
+    /// A folder has a read error. The node does not start without it, because its content is what
+    /// keeps out a coordinator with an old or empty state.
+    #[error(
+        "cannot list {}. Check its disk. If the coordinators still have their state, rename that \
+         folder and start this node: they store its content again",
+        path.display()
+    )]
+    Unlistable {
+        /// The folder.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
     /// A file operation failed.
     #[error("the backup of the coordinators' state was not stored")]
     Fs(#[from] FsError),
@@ -67,13 +82,12 @@ impl StateBackups {
     /// Opens the state backups in a data folder.
     ///
     /// # Errors
-    /// [`StateBackupError::Fs`].
+    /// [`StateBackupError::Fs`], [`StateBackupError::Unlistable`].
     pub fn open(data_dir: &Path, generation: Arc<Generation>) -> Result<Self, StateBackupError> {
         let dir = data_dir.join(FOLDER);
         fs::create_dir_durable(&dir)?;
         let mut keys = BTreeSet::new();
-        for entry in std::fs::read_dir(&dir).map_err(FsError::io("list", &dir))? {
-            let path = entry.map_err(FsError::io("list", &dir))?.path();
+        for path in list(&dir)? {
             match key_of(&path).filter(|key| StateBackupName::parse(key).is_some()) {
                 Some(key) => {
                     keys.insert(key);
@@ -85,8 +99,7 @@ impl StateBackups {
         // The folder is created with its first record, so that a node starts on a full disk.
         let key_dir = data_dir.join(KEY_FOLDER);
         if key_dir.try_exists().map_err(FsError::io("look for", &key_dir))? {
-            for entry in std::fs::read_dir(&key_dir).map_err(FsError::io("list", &key_dir))? {
-                let path = entry.map_err(FsError::io("list", &key_dir))?.path();
+            for path in list(&key_dir)? {
                 keys.extend(key_of(&path).filter(|key| is_key_record(key)));
             }
         }
@@ -225,16 +238,10 @@ impl StateBackups {
     }
 }
 
-/// Renames an unreadable file. It is kept, because the error may pass and its content is unknown.
-fn set_aside(path: &Path) -> Result<(), FsError> {
-    let mut number = 1;
-    loop {
-        let aside = path.with_extension(format!("unreadable-{number}"));
-        if !aside.try_exists().map_err(FsError::io("look for", &aside))? {
-            return fs::rename(path, &aside);
-        }
-        number += 1;
-    }
+fn list(dir: &Path) -> Result<Vec<PathBuf>, StateBackupError> {
+    let unlistable = |source| StateBackupError::Unlistable { path: dir.to_owned(), source };
+    let entries = std::fs::read_dir(dir).map_err(unlistable)?;
+    entries.map(|entry| Ok(entry.map_err(unlistable)?.path())).collect()
 }
 
 fn heads(keys: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = StateBackupName> {
@@ -377,5 +384,15 @@ mod tests {
 
         drop(copies);
         assert_eq!(open(dir.path()).keys(KEY_RECORDS), [key]);
+    }
+
+    #[test]
+    fn a_folder_that_cannot_be_listed_is_not_taken_for_an_empty_one() {
+        let dir = tempfile::tempdir().expect("a folder");
+        std::fs::write(dir.path().join(KEY_FOLDER), b"not a folder").expect("written");
+
+        let generation = Arc::new(Generation::open(dir.path()).expect("a generation"));
+        let error = StateBackups::open(dir.path(), generation).expect_err("its keys are unknown");
+        assert!(error.to_string().contains("rename that folder"), "{error}");
     }
 }

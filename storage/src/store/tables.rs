@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use outrider_process::io::fs::FsError;
 
 use super::{IndexKind, StoreConfig};
+use crate::set_aside::set_aside;
 use crate::error::OpenError;
 use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable, OverlayTable};
 use crate::named::NamedTable;
@@ -76,9 +77,16 @@ fn open_or_replace<T>(
     })
 }
 
+/// Removes a folder whose content can be rebuilt. One with a bad sector can only be renamed.
 pub(super) fn remove(dir: &Path) -> Result<(), FsError> {
     match std::fs::remove_dir_all(dir) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(FsError::io("remove", dir)(e)),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(FsError::io("remove", dir)(error))
+        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            tracing::warn!(%error, path = %dir.display(), "setting aside what cannot be removed");
+            set_aside(dir)
+        }
         _ => Ok(()),
     }
 }
