@@ -38,7 +38,9 @@ use super::layers::{self, StoredLayers};
 use super::{BackupAttempt, CheckpointOrigin, DiskFacts, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError, is_missing};
 use crate::pipeline::journal::{Journal, JournalWriter};
-use crate::pipeline::{DiskJob, DiskPlan, JobCounters, Pipeline, PipelineError, SharedJournal, TreeRoot};
+use crate::pipeline::{
+    DiskJob, DiskPlan, JobCounters, Pipeline, PipelineError, SharedJournal, TreeRoot,
+};
 
 /// The result after everything was read and sent: the input of the manifest.
 pub(super) struct CaptureResult {

@@ -119,6 +119,10 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
         reply.nodes.iter().filter_map(|n| n.progress.as_ref()).map(|p| p.damaged).sum();
     let end = match (all_read, reply.damaged.is_empty()) {
         (false, _) => "not all storage nodes took part: start them, and verify again",
+        (true, true) if reply.nodes.iter().any(|node| node.lost > 0) => {
+            "the listed recovery points are intact, but other records are lost; `outrider storage \
+             gc run` names any unlisted point that needs them"
+        }
         (true, true) if healed > 0 => {
             "all data is intact again: damaged replicas were repaired from good ones"
         }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use outrider_process::io::fs::FsError;
 
 use super::{IndexKind, StoreConfig};
-use crate::set_aside::set_aside;
 use crate::error::OpenError;
 use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable, OverlayTable};
 use crate::named::NamedTable;
+use crate::set_aside::set_aside;
 
 /// The database of the names, in the data folder.
 const FOLDER: &str = "tables";

@@ -193,6 +193,13 @@ async fn a_comparison_that_cannot_read_is_shown_and_keeps_all_points_until_it_is
     assert!(cli(&fabric, &["vm", "list"]).stdout.contains("check for unusual change failed"));
     assert!(cli(&fabric, &["point", "list"]).stdout.contains("not yet checked"));
 
+    // Neither an operator nor the advice about its damage may remove the last clean point.
+    let deletion = cli(&fabric, &["point", "delete", &points[0]]);
+    assert!(deletion.stderr.contains("may be the last clean one"), "{}", deletion.stderr);
+    assert_eq!(fabric.operator.points("erp").await.len(), points.len());
+    let alarms = cli(&fabric, &["alarm", "list"]).stdout;
+    assert!(!alarms.contains("point delete"), "{alarms}");
+
     assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 2);
     assert!(cli(&fabric, &["vm", "clear-change", "erp"]).stdout.starts_with("accepted"));
     wait_for_points(&fabric, &Vec::from_iter(&points[2..])).await;

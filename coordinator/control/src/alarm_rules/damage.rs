@@ -12,7 +12,8 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
     if damaged.len() > MAX_SEPARATE_ALARMS {
         let points: usize = damaged.values().sum();
         let what = format!(
-            "{points} recovery points of {} VMs cannot be restored completely: a part of their data is lost on all storage nodes",
+            "{points} recovery points of {} VMs cannot be restored completely: a part of their \
+             data is lost on all storage nodes that answer",
             damaged.len()
         );
         let next = "back the VMs up: their next backups store again what is lost and still on their disks; `outrider point list` shows \
@@ -23,7 +24,8 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         let all: Vec<_> = state.points.of(vm).collect();
         let name = all.first().map_or("", |point| point.vm_name.as_str());
         let what = format!(
-            "{points} of {} recovery points of VM {name:?} cannot be restored completely: a part of their data is lost on all storage nodes",
+            "{points} of {} recovery points of VM {name:?} cannot be restored completely: a part \
+             of their data is lost on all storage nodes that answer",
             all.len()
         );
         Alarm::new(AlarmCode::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))

@@ -96,7 +96,8 @@ impl State {
             return None;
         }
         let what = format!(
-            "it cannot be restored completely: at {missing} places its data is lost on all storage nodes"
+            "it cannot be restored completely: at {missing} places its data is lost on all \
+             storage nodes that answer"
         );
         Some((what, self.remedy(&point.vm, Some(point))))
     }
@@ -116,6 +117,12 @@ impl State {
             _ if vm.is_log() => "archive the file that `outrider postgres status` names again \
                  while the server has it, or make a base backup"
                 .to_owned(),
+            (_, Some(whole)) if newest_is_whole && self.is_unassessed(whole) => format!(
+                "later backups are complete, but have not been checked for encrypted files: open \
+                 some of the files of recovery point {} before you rely on it. Keep the damaged \
+                 one, whose other data {salvage} saves",
+                whole.id
+            ),
             (Some(_), Some(whole)) if newest_is_whole => format!(
                 "later backups are intact, and what is lost is not on the VM's disks any more: \
                  restore recovery point {}, or save the rest of the damaged one with {salvage} \
@@ -133,6 +140,12 @@ impl State {
                 "the VM is gone: bring back a storage node that had the data, or save the rest \
                  with {salvage}"
             ),
+        };
+
+        let remedy = if self.storage.layout.replicas > 1 {
+            format!("a storage node that is offline may have it, so start them all; then {remedy}")
+        } else {
+            remedy
         };
         if self.offsite.targets.is_empty() {
             return remedy;
