@@ -193,10 +193,10 @@ async fn a_comparison_that_cannot_read_is_shown_and_keeps_all_points_until_it_is
     assert!(cli(&fabric, &["vm", "list"]).stdout.contains("check for unusual change failed"));
     assert!(cli(&fabric, &["point", "list"]).stdout.contains("not yet checked"));
 
-    // Neither an operator nor the advice about its damage may remove the last clean point.
-    let deletion = cli(&fabric, &["point", "delete", &points[0]]);
-    assert!(deletion.stderr.contains("may be the last clean one"), "{}", deletion.stderr);
-    assert_eq!(fabric.operator.points("erp").await.len(), points.len());
+    // Without either of the compared points, the check would end silently.
+    for point in &points[..2] {
+        refused(&fabric, &["point", "delete", point], "to find the last clean point");
+    }
     let alarms = cli(&fabric, &["alarm", "list"]).stdout;
     assert!(!alarms.contains("point delete"), "{alarms}");
 

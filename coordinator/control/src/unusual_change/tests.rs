@@ -143,6 +143,27 @@ fn the_point_before_a_rewrite_is_held_until_an_operator_clears_the_change() {
 }
 
 #[test]
+fn an_earlier_point_stays_while_the_held_one_is_damaged() {
+    let mut guest = Guest::after_usual_days(3);
+    let earlier = guest.back_up(GIB, 0);
+    let held = guest.back_up(GIB, 0);
+    guest.back_up(GIB, 30 * GIB);
+
+    let node = guest.w.state.storage.layout.nodes[0].clone();
+    guest.w.apply(Change::Damage { node, points: vec![(held, 1)] });
+    for _ in 0..4 {
+        guest.back_up(GIB, 0);
+    }
+    assert!(guest.w.state.points.contains_key(&earlier));
+    let advice = guest.w.state.remedy(&guest.vm, None);
+    assert!(advice.contains("--before-change") && !advice.contains("point delete"), "{advice}");
+
+    guest.clear(false);
+    guest.back_up(GIB, 0);
+    assert!(!guest.w.state.points.contains_key(&earlier));
+}
+
+#[test]
 fn the_point_before_a_slow_rewrite_outlives_retention_until_the_alarm() {
     let mut guest = Guest::after_usual_days(10);
     let clean = guest.back_up(GIB, 0);

@@ -117,6 +117,11 @@ impl State {
             _ if vm.is_log() => "archive the file that `outrider postgres status` names again \
                  while the server has it, or make a base backup"
                 .to_owned(),
+            _ if newest_is_whole && self.unusual_change_of(vm).is_some() => format!(
+                "later backups may hold encrypted files, as the alarm `unusual-change` says: \
+                 `outrider restore --before-change` takes the last intact point before them. \
+                 Keep the damaged one, whose other data {salvage} saves"
+            ),
             (_, Some(whole)) if newest_is_whole && self.is_unassessed(whole) => format!(
                 "later backups are complete, but have not been checked for encrypted files: open \
                  some of the files of recovery point {} before you rely on it. Keep the damaged \

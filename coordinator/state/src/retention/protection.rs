@@ -26,7 +26,8 @@ pub enum PointProtection {
     Read,
     /// The point's VM has moved to another realm, and no operator has confirmed that.
     Relocated,
-    /// The VM has changed more than usual since the point, but not enough for an alarm.
+    /// The VM has changed more than usual since the point: not enough for an alarm, or the point
+    /// that the alarm holds is damaged.
     BeforeRise,
     /// A backup of the VM is still being checked for unusual change.
     AwaitsAssessment,
@@ -102,7 +103,7 @@ impl State {
         if self.unassessed_point(&point.vm).is_some() {
             return Some(PointProtection::AwaitsAssessment);
         }
-        if self.precedes_rise(point) {
+        if self.precedes_rise(point) || self.stands_in_for_held(point) {
             return Some(PointProtection::BeforeRise);
         }
         self.is_base(point).then_some(PointProtection::Base).or_else(|| self.awaits_copy(id, now))

@@ -1,5 +1,5 @@
-//! Keeps an operator from deleting the point that an open check for unusual change compares with.
-//! It may be the last clean one, and the check would end without a result.
+//! Keeps an operator from deleting the two points that an open check for unusual change compares.
+//! The check would end without a result, and the last clean point could then expire.
 
 use std::time::Duration;
 
@@ -29,20 +29,21 @@ impl OperatorService {
     }
 }
 
-/// Refuses a point that an open check compares with, unless the unchecked point goes, too.
+/// Refuses a point that an open check compares, unless all points of its VM are deleted.
 fn spare_compared_points(state: &State, points: &[PointId]) -> Result<(), Status> {
     for point in points.iter().filter_map(|id| state.points.get(id)) {
         let Some(unchecked) = state.unassessed_point(&point.vm) else { continue };
-        let compared = state.point_before_unassessed(&point.vm).map(|before| before.id);
-        if compared != Some(point.id) || points.contains(&unchecked) {
+        let earlier = state.point_before_unassessed(&point.vm).map(|before| before.id);
+        let is_compared = point.id == unchecked || Some(point.id) == earlier;
+        if !is_compared || state.points.of(&point.vm).all(|other| points.contains(&other.id)) {
             continue;
         }
 
         let name = state.vms.get(&point.vm).map_or(&point.vm_name, |vm| &vm.name);
         let why = format!(
-            "it may be the last clean one, because a later backup of VM {name:?} is still being \
-             checked for encrypted files. Wait for the result, or open some of the VM's files and \
-             run `outrider vm clear-change {}`",
+            "a check of VM {name:?} for encrypted files needs it, to find the last clean point. \
+             Wait for the result, or open some of the VM's files and run `outrider vm \
+             clear-change {}`",
             quote(name)
         );
         return Err(refused(&Refusal::PointKept { point: point.id, why }));
