@@ -1,4 +1,5 @@
 use outrider_proto::ids::CleanupTaskId;
+use outrider_state::offsite::PointVerdict;
 use outrider_state::points::CommitProposal;
 use outrider_state::retention::{DeleteMode, RetentionChange};
 use outrider_state::testing::World;
@@ -305,6 +306,10 @@ fn a_failing_comparison_raises_an_alarm_and_keeps_all_points_until_it_is_accepte
     assert_eq!(unfinished_checks(&guest.w.state, soon_ms + DAY_MS).len(), 1);
     guest.w.apply(Change::AssessmentFailed { vm: vm.clone(), point, reason: "no answer".into() });
     assert!(unfinished_checks(&guest.w.state, soon_ms)[0].what.contains("no answer"));
+
+    let on_targets = |id| guest.w.state.with_failing_check(id, PointVerdict::default());
+    assert!(on_targets(&point).is_suspect() && !on_targets(&clean).is_suspect());
+    assert!(on_targets(&point).hold.is_empty() && !on_targets(&clean).hold.is_empty());
 
     guest.w.apply(Change::AcceptUnassessed { vm: vm.clone(), point: clean, expected: false });
     for _ in 0..4 {

@@ -60,7 +60,10 @@ impl State {
             let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);
             for held in self.points.of(vm).filter(is_held).chain(passed_on) {
                 let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
-                kept.extend(earlier.max_by_key(|(_, copy)| copy.taken_ms).map(|(id, _)| *id));
+                let intact = earlier.clone().filter(|(id, _)| !repository.damaged.contains(id));
+                let newest = earlier.max_by_key(|(_, copy)| copy.taken_ms);
+                let newest_intact = intact.max_by_key(|(_, copy)| copy.taken_ms);
+                kept.extend(newest.into_iter().chain(newest_intact).map(|(id, _)| *id));
             }
             let rule = target
                 .policies

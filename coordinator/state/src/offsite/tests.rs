@@ -193,6 +193,20 @@ fn a_hold_keeps_the_copy_from_before_the_held_point() {
 }
 
 #[test]
+fn a_hold_on_a_damaged_copy_keeps_the_intact_one_before_it() {
+    let mut s = Scene::new(keeping(3));
+    let points = s.copied(6);
+    let held = points[2];
+    let hold = RetentionChange::Hold { points: vec![held], by: "ann".into(), why: String::new() };
+    s.w.apply(Change::Retention(Box::new(hold)));
+    assert_eq!(s.expired(), [points[0], points[1]].into());
+
+    let mut repository = s.target().repositories[""].clone();
+    repository.damaged.insert(held);
+    assert_eq!(s.w.state.expired_copies(s.target(), &repository, |_| true), [points[0]].into());
+}
+
+#[test]
 fn a_wrong_clock_does_not_expire_the_newest_copies() {
     let mut s = Scene::new(keeping(3));
     s.w.now += 1000 * HOUR_MS;

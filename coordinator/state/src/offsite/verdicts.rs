@@ -100,8 +100,28 @@ impl State {
         }
         match self.stored_point(id) {
             None if is_found => PointVerdict { hold: noted().hold, ..self.verdict(id) },
-            _ => self.verdict(id),
+            _ => self.with_failing_check(id, self.verdict(id)),
         }
+    }
+
+    /// Adds what a check for unusual change that cannot finish means for a point's copies. A reader
+    /// of the target has no other way to learn of it.
+    pub fn with_failing_check(&self, id: &PointId, mut verdict: PointVerdict) -> PointVerdict {
+        let Some(point) = self.points.get(id) else { return verdict };
+        if self.assessment_failure(&point.vm).is_none() {
+            return verdict;
+        }
+
+        if verdict.suspicion.is_empty() && self.is_unassessed(point) {
+            "its check for encrypted files has not finished; open some of its files before you \
+             rely on it"
+                .clone_into(&mut verdict.suspicion);
+        }
+        let earlier = self.point_before_unassessed(&point.vm);
+        if verdict.hold.is_empty() && earlier.is_some_and(|earlier| earlier.id == *id) {
+            "held because it may be the last clean one".clone_into(&mut verdict.hold);
+        }
+        verdict
     }
 
     /// The notes that a repository lacks.
@@ -118,6 +138,7 @@ impl State {
         let kept = target.settings.reader().map(|_| self.copies_before_holds(repository));
         let kept = kept.unwrap_or_default();
         let lineages = self.missing_lineages(repository);
+        let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
             true => (repository
                 .notes
@@ -127,6 +148,7 @@ impl State {
                 .chain(lineages.keys()))
             .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
             .chain(self.held_points())
+            .chain(with_failing_check.map(|point| &point.id))
             .chain(self.test_restores.values().map(|test| &test.point))
             .collect(),
             false => repository.copies.keys().collect(),

@@ -36,7 +36,7 @@ impl OperatorService {
         }
         for id in &points {
             let is_intact = target.copies_of(*id).any(|(_, it, _)| !it.damaged.contains(id));
-            let hold = self.read(|state| state.verdict(id).hold);
+            let hold = self.read(|state| state.with_failing_check(id, state.verdict(id)).hold);
             if is_intact && !hold.is_empty() {
                 let message = format!(
                     "recovery point {id} is {hold}; its copies stay until that ends, see \
