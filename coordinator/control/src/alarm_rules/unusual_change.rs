@@ -52,7 +52,8 @@ pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
         );
         let next = format!(
             "the check is repeated by itself; see `outrider status` for faults of storage. To do \
-             without it, open some of the VM's files, and run `outrider vm clear-change {}`",
+             without it, open some of the VM's files. Only if they are intact, run `outrider vm \
+             clear-change {}`; if not, restore an earlier recovery point",
             quote(name)
         );
         alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));

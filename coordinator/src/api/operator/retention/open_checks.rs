@@ -42,8 +42,8 @@ fn spare_compared_points(state: &State, points: &[PointId]) -> Result<(), Status
         let name = state.vms.get(&point.vm).map_or(&point.vm_name, |vm| &vm.name);
         let why = format!(
             "a check of VM {name:?} for encrypted files needs it, to find the last clean point. \
-             Wait for the result, or open some of the VM's files and run `outrider vm \
-             clear-change {}`",
+             Wait for the result, or open some of the VM's files. Only if they are intact, run \
+             `outrider vm clear-change {}`",
             quote(name)
         );
         return Err(refused(&Refusal::PointKept { point: point.id, why }));
