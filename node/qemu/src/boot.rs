@@ -27,6 +27,7 @@ use crate::restore::process;
 
 /// Interval between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ENDED_AT_START: &str = "its QEMU ended right after its start";
 /// Maximum number of console bytes per check; later checks read the rest.
 const MAX_CONSOLE_READ_BYTES: u64 = 1 << 20;
 
@@ -94,15 +95,26 @@ impl Qemu {
         };
         let mut readings: Vec<ConsoleCursor> =
             kept.into_iter().map(|console| ConsoleCursor::begin(console, starts)).collect();
+
+        let ended_early = |how: String| BootReport {
+            ended: Some(how),
+            elapsed: began.elapsed(),
+            ..BootReport::default()
+        };
         match self.power_on(vm).await {
             Ok(()) => {}
             Err(QemuError::ExitedEarly { said, .. }) => {
-                let ended = Some(format!("its QEMU ended: {said}"));
-                return Ok(BootReport { ended, elapsed: began.elapsed(), ..BootReport::default() });
+                return Ok(ended_early(format!("its QEMU ended: {said}")));
             }
-            Err(e) => return Err(e.into()),
+            Err(error) if self.definition(vm).is_some() && self.has_crashed(vm, &error).await => {
+                return Ok(ended_early(ENDED_AT_START.to_owned()));
+            }
+            Err(error) => return Err(error.into()),
         }
-        let machine = self.fleet.find(vm).ok_or(QemuError::NotRunning { vm })?;
+        let Some(machine) = self.fleet.find(vm) else {
+            return Ok(ended_early(ENDED_AT_START.to_owned()));
+        };
+
         if !starts {
             let (argv, cwd) = process::started_with(machine.qmp.peer());
             readings =
