@@ -1,8 +1,9 @@
 //! Which instances are one workload (docs/internals/workloads.md).
 //!
-//! A [`VmKey`] names an instance. Everything that a workload owns is stored under the key of its
-//! current instance, and `succession` moves it to the next one.
+//! A [`WorkloadId`] names a workload, and a [`VmKey`] an instance. Everything that a workload owns
+//! is stored under the key of its current instance, and `succession` moves it to the next one.
 
+mod id;
 mod succession;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use imbl::OrdMap;
 use outrider_proto::ids::VmKey;
 use serde::{Deserialize, Serialize};
 
+pub use self::id::WorkloadId;
 use crate::inventory::vms::Vm;
 use crate::points::Point;
 use crate::standby::ORIGINAL_SUFFIX;
