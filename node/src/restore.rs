@@ -1,81 +1,33 @@
 //! Turns a recovery point into disks, and disks into a VM.
 //!
-//! | file | job |
+//! | module | job |
 //! | --- | --- |
-//! | `context` | refuses a host without a hypervisor |
-//! | `export` | writes a point's disks into a folder, without a VM |
-//! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
-//! | `zero_lost` | restores lost data as zeros, on request |
-//! | `machine` | assembles the disks of a machine from its volumes |
-//! | `old_disk` | reads what did not change from the disk that is replaced |
-//! | `disks` | writes all disks of a restore, and continues inside one after a crash |
-//! | `takeover` | lets another host continue if this one goes down meanwhile |
-//! | `disk_files` | which disk files are written, and which are children of which (pure) |
-//! | `plan` | obstacles on this host, found before anything is written (pure) |
-//! | `preflight`, `preview` | the checks before anything is changed, and a plan made of them |
-//! | `trial` | has the hypervisor validate a copy of the definition |
-//! | `new_vm` | describes the restored VM to the hypervisor (pure) |
-//! | `deletion` | decides which files are deleted: those of a replaced VM, and those that the job wrote |
-//! | `target` | the place of a restored VM, and what is in its way |
-//! | `steps` | the steps of a restore |
-//! | `guardians` | sees that this host can open the VM's virtual TPM |
-//! | `single_disk` | writes one disk of a point, and attaches it to a VM |
-//! | `boot` | checks whether the restored VM boots |
-//! | `screenshots` | keeps the screen of a test restore's VM, and gives it to the leader |
-//! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
+//! | `check` | the checks before anything is changed |
+//! | `write` | writes the disks |
+//! | `register` | has the hypervisor make the VM, or replace one |
+//! | `start` | starts the VM |
+//! | `finish` | removes what a restore leaves behind |
+//! | `progress` | what an attempt records for the next one |
+//! | `without_vm` | restores that make no VM |
 //! | [`standby`] | keeps standby VMs, and starts them |
-//! | `read_test` | the test restore of a stream or of volumes |
-//! | `test_restore` | removes the VM of a test restore |
-//! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
-//! | `replace` | replaces a VM so that one of the two always exists |
-//! | `planned_vms` | what an interrupted definition of a VM left |
-//! | `private_folder` | folders on the host for what was read from a guest |
-//! | `progress_file` | the progress of a restore, for a later attempt after a crash |
-//! | `host_record` | keeps a restore from starting over when its progress file is out of reach, or already removed |
 
-mod boot;
+mod check;
 mod context;
-mod deletion;
-mod device;
-mod disk;
-mod disk_files;
-mod disks;
 mod error;
-mod export;
-mod guardians;
-pub(crate) mod guest_files;
-pub(crate) mod host_record;
-mod instant_recovery;
-mod machine;
-mod new_vm;
-mod old_disk;
-mod plan;
-mod planned_vms;
-mod preflight;
-pub(crate) mod preview;
-mod private_folder;
-mod progress_file;
-pub(crate) mod read_test;
-mod replace;
-pub(crate) mod screenshots;
-pub(crate) mod single_disk;
+mod finish;
+mod progress;
+mod register;
 pub mod standby;
+mod start;
 mod steps;
-mod takeover;
-mod target;
-mod test_restore;
-mod trial;
-mod undo;
-mod zero_lost;
+mod without_vm;
+mod write;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use context::{RestoreContext, hypervisor_of};
-pub use device::{DeviceRefusal, TargetDevice};
 pub use error::RestoreError;
-pub use export::{TreeFile, export_disk, export_disks, export_tree};
-pub use machine::MachinePoint;
 pub use outrider_hypervisor::ImageKind;
 pub use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::paths;
@@ -84,8 +36,20 @@ use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
 use outrider_repository::{ReadBackend, get_one};
+pub use without_vm::device::{DeviceRefusal, TargetDevice};
+pub use without_vm::export::{TreeFile, export_disk, export_disks, export_tree};
+pub use write::machine::MachinePoint;
 
-use self::preflight::RestoreInputs;
+use self::check::inputs::{self, RestoreInputs};
+pub(crate) use self::check::preview;
+use self::check::{guardians, location};
+use self::finish::{test_vm, undo};
+pub(crate) use self::progress::host_record;
+use self::register::planned_vms;
+pub(crate) use self::start::screenshots;
+use self::steps::VmRestore;
+pub(crate) use self::without_vm::{guest_files, read_test, single_disk};
+use self::write::zero_lost;
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::{JobCounters, PoolError, WorkerPool};
 
@@ -135,7 +99,7 @@ pub(crate) async fn run(
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     match work.discard {
-        true => test_restore::run(context, message, vm, work, stats).await,
+        true => test_vm::run(context, message, vm, work, stats).await,
         false => {
             let attempt = Box::pin(restore(context, message, vm, work, stats));
             host_record::restore_once(context, work, attempt).await
@@ -229,7 +193,7 @@ async fn restore_vm(
     warnings: &mut Vec<String>,
 ) -> Result<RestoreResult, RestoreFailure> {
     context.phase("reading the manifest");
-    let manifest = preflight::manifest(&context.hypervisor, reader, work).await?;
+    let manifest = inputs::manifest(&context.hypervisor, reader, work).await?;
     let inputs = RestoreInputs::of(context, reader, &manifest, work);
     context.phase("planning");
     let facts = context.hypervisor.host_facts().await?;
@@ -265,7 +229,7 @@ async fn restore_vm(
             })
             .await?;
     }
-    let mut restore = steps::VmRestore::new(context, inputs, target, new);
+    let mut restore = VmRestore::new(context, inputs, target, new);
     restore.on_shared_volume = context.hypervisor.capabilities().shared_storage
         && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
     let made = restore.run().await;
@@ -297,7 +261,7 @@ async fn remove_planned(
         name => name.to_owned(),
     };
     let (work, roots, job) = (work.clone(), roots.to_vec(), context.lease.job());
-    let begun = blocking(move || target::begun(&work, &name, &roots, job)).await??;
+    let begun = blocking(move || location::begun(&work, &name, &roots, job)).await??;
     if let Some((folder, _)) = begun {
         context.lease.wait_to_mutate().await?;
         planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;

@@ -10,7 +10,7 @@ use crate::job::{JobContext, JobError};
 /// A [`JobContext`] whose source is a hypervisor.
 pub(crate) struct RestoreContext {
     job: JobContext,
-    pub(super) hypervisor: Arc<dyn Hypervisor>,
+    pub(crate) hypervisor: Arc<dyn Hypervisor>,
 }
 
 impl RestoreContext {

@@ -36,10 +36,11 @@ pub use self::local::{LocalStandbys, running_original};
 use self::open::OpenStandby;
 pub(crate) use self::plan::preview;
 use self::record::{Phase, RecordFile};
-use super::preflight::RestoreInputs;
-use super::{RestoreContext, RestoreReader, guardians};
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::check::guardians;
+use crate::restore::check::inputs::RestoreInputs;
+use crate::restore::{RestoreContext, RestoreReader};
 
 /// A host, and the right to change its VMs.
 #[derive(Clone, Copy)]

@@ -14,47 +14,50 @@ use outrider_proto::manifest::{ConfigFile, Manifest};
 use outrider_proto::page::FANOUT;
 use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreWork};
 
-use super::deletion::own_files;
-use super::disk_files::DiskFile;
-use super::new_vm::config_path;
-use super::preflight::RestoreInputs;
-use super::progress_file::ProgressFile;
-use super::target::RestoreLocation;
-use super::{
-    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreContext, RestoreError,
-    RestoreReader, blocking, disk, disk_files, host_record, planned_vms,
-};
 use crate::job::JobError;
 use crate::pipeline::TreeReader;
+use crate::restore::check::inputs::RestoreInputs;
+use crate::restore::check::location::RestoreLocation;
+use crate::restore::finish::deletion::own_files;
+use crate::restore::progress::file::ProgressFile;
+use crate::restore::progress::host_record;
+use crate::restore::register::new_vm::config_path;
+use crate::restore::register::planned_vms;
+use crate::restore::write::disk_files::DiskFile;
+use crate::restore::write::{disk, disk_files};
+use crate::restore::{
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, RestoreContext, RestoreError,
+    RestoreReader, blocking,
+};
 
 /// A running restore.
-pub(super) struct VmRestore<'a> {
-    pub(super) context: &'a RestoreContext,
-    pub(super) reader: &'a RestoreReader,
-    pub(super) manifest: &'a Manifest,
-    pub(super) target: RestoreLocation,
-    pub(super) work: &'a RestoreWork,
-    pub(super) progress: ProgressFile,
+pub(crate) struct VmRestore<'a> {
+    pub(crate) context: &'a RestoreContext,
+    pub(crate) reader: &'a RestoreReader,
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) target: RestoreLocation,
+    pub(crate) work: &'a RestoreWork,
+    pub(crate) progress: ProgressFile,
     new: NewVm,
     /// Whether the folder is on a Cluster Shared Volume.
-    pub(super) on_shared_volume: bool,
+    pub(crate) on_shared_volume: bool,
     /// Whether its checkpoints are restored, too.
     with_tree: bool,
     /// Whether the disks are complete, and only the import was refused.
     keeps_disks: bool,
-    pub(super) files: Vec<DiskFile>,
+    pub(crate) files: Vec<DiskFile>,
     /// The disks of the recovery point, while the VM runs from them.
-    pub(super) export: Option<ExportGuard>,
+    pub(crate) export: Option<ExportGuard>,
     /// Notes for the report: what was adjusted, lost or removed.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// The result of a boot check that passed.
-    pub(super) summary: String,
+    pub(crate) summary: String,
     /// Whether the restore left nothing on the host except the restored VM.
-    pub(super) clean: bool,
+    pub(crate) clean: bool,
 }
 
 impl<'a> VmRestore<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         context: &'a RestoreContext,
         inputs: RestoreInputs<'a>,
         target: RestoreLocation,
@@ -84,7 +87,7 @@ impl<'a> VmRestore<'a> {
         }
     }
 
-    pub(super) async fn run(&mut self) -> Result<VmGuid, JobError> {
+    pub(crate) async fn run(&mut self) -> Result<VmGuid, JobError> {
         let vm = match self.progress.made {
             // An earlier attempt has already realized the VM.
             Some(made) => {
@@ -115,8 +118,8 @@ impl<'a> VmRestore<'a> {
     }
 
     /// Starts the VM if that was asked for, and checks its boot if that was.
-    pub(super) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        if let Some(check) = super::boot::requested(self.work) {
+    pub(crate) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        if let Some(check) = crate::restore::start::boot::requested(self.work) {
             return self.boot(vm, &check).await;
         }
         if self.work.power_on || self.work.instant {
@@ -127,7 +130,7 @@ impl<'a> VmRestore<'a> {
     }
 
     /// Repeats the steps that follow the realization of a VM.
-    pub(super) async fn finish(&mut self, vm: VmGuid) -> Result<(), JobError> {
+    pub(crate) async fn finish(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (context, lease) = (self.context, &self.context.lease);
         lease.wait_to_mutate().await?;
         let mut new = self.new_vm();
@@ -180,7 +183,7 @@ impl<'a> VmRestore<'a> {
         Ok(vm)
     }
 
-    pub(super) fn import_failed(&mut self, error: &HypervisorError) {
+    pub(crate) fn import_failed(&mut self, error: &HypervisorError) {
         let planned = self.context.hypervisor.planned_vms();
         self.keeps_disks = planned.is_some_and(PlannedVms::keeps_refused_disks)
             && !matches!(error, HypervisorError::Lease(_))
@@ -307,7 +310,7 @@ impl<'a> VmRestore<'a> {
         Ok(())
     }
 
-    pub(super) fn inputs(&self) -> RestoreInputs<'a> {
+    pub(crate) fn inputs(&self) -> RestoreInputs<'a> {
         RestoreInputs::of(self.context, self.reader, self.manifest, self.work)
     }
 
@@ -317,7 +320,7 @@ impl<'a> VmRestore<'a> {
 
     /// Cleans up after a failure. Only a realized VM remains, or the restored files if the replaced
     /// VM could not be recovered. Files that may belong to a VM are never removed.
-    pub(super) async fn clean_up(&mut self, error: &JobError) {
+    pub(crate) async fn clean_up(&mut self, error: &JobError) {
         if error.is_superseded() {
             // Another attempt works on the restore and uses this progress file.
             return;
@@ -387,7 +390,11 @@ impl<'a> VmRestore<'a> {
             // The VM has no disks without this job, so the job goes on.
             host_record::vm_defined(self.context, &self.target.folder).await;
         } else if !error.retry() {
-            let kept = self.progress.replaced.iter().map(|old| super::replace::listed(&old.disks));
+            let kept = self
+                .progress
+                .replaced
+                .iter()
+                .map(|old| crate::restore::register::replace::listed(&old.disks));
             self.notes.extend(
                 kept.map(|disks| format!("the disks of the replaced VM were kept: {disks}")),
             );
@@ -408,7 +415,7 @@ impl<'a> VmRestore<'a> {
     }
 
     /// Adds files that could not be removed to the notes.
-    pub(super) fn report_remaining(&mut self, files: Vec<PathBuf>) {
+    pub(crate) fn report_remaining(&mut self, files: Vec<PathBuf>) {
         if files.is_empty() {
             return;
         }
@@ -423,7 +430,7 @@ impl<'a> VmRestore<'a> {
 
 /// Writes a configuration file chunk by chunk: with a saved state, it is as large as the VM's
 /// memory.
-pub(super) async fn write_config_file(
+pub(crate) async fn write_config_file(
     reader: &RestoreReader,
     file: &ConfigFile,
     chunk_size: u32,

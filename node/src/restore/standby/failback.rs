@@ -19,9 +19,11 @@ use super::record::{RecordFile, Stamp};
 use super::{Host, plan, support};
 use crate::job::{JobError, JobOutcome, record_file};
 use crate::pipeline::JobCounters;
-use crate::restore::disk::{self, ExistingDisk, WriteOptions};
-use crate::restore::preflight::{self, RestoreInputs};
-use crate::restore::{RestoreError, RestoreReader, blocking, export, guardians};
+use crate::restore::check::guardians;
+use crate::restore::check::inputs::{self, RestoreInputs};
+use crate::restore::without_vm::export;
+use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
+use crate::restore::{RestoreError, RestoreReader, blocking};
 
 pub(super) struct FailbackPlan {
     pub(super) items: Vec<PlanItem>,
@@ -52,7 +54,7 @@ impl Host<'_> {
         let (vm, support) = (parse("StandbyWork", "guid", &work.guid)?, support(hypervisor)?);
         let (point_id, manifest_id) = (work.point_id.clone(), work.manifest_id.clone());
         let restore = &RestoreWork { point_id, manifest_id, ..RestoreWork::default() };
-        let manifest = preflight::manifest(hypervisor, reader, restore).await?;
+        let manifest = inputs::manifest(hypervisor, reader, restore).await?;
         let mut own = support.disks_at_rest(vm).await.map_err(|error| {
             JobError::HostUnsuitable(format!(
                 "{error}; if the original's disks are lost, remove its definition, and rebuild it \

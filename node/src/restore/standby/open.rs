@@ -18,7 +18,9 @@ use outrider_proto::standby::standby_name;
 use super::record::{Contents, Phase, Record, RecordFile, Stamp};
 use super::{Host, plan, redo, support};
 use crate::job::JobError;
-use crate::restore::{DEFINITION_FOLDER, blocking, planned_vms, safe_name, trial};
+use crate::restore::check::trial;
+use crate::restore::register::planned_vms;
+use crate::restore::{DEFINITION_FOLDER, blocking, safe_name};
 
 pub(super) const OVERLAYS_FOLDER: &str = "Test Disks";
 /// The VM of a test waits no longer for the rest of its group.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Host, support};
 use crate::job::{JobError, record_file};
-use crate::restore::boot;
+use crate::restore::start::boot;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
 /// A guest that is still booting ignores the request.

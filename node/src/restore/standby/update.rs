@@ -19,13 +19,11 @@ use super::open::{OpenStandby, config_name};
 use super::record::{Contents, Phase, Record, StandbyDisk};
 use super::redo::RedoWriter;
 use crate::job::JobError;
-use crate::restore::disk::{self, ExistingDisk, WriteOptions};
-use crate::restore::old_disk::OldDisk;
-use crate::restore::preflight::{self, RestoreInputs};
-use crate::restore::{
-    DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking, guardians, steps, target,
-    trial,
-};
+use crate::restore::check::inputs::{self, RestoreInputs};
+use crate::restore::check::{guardians, location, trial};
+use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
+use crate::restore::write::old_disk::OldDisk;
+use crate::restore::{DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking, steps};
 
 pub(super) async fn new_record(
     host: Host<'_>,
@@ -34,7 +32,7 @@ pub(super) async fn new_record(
 ) -> Result<Record, JobError> {
     let root = match work.folder.as_str() {
         "" => {
-            target::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
+            location::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
                 JobError::HostUnsuitable(
                     "this host has no shared volume for standbys: name a \
              folder with `outrider standby edit GROUP --volume '*=FOLDER'`"
@@ -50,7 +48,7 @@ pub(super) async fn new_record(
         name: work.name.clone(),
         id,
         revision: 0,
-        folder: blocking(move || target::free_folder(&root, &name)).await??,
+        folder: blocking(move || location::free_folder(&root, &name)).await??,
         switches: Vec::new(),
         phase: Phase::Idle,
         contents: None,
@@ -128,7 +126,7 @@ impl OpenStandby<'_> {
             discard_saved_state: true,
             ..RestoreWork::default()
         };
-        let manifest = &preflight::manifest(&context.hypervisor, reader, &restore).await?;
+        let manifest = &inputs::manifest(&context.hypervisor, reader, &restore).await?;
         let (inputs, facts) = (
             RestoreInputs::of(context, reader, manifest, &restore),
             context.hypervisor.host_facts().await?,

@@ -1,0 +1,459 @@
+//! Decides where a restored VM is placed, and finds what is in its way, before anything is written.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::{Inventory, ReplicaRole, VmSummary};
+use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::manifest::Manifest;
+use outrider_proto::rpc::RestoreWork;
+
+use crate::job::JobError;
+use crate::restore::finish::deletion::own_files;
+use crate::restore::progress::file::{PARTIAL_PROGRESS_FILE, ProgressFile};
+
+/// Highest number of a folder that is used, or searched for the files of an earlier attempt.
+const MAX_FOLDER_NUMBER: usize = 1000;
+/// The search ends after this many missing folders.
+const MAX_MISSING_FOLDERS: usize = 32;
+
+/// The place of a restored VM.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RestoreLocation {
+    pub(crate) name: String,
+    pub(crate) folder: PathBuf,
+    /// The VM that is replaced.
+    pub(crate) replaces: Option<VmGuid>,
+    /// The progress that an earlier attempt of this job left in the folder.
+    pub(crate) progress: Option<ProgressFile>,
+    /// Whether the VM is realized but later steps may be missing.
+    pub(crate) unfinished: bool,
+    /// Whether this job created the folder, in this attempt or an earlier one. The job writes and
+    /// removes nothing in other folders.
+    pub(crate) claimed: bool,
+}
+
+/// Chooses the place, or returns why there is none. Blocks.
+pub(crate) fn choose(
+    manifest: &Manifest,
+    work: &RestoreWork,
+    inventory: &Inventory,
+    roots: &[(PathBuf, u64)],
+    job: JobId,
+) -> Result<RestoreLocation, JobError> {
+    let name = if work.target_name.is_empty() {
+        manifest.vm_name.clone()
+    } else {
+        work.target_name.clone()
+    };
+    let original = inventory.vms.iter().find(|vm| vm.guid == manifest.vm.guid);
+    let mut unfinished = false;
+    if let Some((folder, mut progress)) = begun(work, &name, roots, job)? {
+        let is_inside = |path: &Path| {
+            path.starts_with(&folder)
+                || cfg!(windows) && outrider_hypervisor::paths::is_within(path, &folder)
+        };
+        let ours = |vm: &&VmSummary| {
+            // A restored VM may also have read-only and shared disks of the original.
+            let inside = vm.disks.iter().filter(|d| is_inside(Path::new(&d.path))).count();
+            let shared =
+                vm.disks.iter().filter(|d| vm.name == name && d.uncapturable.is_some()).count();
+            inside > 0 && inside + shared >= vm.disks.len()
+        };
+        if progress.made.is_none()
+            && let Some(made) = inventory.vms.iter().find(ours)
+        {
+            // The VM was realized, but the attempt died before it recorded that.
+            progress.made = Some(made.guid);
+            unfinished = true;
+        }
+        let replaces = match (&progress.replaced, progress.made) {
+            (Some(replaced), _) => Some(replaced.vm),
+            // The restored VM itself exists.
+            (None, Some(_)) => None,
+            (None, None) => conflicting_vm(manifest, work, inventory, &name)?,
+        };
+        let progress = Some(progress);
+        return Ok(RestoreLocation { name, folder, replaces, progress, unfinished, claimed: true });
+    }
+    let replaces = conflicting_vm(manifest, work, inventory, &name)?;
+    let folder = if work.target_folder.is_empty() {
+        // The point may be of another instance, such as a standby on another volume.
+        let replaced = inventory.vms.iter().find(|vm| Some(vm.guid) == replaces);
+        free_folder(&root_for(&work.volume, replaced.or(original), roots)?, &name)?
+    } else if work.discard {
+        free_folder(Path::new(&work.target_folder), &name)?
+    } else {
+        let folder = PathBuf::from(&work.target_folder);
+        if has_content(&folder)? {
+            return Err(not_empty(&folder));
+        }
+        folder
+    };
+    Ok(RestoreLocation { name, folder, replaces, progress: None, unfinished, claimed: false })
+}
+
+/// The folder that an earlier attempt of this job began, with its progress. Blocks.
+pub(crate) fn begun(
+    work: &RestoreWork,
+    name: &str,
+    roots: &[(PathBuf, u64)],
+    job: JobId,
+) -> Result<Option<(PathBuf, ProgressFile)>, JobError> {
+    let candidates: Vec<PathBuf> = match work.target_folder.as_str() {
+        "" => roots.iter().flat_map(|(root, _)| begun_in(root, name)).collect(),
+        parent if work.discard => begun_in(Path::new(parent), name),
+        named => vec![named.into()],
+    };
+    for folder in candidates {
+        if let Some(progress) = ProgressFile::find(&folder, job)? {
+            return Ok(Some((folder, progress)));
+        }
+        if work.discard {
+            // Fails for folders that are not empty, as intended. An attempt that died may have
+            // removed everything else.
+            let _ = std::fs::remove_dir(&folder);
+        }
+    }
+    Ok(None)
+}
+
+/// Checks that the places where a restore may have begun can be searched. On Windows, every path on
+/// an unavailable volume appears not to exist. Blocks.
+pub(crate) fn answer(work: &RestoreWork, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
+    let look =
+        |root: &Path| std::fs::metadata(root).map(drop).map_err(JobError::file("look into", root));
+    match work.target_folder.as_str() {
+        "" => roots.iter().try_for_each(|(root, _)| look(root)),
+        parent => look(Path::new(parent)),
+    }
+}
+
+fn not_empty(folder: &Path) -> JobError {
+    let folder = folder.display();
+    JobError::TargetTaken(format!("the folder {folder} is not empty; name an empty or a new one"))
+}
+
+/// The VM that has to be replaced.
+fn conflicting_vm(
+    manifest: &Manifest,
+    work: &RestoreWork,
+    inventory: &Inventory,
+    name: &str,
+) -> Result<Option<VmGuid>, JobError> {
+    // A VM that keeps its GUID replaces only itself, even if another VM has the same name.
+    let itself = inventory.vms.iter().find(|vm| work.keep_guid && vm.guid == manifest.vm.guid);
+    let is_named = |vm: &&VmSummary| vm.guid.to_string().eq_ignore_ascii_case(&work.replace);
+    let mut namesakes = inventory.vms.iter().filter(|vm| vm.name == name);
+    let namesake = namesakes.clone().find(is_named).or_else(|| namesakes.next());
+    if let (true, None, Some(other)) = (work.keep_guid, itself, namesake) {
+        return Err(JobError::TargetTaken(format!(
+            "VM {:?} ({}) on this host has the name of the one that is to be restored ({}) and is another VM, which is not \
+             replaced: restore under another name, or without --keep-guid",
+            other.name, other.guid, manifest.vm.guid
+        )));
+    }
+    let alike = inventory.vms.iter().filter(|vm| vm.name == name);
+    let alike: Vec<String> = alike.map(|vm| vm.guid.to_string()).collect();
+    if itself.is_none() && work.overwrite && work.replace.is_empty() && alike.len() > 1 {
+        return Err(JobError::TargetTaken(format!(
+            "several VMs on this host are called {name:?} ({}): name the one that is to be replaced with --replace, or restore \
+             in the place of the original with --keep-guid",
+            alike.join(", ")
+        )));
+    }
+    match itself.or(namesake) {
+        Some(existing) if !work.overwrite => Err(JobError::TargetTaken(format!(
+            "VM {:?} ({}) exists on this host; restore under another name and a new GUID, or with --overwrite",
+            existing.name, existing.guid
+        ))),
+        Some(existing) if existing.replica != ReplicaRole::None => {
+            Err(JobError::TargetTaken(format!(
+                "VM {:?} ({}) is the receiving side of a replication on this host, which nothing else may write to: restore \
+                 under another name and a new GUID, or end the replication first (Remove-VMReplication)",
+                existing.name, existing.guid
+            )))
+        }
+        Some(other) if other.guid != manifest.vm.guid && !is_named(&other) => {
+            Err(JobError::TargetTaken(format!(
+                "VM {:?} ({}) on this host has the name of the one that is to be restored ({}) and is another VM: restore under another \
+                 name, or replace it with --replace {}",
+                other.name, other.guid, manifest.vm.guid, other.guid
+            )))
+        }
+        // The original, while the operator named another VM.
+        Some(other) if !work.replace.is_empty() && !is_named(&other) => {
+            Err(JobError::TargetTaken(format!(
+                "VM {:?} ({}) is in the way on this host, and --replace names another one ({}): restore under another name, or \
+                 replace this one with --overwrite alone",
+                other.name, other.guid, work.replace
+            )))
+        }
+        found => Ok(found.map(|vm| vm.guid)),
+    }
+}
+
+/// The volume that the plan of the restore names; otherwise the one with the original's disks;
+/// otherwise the one with the most free space.
+pub(crate) fn root_for(
+    planned: &str,
+    original: Option<&VmSummary>,
+    roots: &[(PathBuf, u64)],
+) -> Result<PathBuf, JobError> {
+    // It may have been removed since.
+    if let Some((root, _)) = roots.iter().find(|(root, _)| root == Path::new(planned)) {
+        return Ok(root.clone());
+    }
+    let of_original = original.and_then(|vm| vm.disks.first()).and_then(|disk| {
+        roots
+            .iter()
+            .map(|(root, _)| root)
+            .find(|root| outrider_hypervisor::paths::is_within(Path::new(&disk.path), root))
+    });
+    let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
+    of_original.or_else(widest).cloned().ok_or_else(|| {
+        JobError::TargetTaken(
+            "this host has no shared volume to restore to; name a folder with --to".into(),
+        )
+    })
+}
+
+/// A folder with the VM's name that does not exist yet. If the volume does not answer, this is an
+/// error: the original's folder may be there.
+pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> {
+    // On Windows, every path on an unavailable volume appears not to exist.
+    std::fs::metadata(root).map_err(JobError::file("look into", root))?;
+    for folder in folders(root, name).take(MAX_FOLDER_NUMBER) {
+        match folder.symlink_metadata() {
+            Ok(_) => {}
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(folder),
+            Err(e) => return Err(JobError::file("look for a free folder at", &folder)(e)),
+        }
+    }
+    Err(JobError::TargetTaken(format!("no folder is free below {}", root.display())))
+}
+
+/// The folders with the VM's name that an earlier attempt may have used. It used the first one that
+/// was missing. The search continues past some missing folders, because folders may have been
+/// removed since.
+fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
+    let mut missing = 0;
+    let near = |folder: &PathBuf| {
+        missing += usize::from(matches!(folder.try_exists(), Ok(false)));
+        missing <= MAX_MISSING_FOLDERS
+    };
+    folders(root, name).take(MAX_FOLDER_NUMBER).take_while(near).collect()
+}
+
+/// Folder names for the VM: its name, then numbered ones.
+fn folders(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
+    let safe: String = name
+        .chars()
+        .map(|c| if c.is_control() || "/\\:*?\"<>|".contains(c) { '_' } else { c })
+        .collect();
+    let safe = safe.trim_matches(['.', ' ']);
+    let safe = if safe.is_empty() { "restored" } else { safe }.to_owned();
+    let root = root.to_owned();
+    (1_u32..).map(move |n| match n {
+        1 => root.join(&safe),
+        n => root.join(format!("{safe} ({n})")),
+    })
+}
+
+fn has_content(folder: &Path) -> Result<bool, JobError> {
+    match std::fs::read_dir(folder) {
+        Ok(mut entries) => {
+            Ok(entries.any(|entry| !entry.is_ok_and(|e| e.file_name() == PARTIAL_PROGRESS_FILE)))
+        }
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
+        Err(e) => Err(JobError::file("look into", folder)(e)),
+    }
+}
+
+impl RestoreLocation {
+    /// Creates the folder, unless an earlier attempt did. If another process has created it
+    /// meanwhile, this fails.
+    ///
+    /// # Errors
+    /// [`JobError`]: the folder does not belong to this job.
+    pub(crate) async fn claim(&mut self, chosen_by_operator: bool) -> Result<(), JobError> {
+        if !self.claimed {
+            let folder = self.folder.clone();
+            crate::restore::blocking(move || make(&folder, chosen_by_operator)).await??;
+            self.claimed = true;
+        }
+        Ok(())
+    }
+
+    /// Removes what was written after a failure, if the folder belongs to this job. Returns whether the
+    /// folder is gone; it stays if it holds files of others.
+    ///
+    /// # Errors
+    /// [`JobError`]: files of the restore stay behind.
+    pub(crate) async fn remove_what_was_made(
+        &self,
+        progress: &ProgressFile,
+    ) -> Result<bool, JobError> {
+        if !self.claimed {
+            return Ok(true);
+        }
+        let (folder, progress) = (self.folder.clone(), progress.clone());
+        crate::restore::blocking(move || own_files::remove(&folder, &progress)).await?
+    }
+}
+
+/// Creates a folder. An existing one is accepted only if it is empty and the operator chose it.
+/// Blocks.
+fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
+    let parent = folder.parent().unwrap_or(folder);
+    std::fs::create_dir_all(parent).map_err(JobError::file("make the folder", parent))?;
+    match std::fs::create_dir(folder) {
+        Ok(()) => outrider_process::io::fs::sync_dir(&folder.join(".."))
+            .map_err(|e| JobError::file("sync", parent)(std::io::Error::other(e))),
+        Err(e) if e.kind() == ErrorKind::AlreadyExists => {
+            if !chosen_by_operator || has_content(folder)? {
+                return Err(not_empty(folder));
+            }
+            Ok(())
+        }
+        Err(e) => Err(JobError::file("make the folder", folder)(e)),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::backup::consistency::tests::state;
+    use outrider_hypervisor::facts::DiskFileFormat;
+    use outrider_hypervisor::{PowerState, VmDisk};
+    use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};
+    use outrider_proto::manifest::{CheckpointTree, Machine};
+
+    /// The manifest of a VM without disks.
+    pub(crate) fn manifest() -> Manifest {
+        of(&state(PowerState::Running, true).vm)
+    }
+
+    fn of(vm: &VmSummary) -> Manifest {
+        Manifest {
+            point: PointId::random(),
+            job: JobId::random(),
+            vm: VmKey { realm: "c".into(), guid: vm.guid, role: VmRole::Primary },
+            vm_name: vm.name.clone(),
+            incarnation: VmIncarnation(1),
+            checkpoint: CheckpointId::random(),
+            taken_unix_ms: 0,
+            chunk_size: 256 << 10,
+            consistency: "CRASH".into(),
+            reasons: vec![],
+            omitted: Vec::new(),
+            content: Default::default(),
+            excluded_disks: Vec::new(),
+            guardian_keys: Vec::new(),
+            tracking_unproven: false,
+            config: vec![],
+            disks: vec![],
+            machine: Machine::default(),
+            tree: CheckpointTree::default(),
+            tracking: Vec::new(),
+            stream: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn an_existing_vm_is_only_replaced_when_that_was_asked_for() {
+        let vm = state(PowerState::Running, true).vm;
+        let manifest = of(&vm);
+        let inventory = Inventory { vms: vec![vm.clone()], ..Inventory::default() };
+        let dir = tempfile::tempdir().expect("a directory");
+        let roots = [(dir.path().to_owned(), 1)];
+        let mut work = RestoreWork { keep_guid: true, ..RestoreWork::default() };
+        let refused =
+            choose(&manifest, &work, &inventory, &roots, JobId::random()).expect_err("it exists");
+        assert!(refused.to_string().contains("--overwrite"), "{refused}");
+        work.overwrite = true;
+        assert_eq!(
+            choose(&manifest, &work, &inventory, &roots, JobId::random())
+                .expect("a place")
+                .replaces,
+            Some(vm.guid)
+        );
+        // It replaces itself, not a VM of the same name, even if that one is listed first or is the
+        // only one.
+        let namesake = VmSummary { guid: VmGuid::random(), ..vm.clone() };
+        let both = Inventory { vms: vec![namesake.clone(), vm.clone()], ..Inventory::default() };
+        let place = choose(&manifest, &work, &both, &roots, JobId::random());
+        assert_eq!(place.expect("a place").replaces, Some(vm.guid));
+        let alone = Inventory { vms: vec![namesake.clone()], ..Inventory::default() };
+        let refused = choose(&manifest, &work, &alone, &roots, JobId::random());
+        assert!(refused.expect_err("another VM").to_string().contains("is another VM"));
+        let by_name = RestoreWork { keep_guid: false, ..work.clone() };
+        let refused = choose(&manifest, &by_name, &alone, &roots, JobId::random());
+        let refused = refused.expect_err("it merely has the name").to_string();
+        assert!(refused.contains(&format!("--replace {}", namesake.guid)), "{refused}");
+        let by_id = RestoreWork { replace: namesake.guid.to_string(), ..by_name.clone() };
+        for there in [&alone, &both] {
+            let place = choose(&manifest, &by_id, there, &roots, JobId::random());
+            assert_eq!(place.expect("asked for by id").replaces, Some(namesake.guid));
+        }
+        let refused = choose(&manifest, &by_id, &inventory, &roots, JobId::random());
+        let refused = refused.expect_err("the original is not what was named").to_string();
+        assert!(refused.contains("--replace names another one"), "{refused}");
+        let refused = choose(&manifest, &by_name, &both, &roots, JobId::random());
+        assert!(refused.expect_err("which one?").to_string().contains("several VMs"));
+        // Another attempt of the same job continues in the same folder.
+        let job = JobId::random();
+        let begun = choose(&manifest, &work, &inventory, &roots, job).expect("a place");
+        std::fs::create_dir(&begun.folder).expect("made");
+        ProgressFile::new(job, manifest.point).save(&begun.folder).expect("written");
+        let again = choose(&manifest, &work, &inventory, &roots, job).expect("a place");
+        assert_eq!((again.folder, again.progress.is_some()), (begun.folder.clone(), true));
+        // The VM that it made does not block it.
+        let disk = VmDisk {
+            disk_id: None,
+            size: 1,
+            slot: "0".into(),
+            path: begun.folder.join("os.vhdx").display().to_string(),
+            format: DiskFileFormat::Vhdx,
+            uncapturable: None,
+        };
+        let own = VmSummary { guid: VmGuid::random(), disks: vec![disk], ..vm.clone() };
+        let made = Inventory { vms: vec![own.clone()], ..Inventory::default() };
+        let plain = RestoreWork::default();
+        let again = choose(&manifest, &plain, &made, &roots, job).expect("its own VM");
+        assert_eq!(again.progress.and_then(|t| t.made), Some(own.guid));
+        assert_eq!((again.replaces, again.unfinished), (None, true));
+        let other_job = choose(&manifest, &work, &inventory, &roots, JobId::random());
+        assert_ne!(other_job.expect("a place").folder, begun.folder);
+        // Restoring over a replica would mix both sets of writes.
+        let replica = VmSummary { replica: ReplicaRole::Replica, ..vm.clone() };
+        let there = Inventory { vms: vec![replica], ..Inventory::default() };
+        let refused =
+            choose(&manifest, &work, &there, &roots, JobId::random()).expect_err("a replica");
+        assert!(refused.to_string().contains("Remove-VMReplication"), "{refused}");
+        // A folder that appeared after the choice belongs to another program, and stays when the
+        // job fails.
+        let mut late =
+            choose(&manifest, &work, &inventory, &roots, JobId::random()).expect("a place");
+        std::fs::create_dir(&late.folder).expect("made by another program");
+        let refused = late.claim(false).await.expect_err("it is not ours");
+        assert!(refused.to_string().contains("not empty"), "{refused}");
+        let nothing = ProgressFile::new(job, manifest.point);
+        late.remove_what_was_made(&nothing).await.expect("nothing to do");
+        assert!(late.folder.exists());
+        late.claim(true).await.expect("an empty one that an operator names");
+        assert!(late.remove_what_was_made(&nothing).await.expect("removed"));
+        assert!(!late.folder.exists());
+        // A volume that does not answer has no free folders. Simulated by a file in place of a
+        // folder.
+        let file = dir.path().join("no volume");
+        std::fs::write(&file, b"").expect("written");
+        let silent = [(file.join("below"), 1)];
+        choose(&manifest, &work, &Inventory::default(), &silent, JobId::random())
+            .expect_err("nothing is known of what is there");
+        let other = RestoreWork { target_name: "위성/2".into(), ..RestoreWork::default() };
+        let target =
+            choose(&manifest, &other, &inventory, &roots, JobId::random()).expect("a place");
+        assert_eq!((target.replaces, target.folder), (None, dir.path().join("위성_2")));
+    }
+}

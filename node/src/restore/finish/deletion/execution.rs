@@ -1,0 +1,188 @@
+//! Deletes the files of a replaced VM once the restored one exists. Hours may have passed since the
+//! plan, so each file has to be the planned one still, and unused. It can be repeated after a crash.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::history::ImageFile;
+use outrider_hypervisor::paths::is_same;
+use outrider_process::io::fs::sync_dir;
+use outrider_proto::ids::VmGuid;
+
+use super::rules::KeepReason;
+use super::{DeletionPlan, is_gone, regular_file, tracking_files};
+use crate::job::JobError;
+use crate::restore::VmRestore;
+use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm};
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct DeletionReport {
+    deleted: Vec<String>,
+    kept: Vec<(PathBuf, String)>,
+    failed: Vec<PathBuf>,
+}
+
+impl VmRestore<'_> {
+    /// Carries out the recorded plan, and names each disk in the job's notes.
+    pub(crate) async fn remove_replaced(&mut self, made: VmGuid) -> Result<(), JobError> {
+        let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
+        self.notes.push(format!(
+            "VM {:?} ({}), which {}, was replaced; the restored VM {}",
+            replaced.name,
+            replaced.vm,
+            if replaced.ran { "was running" } else { "was off" },
+            if self.inputs().starts_vm() {
+                "was started"
+            } else {
+                "was not started by the restore"
+            }
+        ));
+        if let Err(error) = self.record_successors(made).await {
+            tracing::warn!(%error, "cannot record the restored disks; another rollback will keep them");
+        }
+        let plan = self.progress.deletions.clone().unwrap_or_default();
+        let images: Vec<PathBuf> =
+            plan.delete.iter().map(|image| image.path.clone().into()).collect();
+        let in_use =
+            self.context.hypervisor.files_in_use(&images, None).await.map_err(|e| e.to_string());
+        self.context.lease.wait_to_mutate().await?;
+        let folder = self.target.folder.clone();
+        let mut copies = self.progress.writes.clone().unwrap_or_default();
+        copies.retain(|file| file.starts_with(REPLACED_FOLDER));
+        let report = blocking(move || {
+            let attached: Vec<&Path> =
+                replaced.disks.iter().map(|(_, file)| file.as_path()).collect();
+            let mut report = plan.delete_disks(&attached, &in_use);
+            let copy = folder.join(REPLACED_FOLDER);
+            if plan.deletes_definition && report.kept == plan.keep {
+                report.failed.extend(
+                    copies.iter().map(|file| folder.join(file)).filter(|file| !remove_file(file)),
+                );
+                // Fails if others have put files there, as intended.
+                let _ = std::fs::remove_dir(copy);
+            } else if copy.exists() {
+                report.kept.push((
+                    copy,
+                    "it has the definition, UEFI variables and TPM state of the replaced VM".into(),
+                ));
+            }
+            remove_empty_folders(&replaced);
+            report
+        });
+        let DeletionReport { deleted, kept, failed } = report.await?;
+        if !deleted.is_empty() {
+            self.notes.push(format!(
+                "these files of the replaced VM were removed: {}",
+                deleted.join(", ")
+            ));
+        }
+        self.notes.extend(
+            kept.iter().map(|(file, reason)| format!("{} was kept: {reason}", file.display())),
+        );
+        self.report_remaining(failed);
+        Ok(())
+    }
+}
+
+impl DeletionPlan {
+    /// `attached` are the disks that the VM had when it was stopped. Blocks.
+    fn delete_disks(
+        &self,
+        attached: &[&Path],
+        in_use: &Result<Vec<PathBuf>, String>,
+    ) -> DeletionReport {
+        let mut report = DeletionReport { kept: self.keep.clone(), ..DeletionReport::default() };
+        for image in &self.delete {
+            let path = Path::new(&image.path);
+            if let Some(reason) = objection(image, attached, in_use) {
+                report.kept.push((path.to_owned(), reason.to_string()));
+            } else if remove_file(path) {
+                report.failed.extend(tracking_files(path).filter(|file| !remove_file(file)));
+                if let Some(Err(error)) =
+                    path.parent().filter(|folder| folder.exists()).map(sync_dir)
+                {
+                    tracing::warn!(%error, "a deleted disk may reappear after a power cut");
+                }
+                report.deleted.push(image.path.clone());
+            } else {
+                report.failed.push(path.to_owned());
+            }
+        }
+        for file in attached.iter().filter(|file| file.has_root() && !is_gone(file)) {
+            let deleted = self.delete.iter().map(|image| Path::new(&image.path));
+            if !deleted
+                .chain(self.keep.iter().map(|(kept, _)| kept.as_path()))
+                .any(|planned| is_same(planned, file))
+            {
+                report.kept.push((file.to_path_buf(), KeepReason::Changed.to_string()));
+            }
+        }
+        report
+    }
+}
+
+/// Why a planned deletion no longer holds. Blocks.
+fn objection(
+    image: &ImageFile,
+    attached: &[&Path],
+    in_use: &Result<Vec<PathBuf>, String>,
+) -> Option<KeepReason> {
+    let path = Path::new(&image.path);
+    if is_gone(path) {
+        // An earlier attempt has deleted it.
+        return None;
+    }
+    // QEMU's command line may name an image by a relative path.
+    let is_attached = attached.iter().any(|file| {
+        is_same(file, path) || file.is_relative() && file.file_name() == path.file_name()
+    });
+    match in_use {
+        _ if !is_attached || !regular_file(path).is_some_and(|now| now.is_proven(image)) => {
+            Some(KeepReason::Changed)
+        }
+        Ok(used) => used.iter().any(|file| file == path).then_some(KeepReason::InUse),
+        Err(why) => Some(KeepReason::UseUnknown(why.clone())),
+    }
+}
+
+/// Blocks.
+fn remove_empty_folders(replaced: &ReplacedVm) {
+    let home = &replaced.folder;
+    let of_disks = replaced.disks.iter().filter_map(|(_, file)| file.parent().map(Path::to_owned));
+    let parts = [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER].map(|part| home.join(part));
+    for folder in of_disks.chain(parts).chain([home.clone()]) {
+        if home.has_root() && folder.starts_with(home) {
+            // Fails for folders that are not empty, as intended.
+            let _ = std::fs::remove_dir(folder);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_was_exchanged_or_put_to_use_since_the_plan_stays() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let files = ["own", "exchanged", "used", "added", "detached", "spare"]
+            .map(|name| dir.path().join(name));
+        for file in &files {
+            std::fs::write(file, b"x").expect("written");
+        }
+        let [own, exchanged, used, added, detached, spare] = files.each_ref().map(PathBuf::as_path);
+        let delete = [own, exchanged, used, detached].map(ImageFile::read).into();
+        let plan = DeletionPlan { delete, ..DeletionPlan::default() };
+        std::fs::rename(spare, exchanged).expect("exchanged");
+        let attached = [own, exchanged, used, added];
+
+        assert_eq!(plan.delete_disks(&attached, &Err("no answer".into())).kept.len(), 5);
+        assert!(own.exists());
+        let in_use = Ok(vec![used.to_owned()]);
+        let report = plan.delete_disks(&attached, &in_use);
+        let kept: Vec<&Path> = report.kept.iter().map(|(file, _)| file.as_path()).collect();
+        assert_eq!(kept, [exchanged, used, detached, added]);
+        assert!(!own.exists() && kept.iter().all(|file| file.exists()));
+        assert_eq!(plan.delete_disks(&attached, &in_use), report, "repeated after a crash");
+    }
+}

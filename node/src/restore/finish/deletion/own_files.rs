@@ -1,0 +1,148 @@
+//! Removes what a restore wrote into the folder of its VM, and nothing else: a restore can take hours,
+//! and other programs and users may put files there meanwhile.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::paths::is_same;
+
+use crate::job::JobError;
+use crate::restore::progress::file::{
+    PARTIAL_PROGRESS_FILE, PROGRESS_FILE, ProgressFile, REPLACED_FOLDER,
+};
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+
+/// A VM creates logs, sockets and state in its folder, but no such files.
+const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk", "iso"];
+
+/// Removes the files that the progress file lists, the progress file itself last, and the folders that
+/// are empty then. Returns whether `folder` is gone: it stays if it holds anything else. Blocks.
+///
+/// # Errors
+/// A file could not be removed. The progress file is still there, so this can be repeated.
+pub(crate) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, JobError> {
+    // An older release recorded only the disks.
+    let disks = progress.disks.iter().chain(progress.unfinished.iter().map(|disk| &disk.name));
+    let disks = disks.map(|name| Path::new(DISKS_FOLDER).join(name));
+    for file in progress.writes.iter().flatten().cloned().chain(disks) {
+        let file = folder.join(file);
+        gone(&file, std::fs::remove_file(&file))?;
+    }
+    for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER] {
+        remove_empty(&folder.join(part));
+    }
+    for file in [PARTIAL_PROGRESS_FILE, PROGRESS_FILE].map(|name| folder.join(name)) {
+        gone(&file, std::fs::remove_file(&file))?;
+    }
+    Ok(std::fs::remove_dir(folder).is_ok() || matches!(folder.try_exists(), Ok(false)))
+}
+
+/// The note about a folder that [`remove`] left.
+pub(crate) fn others(folder: &Path) -> String {
+    format!(
+        "the folder {} stays, because it holds files that the restore did not write",
+        folder.display()
+    )
+}
+
+/// Removes the folder of a test restore with what its VM wrote, and the progress file last. Returns the
+/// disks that stay, because others have put them there or attached them. Blocks.
+pub(crate) fn remove_test_folder(
+    folder: &Path,
+    progress: &ProgressFile,
+    attached: &[PathBuf],
+) -> Result<Vec<PathBuf>, JobError> {
+    let is_foreign = |file: &Path| {
+        let is_disk = file.extension().is_some_and(|found| {
+            DISK_EXTENSIONS.iter().any(|disk| found.eq_ignore_ascii_case(disk))
+        });
+        let is_written = progress.writes.iter().flatten().any(|own| folder.join(own) == file);
+        is_disk && !is_written || attached.iter().any(|disk| is_same(disk, file))
+    };
+    let (mut folders, mut kept, mut next) = (vec![folder.to_owned()], Vec::new(), 0);
+    while let Some(dir) = folders.get(next).cloned() {
+        next += 1;
+        for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {
+            let path = entry.map_err(JobError::file("look into", &dir))?.path();
+            if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                folders.push(path);
+            } else if is_foreign(&path) {
+                kept.push(path);
+            } else if path != folder.join(PROGRESS_FILE) {
+                gone(&path, std::fs::remove_file(&path))?;
+            }
+        }
+    }
+    for dir in folders.iter().rev() {
+        if dir == folder {
+            let last = folder.join(PROGRESS_FILE);
+            gone(&last, std::fs::remove_file(&last))?;
+        }
+        if !kept.iter().any(|file| file.starts_with(dir)) {
+            gone(dir, std::fs::remove_dir(dir))?;
+        }
+    }
+    Ok(kept)
+}
+
+fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
+    match removed {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(JobError::file("remove", path)(e)),
+        _ => Ok(()),
+    }
+}
+
+/// Removes a folder if neither it nor its subfolders hold a file. Hypervisors make empty subfolders.
+fn remove_empty(folder: &Path) {
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_empty(&entry.path());
+        }
+    }
+    // Fails for folders that are not empty, as intended.
+    let _ = std::fs::remove_dir(folder);
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::{JobId, PointId};
+
+    use super::*;
+
+    #[test]
+    fn what_others_put_beside_a_restore_stays_and_all_that_it_wrote_goes() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path().join("web");
+        let write = |name: &str| {
+            let file = folder.join(name);
+            std::fs::create_dir_all(file.parent().expect("a parent")).expect("made");
+            std::fs::write(file, b"x").expect("written");
+        };
+        let own = ["Virtual Hard Disks/os.vhdx", "Virtual Machines/a.vmcx", "Replaced VM/b.vmcx"];
+        let mut progress = ProgressFile::new(JobId::random(), PointId::random());
+        progress.will_write(own.map(PathBuf::from));
+        // It was given up before it had written all.
+        progress.will_write([PathBuf::from("Virtual Hard Disks/data.vhdx")]);
+        let begin = || {
+            own.into_iter().for_each(write);
+            std::fs::create_dir_all(folder.join("Virtual Machines/empty")).expect("made");
+            progress.save(&folder).expect("written");
+        };
+        begin();
+        assert!(remove(&folder, &progress).expect("removed") && !folder.exists());
+
+        begin();
+        let foreign = ["Virtual Hard Disks/another vm.vhdx", "notes.txt"];
+        foreign.into_iter().for_each(write);
+        assert!(!remove(&folder, &progress).expect("removed"));
+        assert!(foreign.iter().all(|name| folder.join(name).exists()));
+        assert!(own.iter().all(|name| !folder.join(name).exists()));
+        assert!(!folder.join(PROGRESS_FILE).exists() && !folder.join("Virtual Machines").exists());
+
+        let older =
+            ProgressFile { writes: None, disks: vec!["os.vhdx".into()], ..progress.clone() };
+        begin();
+        assert!(!remove(&folder, &older).expect("removed") && !folder.join(own[0]).exists());
+        assert!(foreign.iter().all(|name| folder.join(name).exists()));
+    }
+}

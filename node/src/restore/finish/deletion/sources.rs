@@ -1,0 +1,166 @@
+//! The files that a recovery point was made from, and whether such a file still holds that disk.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::facts::DiskFileFormat;
+use outrider_hypervisor::history::{DiskHistory, ImageFile};
+use outrider_hypervisor::{DiskFiles, VmDisk};
+use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::manifest::{DiskManifest, Manifest};
+use outrider_proto::page::FANOUT;
+use serde::{Deserialize, Serialize};
+
+use crate::job::{JobError, record_file};
+use crate::pipeline::TreeReader;
+use crate::restore::VmRestore;
+use crate::restore::blocking;
+use crate::restore::check::inputs::RestoreInputs;
+use crate::restore::write::disk_files;
+use crate::restore::write::old_disk::{ChunkRequest, OldDisk};
+
+/// A comparison reads up to this many chunks from each of this many leaf pages.
+const SAMPLE_WIDTH: usize = 8;
+
+/// A disk of the recovery point.
+pub(super) struct DiskSource<'a> {
+    pub(super) disk: &'a DiskManifest,
+    /// The file that the backup read, and those that a restore has put in its place. Empty if the
+    /// point does not record it.
+    pub(super) files: Vec<ImageFile>,
+}
+
+/// A file that a restore wrote in place of the one that was backed up. Without this record, each
+/// further rollback would leave a set of disks behind.
+#[derive(Serialize, Deserialize)]
+struct RestoredImage {
+    file: ImageFile,
+    source: ImageFile,
+}
+
+pub(super) async fn of_point(inputs: RestoreInputs<'_>, vm: VmGuid) -> Vec<DiskSource<'_>> {
+    let restored = record_file::read::<Vec<RestoredImage>>(record_path(inputs.state_dir, vm)).await;
+    let restored = restored.ok().flatten().unwrap_or_default();
+    let mut sources = Vec::new();
+    for disk in &inputs.manifest.disks {
+        let mut files = recorded(inputs.manifest, disk.disk_id);
+        let successors =
+            restored.iter().filter(|image| files.iter().any(|file| file.is_proven(&image.source)));
+        let successors: Vec<ImageFile> = successors.map(|image| image.file.clone()).collect();
+        files.extend(successors);
+        sources.push(DiskSource { disk, files });
+    }
+    sources
+}
+
+impl VmRestore<'_> {
+    /// Records the restored disks as the successors of the files that were backed up.
+    pub(super) async fn record_successors(&self, vm: VmGuid) -> Result<(), JobError> {
+        let mut pairs = Vec::new();
+        for (file, path) in
+            self.files.iter().zip(disk_files::paths(&self.files, &self.target.folder))
+        {
+            pairs.extend(
+                recorded(self.manifest, file.disk.disk_id)
+                    .into_iter()
+                    .map(|source| (path.clone(), source)),
+            );
+        }
+        if pairs.is_empty() {
+            return Ok(());
+        }
+        let identify =
+            |(path, source): (PathBuf, _)| RestoredImage { file: ImageFile::read(&path), source };
+        let images: Vec<_> = blocking(move || pairs.into_iter().map(identify).collect()).await?;
+        record_file::write(record_path(&self.context.state_dir, vm), &images).await
+    }
+}
+
+/// `cp` and `qemu-img create` put another disk into an existing file. That changes the id of a VHDX
+/// and removes the dirty bitmaps of a qcow2 image. Where these say nothing, the content decides.
+pub(super) async fn still_holds(
+    inputs: RestoreInputs<'_>,
+    vm: VmGuid,
+    now: &DiskFiles,
+    then: &DiskManifest,
+) -> bool {
+    let hypervisor = inputs.hypervisor;
+    let is_marked = match hypervisor.dirty_bitmaps() {
+        Some(bitmaps) => {
+            let points = hypervisor.reference_points(vm).await.unwrap_or_default();
+            points.iter().any(|point| bitmaps.owns(point) && point.tracking_of(&now.slot).is_some())
+        }
+        None => now.id == Some(then.disk_id),
+    };
+    is_marked
+        || mostly_equals(inputs, now, then).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, image = %now.image.display(), "cannot compare a disk with its recovery point");
+            false
+        })
+}
+
+/// Whether the image has most chunks of a sample of the recovery point.
+async fn mostly_equals(
+    inputs: RestoreInputs<'_>,
+    now: &DiskFiles,
+    then: &DiskManifest,
+) -> Result<bool, JobError> {
+    let Some(layer) = then.layers.last() else { return Ok(false) };
+    let (sealer, chunk_size) =
+        (inputs.reader.sealer.clone(), u64::from(inputs.manifest.chunk_size));
+    let mut tree =
+        TreeReader::new(inputs.reader.store.clone(), sealer.clone(), layer.root, layer.root_level);
+    let mut leaves = Vec::new();
+    for leaf in 0..then.size.div_ceil(chunk_size * FANOUT as u64) {
+        if !tree.page_id(1, leaf).await?.is_hole() {
+            leaves.push(leaf);
+        }
+    }
+    let mut sample = Vec::new();
+    for leaf in spread(&leaves) {
+        let chunks = (leaf * FANOUT as u64..).zip(tree.leaf(leaf, FANOUT).await?);
+        let chunks = chunks.filter(|(_, id)| !id.is_hole()).map(|(index, id)| {
+            let offset = index * chunk_size;
+            ChunkRequest {
+                stored: id.into(),
+                offset,
+                len: then.size.saturating_sub(offset).min(chunk_size) as usize,
+            }
+        });
+        sample.extend(spread(&chunks.collect::<Vec<_>>()));
+    }
+    let path = now.image.display().to_string();
+    let disk = VmDisk {
+        disk_id: now.id,
+        size: then.size,
+        slot: now.slot.clone(),
+        format: DiskFileFormat::of(&path),
+        path,
+        uncapturable: None,
+    };
+    let hypervisor = inputs.hypervisor.clone();
+    let compare = move || {
+        let found =
+            hypervisor.open_old_disk(&disk).map(|disk| OldDisk::new(disk).find(&sealer, &sample));
+        found.into_iter().flatten().flatten().count() * 2 > sample.len()
+    };
+    Ok(blocking(compare).await?)
+}
+
+fn spread<T: Copy>(all: &[T]) -> Vec<T> {
+    all.iter().copied().step_by(all.len().div_ceil(SAMPLE_WIDTH).max(1)).collect()
+}
+
+/// The files that the backup read for the disks with this id.
+fn recorded(manifest: &Manifest, disk: DiskId) -> Vec<ImageFile> {
+    #[derive(Deserialize)]
+    struct TrackingRecord {
+        history: DiskHistory,
+    }
+    let texts = manifest.tracking.iter().filter(|(id, _)| *id == disk);
+    let records = texts.filter_map(|(_, text)| serde_json::from_str::<TrackingRecord>(text).ok());
+    records.filter_map(|record| record.history.source().cloned()).collect()
+}
+
+fn record_path(state_dir: &Path, vm: VmGuid) -> PathBuf {
+    state_dir.join("restored-images").join(format!("{vm}.json"))
+}

@@ -1,0 +1,209 @@
+//! Removes what a restore wrote before it was given up.
+//!
+//! The folder keeps the progress file until everything else that the restore wrote is gone, so that
+//! every attempt finds what an earlier one left. A VM that was about to be replaced is there again
+//! afterwards. A VM that the restore has made stays, unless it still reads from the recovery point:
+//! without that it has no disks, so it is removed.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::paths::is_within;
+use outrider_hypervisor::{Inventory, PowerState, VmSummary};
+use outrider_proto::ids::{VmGuid, VmKey, VmRole};
+use outrider_proto::rpc::RestoreWork;
+
+use crate::job::{JobError, JobOutcome};
+use crate::restore::check::location;
+use crate::restore::finish::deletion::own_files;
+use crate::restore::progress::file::{ProgressFile, ReplacedVm};
+use crate::restore::register::planned_vms;
+use crate::restore::register::replace::listed;
+use crate::restore::register::replace::original_vm;
+use crate::restore::{RestoreContext, blocking};
+
+pub(crate) async fn run(context: &RestoreContext, vm: &VmKey, work: &RestoreWork) -> JobOutcome {
+    context.phase("removing what the restore wrote");
+    let mut notes = Vec::new();
+    let result = undo(context, work, &mut notes).await;
+    let key = |guid| VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary };
+    let (made, error) = match result {
+        Ok(made) => (made, None),
+        Err(error) => {
+            tracing::warn!(vm = work.target_name, %error, "a restore could not be undone yet");
+            (None, Some(error))
+        }
+    };
+    JobOutcome {
+        data_safe: false,
+        host_clean: error.is_none(),
+        restored_vm: made.map(key),
+        warnings: notes,
+        error,
+        ..JobOutcome::default()
+    }
+}
+
+/// Returns the VM that the restore has made and that stays.
+async fn undo(
+    context: &RestoreContext,
+    work: &RestoreWork,
+    notes: &mut Vec<String>,
+) -> Result<Option<VmGuid>, JobError> {
+    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
+    lease.wait_to_mutate().await?;
+    let roots = hypervisor.storage_roots().await?;
+    let (wanted, job) = (work.clone(), lease.job());
+    let begun = move || {
+        reachable(&wanted.target_folder, &roots)?;
+        location::begun(&wanted, &wanted.target_name, &roots, job)
+    };
+    let Some((folder, mut progress)) = blocking(begun).await?? else { return Ok(None) };
+    if progress.made.is_none() {
+        // First, so that a VM that was realized meanwhile is found by the query below.
+        planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;
+    }
+    let made = match progress.made {
+        Some(vm) => Some(vm),
+        None => match planned_vms::realized_in(&context.hypervisor, &folder).await? {
+            Some(vm) => Some(vm),
+            None => defined_in(&hypervisor.inventory().await?, &folder),
+        },
+    };
+    if let Some(vm) = made.filter(|_| work.instant && !progress.hydrated) {
+        discard(context, work, vm).await?;
+        notes.push(format!(
+            "VM {:?} ({vm}) was removed with all that it had written",
+            work.target_name
+        ));
+        progress.made = None;
+        progress.keep(&folder).await?;
+    }
+    if let Some(instant) = hypervisor.instant_recovery().filter(|_| work.instant) {
+        instant.end_export(lease).await?;
+    }
+    if let Some(vm) = made.filter(|_| !work.instant || progress.hydrated) {
+        notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));
+        crate::restore::progress::host_record::end(context, &folder).await;
+        return Ok(Some(vm));
+    }
+    bring_back(context, &progress, notes).await?;
+    lease.may_mutate()?;
+    tracing::info!(folder = %folder.display(), "removing the files of a restore that was given up");
+    let place = folder.clone();
+    if !blocking(move || own_files::remove(&place, &progress)).await?? {
+        notes.push(own_files::others(&folder));
+    }
+    Ok(None)
+}
+
+/// Removes a VM that still reads from the recovery point. Its disks are incomplete.
+async fn discard(context: &RestoreContext, work: &RestoreWork, vm: VmGuid) -> Result<(), JobError> {
+    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
+    let seen = hypervisor.inventory().await?;
+    // A disk of the restore may have been attached to another VM.
+    if let Some(other) =
+        seen.vms.iter().find(|seen| seen.guid == vm && seen.name != work.target_name)
+    {
+        return Err(JobError::TargetTaken(format!(
+            "VM {:?} ({vm}) uses a disk of this restore, which is incomplete: detach it there",
+            other.name
+        )));
+    }
+    tracing::info!(%vm, "removing a VM that runs from its recovery point");
+    Ok(hypervisor.discard_vm(lease, vm).await?)
+}
+
+/// Checks that the volumes where the restore may have begun can be searched. On Windows, every path
+/// on an unavailable volume appears not to exist. Blocks.
+fn reachable(folder: &str, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
+    let look = |place: &Path| {
+        std::fs::metadata(place).map(drop).map_err(JobError::file("look into", place))
+    };
+    if folder.is_empty() {
+        return roots.iter().try_for_each(|(root, _)| look(root));
+    }
+    let folder = Path::new(folder);
+    let volume = roots.iter().map(|(root, _)| root.as_path()).find(|root| is_within(folder, root));
+    match volume.or_else(|| folder.ancestors().last()) {
+        Some(volume) if !volume.as_os_str().is_empty() => look(volume),
+        _ => Ok(()),
+    }
+}
+
+/// A VM that is defined and has never run, on hypervisors that have no planned VMs.
+fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
+    let is_in =
+        |vm: &&VmSummary| vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder));
+    inventory.vms.iter().find(is_in).map(|vm| vm.guid)
+}
+
+fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String {
+    let mut note = format!(
+        "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it to check, or remove it and then the folder",
+        work.target_name,
+        folder.display()
+    );
+    if let Some(replaced) = replaced {
+        note.push_str("; the files of the VM that it replaced stay, too: ");
+        note.push_str(&listed(&replaced.disks));
+    }
+    note
+}
+
+/// Makes sure that the VM that was to be replaced exists, and runs if it ran.
+async fn bring_back(
+    context: &RestoreContext,
+    progress: &ProgressFile,
+    notes: &mut Vec<String>,
+) -> Result<(), JobError> {
+    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
+    let stopped = progress.stopped.as_ref().map(|stopped| (stopped.vm, stopped.ran));
+    let replaced = progress.replaced.as_ref();
+    let Some((old, ran)) = replaced.map(|replaced| (replaced.vm, replaced.ran)).or(stopped) else {
+        return Ok(());
+    };
+    let inventory = hypervisor.inventory().await?;
+    let there = inventory.vms.iter().find(|vm| vm.guid == old && vm.realized);
+    if let (None, Some(replaced)) = (there, replaced) {
+        let Some(again) = original_vm(replaced) else {
+            return Err(JobError::Unrestorable(format!(
+                "VM {:?}, which was to be replaced, is gone and there is no copy of its definition: make a VM with its disks, {}",
+                replaced.name,
+                listed(&replaced.disks)
+            )));
+        };
+        // Some hypervisors do not list a VM that is off, and its definition would be in the way.
+        hypervisor.remove_vm(lease, old).await?;
+        hypervisor.define_vm(lease, &again).await?;
+        notes.push(format!(
+            "VM {:?} was brought back as it was, without its checkpoints",
+            replaced.name
+        ));
+    }
+    if ran && there.is_none_or(|vm| vm.power != PowerState::Running) {
+        hypervisor.start_vm(lease, old).await?;
+        notes.push("the VM that was to be replaced runs again".into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_folder_means_nothing_only_while_its_volume_is_there() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let volume = dir.path().join("Volume1");
+        let roots = [(volume.clone(), 1)];
+        let named = volume.join("web").display().to_string();
+        for folder in ["", &named] {
+            reachable(folder, &roots).expect_err("the volume is away");
+        }
+        reachable(&dir.path().join("elsewhere").display().to_string(), &roots).expect("no volume");
+        std::fs::create_dir(&volume).expect("made");
+        for folder in ["", &named] {
+            reachable(folder, &roots).expect("the volume is back");
+        }
+    }
+}

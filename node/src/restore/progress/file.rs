@@ -1,0 +1,237 @@
+//! Stores the progress of a restore in a file beside the restored data. A later attempt reads it
+//! after a crash, and so can the operator.
+//!
+//! The file exists from before the first byte is written until the VM is complete. Outrider leaves
+//! a folder without this file alone.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use outrider_hypervisor::NewVm;
+use outrider_process::io::fs::{sync_dir, write_atomic};
+use outrider_proto::ids::{JobId, PointId, VmGuid};
+use outrider_proto::manifest::ClusterGroup;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::job::JobError;
+use crate::restore::finish::deletion::DeletionPlan;
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+
+/// Name of the file in the folder of the restored VM.
+pub(crate) const PROGRESS_FILE: &str = "outrider-restore.json";
+/// What a crash leaves while the file is written.
+pub(crate) const PARTIAL_PROGRESS_FILE: &str = "outrider-restore.json.tmp";
+/// Subfolder of the restored VM's folder, for the definition of the VM that it replaces.
+pub(crate) const REPLACED_FOLDER: &str = "Replaced VM";
+
+/// The content of the file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProgressFile {
+    /// The job that owns the folder. No other job changes it.
+    pub(crate) job: JobId,
+    /// The recovery point.
+    pub(crate) point: PointId,
+    /// Names of the disk files that are complete.
+    pub(crate) disks: Vec<String>,
+    /// All files that the restore writes, relative to the folder. `None`: an agent of an older release
+    /// began, which did not record them.
+    #[serde(default)]
+    pub(crate) writes: Option<Vec<PathBuf>>,
+    /// The disk file that is being written.
+    #[serde(default)]
+    pub(crate) unfinished: Option<PartialDisk>,
+    /// Set before the VM to be replaced is turned off.
+    #[serde(default)]
+    pub(crate) stopped: Option<StoppedVm>,
+    /// Set with `stopped`. Without it, no file of that VM is deleted.
+    #[serde(default)]
+    pub(crate) deletions: Option<DeletionPlan>,
+    /// Set before the VM to be replaced is removed.
+    pub(crate) replaced: Option<ReplacedVm>,
+    /// The restored VM, once it is realized.
+    pub(crate) made: Option<VmGuid>,
+    /// Whether the VM, which ran from its recovery point, needs it no more. The VM that it replaced may
+    /// be gone from then on.
+    #[serde(default)]
+    #[serde(rename = "filled")]
+    pub(crate) hydrated: bool,
+}
+
+/// A disk file that is complete up to a place.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartialDisk {
+    /// Name of the file.
+    pub(crate) name: String,
+    /// All leaf pages below this number are durable.
+    pub(crate) leaf: u64,
+    /// The process that writes the file. Only another process may continue it: this one may still
+    /// have it open after an attempt that lost its lease.
+    process: Uuid,
+}
+
+impl PartialDisk {
+    /// A file that this process writes.
+    pub(crate) fn by_this_process(name: &str, leaf: u64) -> Self {
+        Self { name: name.to_owned(), leaf, process: this_process() }
+    }
+
+    /// How far the file of this name is durable, if this process may continue it.
+    pub(crate) fn leaf_for_another_process(&self, name: &str) -> Option<u64> {
+        (self.name == name && self.process != this_process()).then_some(self.leaf)
+    }
+}
+
+/// A random id of this process.
+fn this_process() -> Uuid {
+    static ID: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
+    *ID
+}
+
+/// The VM that was turned off to be replaced, and its former state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoppedVm {
+    pub(crate) vm: VmGuid,
+    /// Whether it was running.
+    pub(crate) ran: bool,
+}
+
+/// A VM that is replaced by the restored one, with everything that is needed to recover it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplacedVm {
+    pub(crate) vm: VmGuid,
+    pub(crate) name: String,
+    /// Copy of its definition.
+    pub(crate) definition: Option<PathBuf>,
+    /// Folder that its definition was in.
+    pub(crate) folder: PathBuf,
+    /// Its disk files by slot.
+    pub(crate) disks: Vec<(String, PathBuf)>,
+    /// Those of its disk files that are excluded from backups, which the restored VM gets.
+    #[serde(default)]
+    pub(crate) reattach: Vec<PathBuf>,
+    pub(crate) group: Option<ClusterGroup>,
+    /// Whether it was running before.
+    pub(crate) ran: bool,
+}
+
+impl ReplacedVm {
+    /// The new VM, with the cluster settings of the VM that it replaces.
+    pub(crate) fn successor(&self, new: NewVm) -> NewVm {
+        NewVm {
+            clustered: new.clustered || self.group.is_some(),
+            group: self.group.clone().or(new.group.clone()),
+            ..new
+        }
+    }
+}
+
+impl ProgressFile {
+    pub(crate) fn new(job: JobId, point: PointId) -> Self {
+        Self {
+            job,
+            point,
+            disks: Vec::new(),
+            writes: Some(Vec::new()),
+            unfinished: None,
+            stopped: None,
+            deletions: None,
+            replaced: None,
+            made: None,
+            hydrated: false,
+        }
+    }
+
+    /// Records files before they are written.
+    pub(crate) fn will_write(&mut self, files: impl IntoIterator<Item = PathBuf>) {
+        let Some(writes) = &mut self.writes else { return };
+        for file in files {
+            if !writes.contains(&file) {
+                writes.push(file);
+            }
+        }
+    }
+
+    /// The progress file in a folder, if it belongs to this job.
+    ///
+    /// # Errors
+    /// The file exists and cannot be read. This is an error because the file may name the VM that
+    /// was removed.
+    pub(crate) fn find(folder: &Path, job: JobId) -> Result<Option<Self>, JobError> {
+        let path = folder.join(PROGRESS_FILE);
+        let text = match std::fs::read(&path) {
+            Ok(text) => text,
+            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(None);
+            }
+            Err(e) => return Err(JobError::file("read", &path)(e)),
+        };
+        // A file that cannot be parsed may come from another version of Outrider, and then belongs
+        // to another job.
+        let progress: Option<Self> = serde_json::from_slice(&text).ok();
+        Ok(progress.filter(|progress| progress.job == job))
+    }
+
+    /// Like [`ProgressFile::save`], on another thread.
+    pub(crate) async fn keep(&self, folder: &Path) -> Result<(), JobError> {
+        let (progress, folder) = (self.clone(), folder.to_owned());
+        crate::restore::blocking(move || progress.save(&folder)).await?
+    }
+
+    /// Writes the file durably, after the names of the files that it may call complete. Blocks.
+    pub(crate) fn save(&self, folder: &Path) -> Result<(), JobError> {
+        let path = folder.join(PROGRESS_FILE);
+        let failed = |e: std::io::Error| JobError::file("write", &path)(e);
+        let text = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
+        for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER, "."] {
+            let part = folder.join(part);
+            if part.is_dir() {
+                sync_dir(&part).map_err(|e| failed(std::io::Error::other(e)))?;
+            }
+        }
+        write_atomic(&path, &text).map_err(|e| failed(std::io::Error::other(e)))
+    }
+
+    /// Removes the file at the end of the restore.
+    pub(crate) async fn remove(folder: &Path) {
+        let file = folder.join(PROGRESS_FILE);
+        crate::restore::blocking(move || crate::restore::remove_file(&file)).await.ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_progress_file_reads_back_and_is_of_one_job_only() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let job = JobId::random();
+        let mut progress = ProgressFile::new(job, PointId::random());
+        progress.disks.push("os.vhdx".into());
+        let unfinished = PartialDisk::by_this_process("data.vhdx", 3);
+        assert_eq!(unfinished.leaf_for_another_process("data.vhdx"), None, "it may have it open");
+        let of_dead = PartialDisk { process: Uuid::nil(), ..unfinished };
+        assert_eq!(of_dead.leaf_for_another_process("data.vhdx"), Some(3));
+        assert_eq!(of_dead.leaf_for_another_process("os.vhdx"), None);
+        progress.unfinished = Some(of_dead);
+        progress.stopped = Some(StoppedVm { vm: VmGuid::random(), ran: true });
+        progress.replaced = Some(ReplacedVm {
+            vm: VmGuid::random(),
+            name: "웹".into(),
+            definition: Some("a.vmcx".into()),
+            folder: "old".into(),
+            disks: vec![("0/0".into(), "old/os.vhdx".into())],
+            reattach: Vec::new(),
+            group: Some(ClusterGroup::default()),
+            ran: true,
+        });
+        progress.save(dir.path()).expect("written");
+        let found = |job| ProgressFile::find(dir.path(), job).expect("readable");
+        assert_eq!(found(job), Some(progress));
+        assert_eq!(found(JobId::random()), None);
+        ProgressFile::remove(dir.path()).await;
+        assert_eq!(found(job), None);
+    }
+}

@@ -1,0 +1,274 @@
+//! Restores files of a guest into a new folder, on this host or in the running VM. An agent in a
+//! machine or VM also restores them in place.
+
+mod into_vm;
+mod relay;
+mod same_place;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use into_vm::GuestTarget;
+use outrider_files::folder::{Folder, Options};
+use outrider_files::transfer::Target;
+use outrider_files::{GuestFile, TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_proto::frame::Presence;
+use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::model::parse;
+use outrider_proto::record::Record;
+use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
+use outrider_repository::{BackendError, ReadBackend};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::job::{JobContext, JobError, JobOutcome};
+use crate::pipeline::JobCounters;
+use crate::restore::without_vm::private_folder::make_private;
+use crate::restore::{RestoreReader, blocking, fetch_manifest};
+
+/// Memory for chunks that were read lately, in bytes.
+const CACHE_BYTES: usize = 64 << 20;
+/// Number of failed files that a job names.
+const MAX_REPORTED_FAILURES: usize = 20;
+/// The errors that the sandbox of a systemd unit causes, and the settings that end them.
+const SANDBOX_ERRORS: [(&str, &str); 2] =
+    [("Read-only file system", "ProtectSystem=no"), ("not permitted", "RestrictSUIDSGID=no")];
+
+pub(crate) async fn run(
+    context: &JobContext,
+    message: &JobLease,
+    vm: VmGuid,
+    work: &FilesWork,
+    stats: &Arc<JobCounters>,
+) -> JobOutcome {
+    let mut warnings = Vec::new();
+    let error = if work.undo {
+        warnings
+            .push(format!("files that were restored before the job ended stay in {}", work.folder));
+        None
+    } else {
+        let attempt = FileRestore {
+            context: context.clone(),
+            vm,
+            work: work.clone(),
+            resumes: message.attempt > 1,
+            stats: stats.clone(),
+            runtime: Handle::current(),
+            failure: Mutex::default(),
+        };
+        Arc::new(attempt).restore(&mut warnings).await.err().map(with_sandbox_hint)
+    };
+    // Another attempt may be using the folder.
+    let host_clean = !error.as_ref().is_some_and(JobError::is_superseded)
+        && remove(staging(context), &mut warnings).await;
+    JobOutcome {
+        data_safe: !work.undo && error.is_none(),
+        host_clean,
+        error,
+        warnings,
+        ..JobOutcome::default()
+    }
+}
+
+fn with_sandbox_hint(mut error: JobError) -> JobError {
+    // systemd sets this variable for a service.
+    if let JobError::Files(text) = &mut error
+        && std::env::var_os("INVOCATION_ID").is_some()
+        && let Some((_, setting)) = SANDBOX_ERRORS.iter().find(|(sign, _)| text.contains(sign))
+    {
+        *text += &format!(
+            "; if the agent's service forbids this, run `systemctl edit outrider-node` there, add \
+             the lines `[Service]` and `{setting}`, and restart it"
+        );
+    }
+    error
+}
+
+/// The folder for files on their way into the VM.
+fn staging(context: &JobContext) -> PathBuf {
+    context.scratch.join(format!("files-{}", context.lease.job()))
+}
+
+async fn remove(folder: PathBuf, warnings: &mut Vec<String>) -> bool {
+    match tokio::fs::remove_dir_all(&folder).await {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            warnings.push(format!(
+                "temporary files stay in {} ({error}); remove that folder",
+                folder.display()
+            ));
+            false
+        }
+        _ => true,
+    }
+}
+
+struct FileRestore {
+    context: JobContext,
+    vm: VmGuid,
+    work: FilesWork,
+    resumes: bool,
+    stats: Arc<JobCounters>,
+    runtime: Handle,
+    /// Set when storage has failed as a whole, so that not every further file waits for it.
+    failure: Mutex<Option<BackendError>>,
+}
+
+impl FileRestore {
+    async fn restore(self: Arc<Self>, warnings: &mut Vec<String>) -> Result<(), JobError> {
+        let context = &self.context;
+        context.phase("restoring files");
+        if self.is_through_hypervisor()
+            && let Some(why) = into_vm::copier(context)?.guest_copy_obstacle(self.vm).await?
+        {
+            return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
+        }
+        let disks = if self.work.relayed {
+            relay::sources(&self).await?
+        } else {
+            let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
+            let manifest = fetch_manifest(&RestoreReader::of(context, &self.stats), id).await?;
+            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES)
+        };
+        context.lease.wait_to_mutate().await?;
+        let attempt = Arc::clone(&self);
+        let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
+        context.lease.check()?;
+        if let Some(failure) = self.failure.lock().take() {
+            return Err(failure.into());
+        }
+        let (report, doubts) = copied?;
+        warnings.extend(doubts.into_iter().chain(report.notes(MAX_REPORTED_FAILURES)));
+        warnings.extend(
+            report
+                .problems
+                .iter()
+                .take(MAX_REPORTED_FAILURES)
+                .map(|(path, why)| format!("{path}: {why}")),
+        );
+        match report.problems.first() {
+            None => Ok(()),
+            Some((path, why)) => Err(JobError::Files(format!(
+                "{} files are in {}, and {} could not be restored; the first is {path}: {why}",
+                report.files + report.same,
+                self.work.folder,
+                report.problem_count,
+            ))),
+        }
+    }
+
+    /// Copies the files. Also returns where the guest might see something else. Blocks.
+    fn copy(&self, volumes: &Volumes) -> Result<(TransferReport, Vec<String>), JobError> {
+        let WantedFiles { paths, disk, volume } = self.work.files.clone().unwrap_or_default();
+        let choice = VolumeSelector {
+            disk: (disk > 0).then_some(disk as usize),
+            volume: Some(volume).filter(|name| !name.is_empty()),
+        };
+        let places = paths.iter().map(|path| volumes.locate(&choice, path.as_bytes(), false));
+        let places: Vec<_> = places.collect::<Result<_, _>>().map_err(|error| {
+            let error = [&[error.to_string()][..], &volumes.doubts[..]].concat().join(": ");
+            JobError::Files(format!(
+                "{error}; `outrider files find` shows paths with their volumes"
+            ))
+        })?;
+        let doubts = places.iter().flat_map(|at| {
+            at.doubts().into_iter().map(move |doubt| format!("{}: {doubt}", at.volume))
+        });
+        let mut doubts: Vec<String> = doubts.collect();
+        doubts.dedup();
+        let progress =
+            &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
+        let mut target = self.target(&places)?;
+        if self.work.in_place && cfg!(unix) {
+            same_place::check(volumes, &places, self.work.folder.as_ref())?;
+        }
+        let report = transfer(&places, &mut *target, progress)
+            .map_err(|error| JobError::Files(error.to_string()))?;
+        Ok((report, doubts))
+    }
+
+    fn is_through_hypervisor(&self) -> bool {
+        self.work.into_vm && self.context.source.hypervisor().is_some()
+    }
+
+    fn in_place(
+        &self,
+        parent: &Path,
+        places: &[GuestFile<'_>],
+        options: Options,
+    ) -> Result<Folder, JobError> {
+        let itself = match places {
+            [only] => only.names().last().map(|name| parent.join(name.to_string())),
+            _ => None,
+        };
+        // An allowed folder is restored without access to its parent.
+        let itself = itself.filter(|it| self.context.source.in_place_folders().contains(it));
+        let folder = itself.as_deref().unwrap_or(parent);
+        let mut allowed = self.context.source.in_place_folders().iter();
+        let (host, name) = (&self.context.host, folder.display());
+        let found = allowed.find_map(|root| Some((root, folder.strip_prefix(root).ok()?)));
+        let (root, below) = found.ok_or_else(|| {
+            JobError::Files(format!(
+                "{host} does not allow files in {name} to be replaced; add that folder to \
+                 `[machine] restore_in_place` there, or leave out --in-place"
+            ))
+        })?;
+        let opened = Folder::open_below(root, below, options).map_err(|error| {
+            JobError::Files(format!(
+                "cannot open {name} on {host}: {error}; it must exist within {}, so restore a \
+                 deleted folder as a whole",
+                root.display()
+            ))
+        })?;
+        Ok(if itself.is_some() { opened.into_restored_folder() } else { opened })
+    }
+
+    fn target(&self, places: &[GuestFile<'_>]) -> Result<Box<dyn Target + '_>, JobError> {
+        if self.is_through_hypervisor() {
+            return Ok(Box::new(GuestTarget::new(self)?));
+        }
+        let folder = Path::new(&self.work.folder);
+        // User ids have a meaning only on the machine that the files are from.
+        let options = Options { owners: self.work.into_vm, ..Options::default() };
+        if self.work.in_place {
+            return Ok(Box::new(self.in_place(
+                folder,
+                places,
+                Options { overwrite: true, ..options },
+            )?));
+        }
+        let opened =
+            make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));
+        Ok(Box::new(opened.map_err(|error| {
+            JobError::Files(format!(
+                "cannot create {} on host {}: {error}; name a folder that exists there",
+                folder.display(),
+                self.context.host
+            ))
+        })?))
+    }
+}
+
+#[async_trait]
+impl ReadBackend for FileRestore {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        self.context.store.have(ids).await
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.context
+            .lease
+            .check()
+            .map_err(|error| BackendError::Fenced { reason: error.to_string() })?;
+        let failure = || self.failure.lock();
+        if let Some(failure) = failure().clone() {
+            return Err(failure);
+        }
+        self.context.store.get(ids).await.inspect_err(|error| {
+            if !error.is_lost() {
+                *failure() = Some(error.clone());
+            }
+        })
+    }
+}

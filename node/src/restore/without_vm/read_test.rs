@@ -1,0 +1,67 @@
+//! Test restores without a VM: all data is fetched, decrypted and checked as in a restore, and then
+//! dropped. Nothing is written on the host.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
+use outrider_proto::model::parse;
+use outrider_proto::rpc::RestoreWork;
+use outrider_repository::read_stream;
+
+use crate::job::{JobContext, JobError, JobOutcome};
+use crate::pipeline::JobCounters;
+use crate::restore::write::disk::{self, WriteOptions};
+use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
+
+pub(crate) async fn run(
+    context: &JobContext,
+    work: &RestoreWork,
+    stats: &Arc<JobCounters>,
+) -> JobOutcome {
+    if !work.recovery_plan.is_empty() {
+        let reader = RestoreReader::of(context, stats);
+        return crate::postgres::test_restore::run(context, &reader, work).await;
+    }
+    let done = JobOutcome { data_safe: true, host_clean: true, ..JobOutcome::default() };
+    if work.discard_only {
+        return done;
+    }
+    context.phase("running");
+    match read(&RestoreReader::of(context, stats), work).await {
+        Ok(()) => JobOutcome { summary: "all data was read and checked".into(), ..done },
+        Err(error) => JobOutcome::failed(error, true),
+    }
+}
+
+async fn read(reader: &RestoreReader, work: &RestoreWork) -> Result<(), JobError> {
+    let id = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
+    let manifest = fetch_manifest(reader, id).await?;
+    if let Some(stream) = &manifest.stream {
+        JobCounters::set(&reader.stats.changed_bytes, stream.size);
+        read_stream(&*reader.store, &reader.sealer, stream, &mut tokio::io::sink())
+            .await
+            .map_err(RestoreError::from)?;
+        JobCounters::set(&reader.stats.read_bytes, stream.size);
+    }
+    for volume in &manifest.disks {
+        let begin = || Ok((Box::new(NullDisk) as Box<dyn NewDisk>, 0));
+        let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
+        disk::write_rest(reader, volume, None, manifest.chunk_size, Path::new(""), begin, options)
+            .await?;
+    }
+    Ok(())
+}
+
+struct NullDisk;
+
+impl NewDisk for NullDisk {
+    fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), DiskError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,200 @@
+//! Writes one disk of a recovery point into a new folder, and attaches it to a VM of this host.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use outrider_hypervisor::{DiskAttachment, HypervisorError};
+use outrider_process::io::fs::{free_space, sync_dir};
+use outrider_process::runtime::backoff::Backoff;
+use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::manifest::DiskManifest;
+use outrider_proto::model::{parse, parse_optional};
+use outrider_proto::rpc::{DiskWork, JobLease};
+use tokio::time::Instant;
+
+use crate::job::{JobError, JobOutcome};
+use crate::pipeline::JobCounters;
+use crate::restore::without_vm::export::named_as;
+use crate::restore::without_vm::private_folder::make_private;
+use crate::restore::write::disk;
+use crate::restore::{RestoreContext, RestoreReader, blocking, fetch_manifest, safe_name};
+
+/// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
+const INCOMPLETE: &str = "incomplete";
+
+pub(crate) async fn run(
+    context: &RestoreContext,
+    message: &JobLease,
+    work: &DiskWork,
+    stats: &Arc<JobCounters>,
+) -> JobOutcome {
+    let mut warnings = Vec::new();
+    let result = match work.undo {
+        true => Ok(String::new()),
+        false => restore(context, work, message.attempt > 1, stats, &mut warnings).await,
+    };
+    // Another attempt may be using the folder.
+    let is_superseded = result.as_ref().is_err_and(JobError::is_superseded);
+    let host_clean = !is_superseded && clean_up(Path::new(&work.folder), &mut warnings).await;
+    match result {
+        Ok(summary) => JobOutcome {
+            data_safe: !work.undo,
+            host_clean,
+            summary,
+            warnings,
+            ..JobOutcome::default()
+        },
+        Err(error) => JobOutcome { warnings, ..JobOutcome::failed(error, host_clean) },
+    }
+}
+
+async fn restore(
+    context: &RestoreContext,
+    work: &DiskWork,
+    resumes: bool,
+    stats: &Arc<JobCounters>,
+    warnings: &mut Vec<String>,
+) -> Result<String, JobError> {
+    context.phase("planning");
+    let hypervisor = &context.hypervisor;
+    let reader = RestoreReader::of(context, stats);
+    let manifest =
+        fetch_manifest(&reader, parse("DiskWork", "manifest_id", &work.manifest_id)?).await?;
+    let id: DiskId = parse("DiskWork", "disk_id", &work.disk_id)?;
+    let disk = manifest
+        .disks
+        .iter()
+        .find(|disk| disk.disk_id == id && disk.slot == work.slot)
+        .ok_or_else(|| {
+            JobError::Unrestorable(format!(
+                "recovery point {} does not hold disk {id}",
+                manifest.point
+            ))
+        })?;
+    let folder = PathBuf::from(&work.folder);
+    let file =
+        folder.join(named_as(&safe_name(&disk.file_name, "disk"), hypervisor.disk_extension(disk)));
+    if let Some(why) = hypervisor.path_obstacle(&file) {
+        return Err(JobError::HostUnsuitable(why));
+    }
+    let target = match parse_optional::<VmGuid>("DiskWork", "attach_to", &work.attach_to)? {
+        Some(vm) => Some((vm, attachment(context, vm).await?)),
+        None => None,
+    };
+    context.lease.wait_to_mutate().await?;
+    let (place, complete) = (folder.clone(), file.clone());
+    let prepare = move || make_private(&place, resumes).and_then(|()| complete.try_exists());
+    if !blocking(prepare).await?.map_err(JobError::file("make the folder", &folder))? {
+        context.phase("writing disks");
+        write(context, &reader, (disk, manifest.chunk_size), &folder, &file).await?;
+    }
+    let Some((vm, attachment)) = target else {
+        return Ok(format!("the disk is {} on host {}", file.display(), context.host));
+    };
+    context.phase("attaching the disk");
+    let attached = async {
+        until_idle(context, vm).await?;
+        Ok(attachment.attach_disk(&context.lease, vm, &file, Some(disk.logical_sector)).await?)
+    };
+    attached.await.inspect_err(|_: &JobError| {
+        warnings.push(format!(
+            "the disk is complete, and stays as {} on host {}: attach it yourself, or remove it",
+            file.display(),
+            context.host
+        ));
+    })?;
+    Ok(format!("the disk is {}, attached to VM {vm}", file.display()))
+}
+
+/// Refuses a VM that cannot get the disk, before the disk is written.
+async fn attachment(context: &RestoreContext, vm: VmGuid) -> Result<&dyn DiskAttachment, JobError> {
+    let attachment = context.hypervisor.disk_attachment().ok_or_else(|| {
+        JobError::HostUnsuitable(format!(
+            "the hypervisor of host {} cannot attach disks: restore the disk into a folder, and attach it yourself",
+            context.host
+        ))
+    })?;
+    attachment.check_attachment(vm).await?;
+    Ok(attachment)
+}
+
+/// The disk gets a new id, so that it is never taken for the original.
+async fn write(
+    context: &RestoreContext,
+    reader: &RestoreReader,
+    (disk, chunk_size): (&DiskManifest, u32),
+    folder: &Path,
+    file: &Path,
+) -> Result<(), JobError> {
+    let staging = folder.join(INCOMPLETE);
+    remove_folder(&staging).await.map_err(JobError::file("remove", &staging))?;
+    tokio::fs::create_dir(&staging).await.map_err(JobError::file("make the folder", &staging))?;
+    let data = disk::data_bytes(reader, &[(disk.clone(), None)], chunk_size).await;
+    JobCounters::set(&reader.stats.changed_bytes, data);
+    // A full volume pauses the VMs that run from it.
+    let (needed, volume) = (if disk.fixed { disk.size } else { data }, folder.to_owned());
+    if blocking(move || free_space(&volume).is_ok_and(|free| free < needed)).await? {
+        return Err(JobError::HostUnsuitable(format!(
+            "the disk needs at least {} MiB, more than is free in {} on host {}: choose another folder",
+            needed >> 20,
+            folder.display(),
+            context.host
+        )));
+    }
+    // A name for each lease: a stale attempt removes its own file when it fails.
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let partial = staging.join(format!("{}-{name}", context.lease.epoch()));
+    let (hypervisor, path, like) = (context.hypervisor.clone(), partial.clone(), disk.clone());
+    let create = move || hypervisor.create_disk(&path, &like, false);
+    let written = disk::write(reader, disk, None, chunk_size, &partial, create).await?;
+    context.metrics.restored_bytes.inc_by(written);
+    context.lease.check()?;
+    let (complete, folder) = (file.to_owned(), folder.to_owned());
+    let publish = move || {
+        std::fs::rename(partial, complete)?;
+        sync_dir(&folder).map_err(std::io::Error::other)
+    };
+    blocking(publish).await?.map_err(JobError::file("complete", file))
+}
+
+/// Waits while the VM is busy or has the checkpoint of a backup, whose disks must not change.
+async fn until_idle(context: &RestoreContext, vm: VmGuid) -> Result<(), JobError> {
+    let (hypervisor, times, started) = (&context.hypervisor, &context.times, Instant::now());
+    let mut backoff = Backoff::new(times.busy_first, times.busy_ceiling, Backoff::any_seed());
+    while hypervisor.vm(vm).await?.busy || !hypervisor.checkpoints(vm).await?.is_empty() {
+        if started.elapsed() >= times.busy_patience {
+            return Err(HypervisorError::Unsupported {
+                doing: format!("attach a disk to VM {vm}, which stays busy or is being backed up"),
+                remedy: "attach the disk when that has ended",
+            }
+            .into());
+        }
+        context.lease.report_wait("the VM that gets the disk is busy or is being backed up");
+        tokio::time::sleep(backoff.next_wait()).await;
+        context.lease.check()?;
+    }
+    Ok(())
+}
+
+/// Removes an incomplete file, and the folder if it is empty then. A complete disk always stays: a VM
+/// may be using it.
+async fn clean_up(folder: &Path, warnings: &mut Vec<String>) -> bool {
+    let staging = folder.join(INCOMPLETE);
+    if let Err(error) = remove_folder(&staging).await {
+        warnings.push(format!(
+            "an incomplete disk stays in {} ({error}); remove that folder",
+            staging.display()
+        ));
+        return false;
+    }
+    let _ = tokio::fs::remove_dir(folder).await;
+    true
+}
+
+async fn remove_folder(folder: &Path) -> std::io::Result<()> {
+    match tokio::fs::remove_dir_all(folder).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}

@@ -1,0 +1,331 @@
+//! Writes a tree of chunks to a sparse disk file. Every chunk is checked against its id, and holes
+//! are not written.
+//!
+//! Three stages run at once: `leaves` cuts the tree into parts, `fetch` decrypts several parts, each
+//! into the buffer that is then written, and `writer` starts them in ascending order. Out of order,
+//! a hard disk would seek, and NTFS would first fill each gap with zeros.
+
+mod fetch;
+mod leaves;
+mod writer;
+
+pub(crate) use self::leaves::ExistingDisk;
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::manifest::DiskManifest;
+use outrider_proto::seal::SealError;
+use outrider_repository::get_one;
+use tokio::sync::{mpsc, watch};
+
+use self::fetch::PartFetcher;
+use self::leaves::LeafCursor;
+use crate::pipeline::{JobCounters, PoolError};
+use crate::restore::write::old_disk::OldDisk;
+use crate::restore::{RestoreError, RestoreReader, remove_file};
+
+/// Parts that are being fetched or wait for the disk, beside the one that is written next.
+const PARTS_IN_FLIGHT: usize = 6;
+
+/// Fetches and decrypts one chunk.
+pub(crate) async fn open_chunk(
+    reader: &RestoreReader,
+    id: ChunkId,
+) -> Result<Vec<u8>, RestoreError> {
+    let record = get_one(&*reader.store, id).await?;
+    if record.id() != id {
+        return Err(SealError::WrongContent { id }.into());
+    }
+    let sealer = reader.sealer.clone();
+    Ok(reader.pool.run(move || sealer.open(&record)).await??)
+}
+
+/// What a restore of a VM needs beyond an export of its disk.
+#[derive(Default)]
+pub(crate) struct WriteOptions {
+    pub(crate) marks: Option<DurabilityMarks>,
+    /// The disk that is replaced.
+    pub(crate) old: Option<OldDisk>,
+    /// Only the chunks that differ from this disk are written.
+    pub(crate) existing: Option<ExistingDisk>,
+    /// The caller owns the file or device, which stays after a failure.
+    pub(crate) is_borrowed: bool,
+}
+
+/// Reports how far a disk is durable, so that it can be continued after a crash.
+pub(crate) struct DurabilityMarks {
+    /// Shortest time between two reports. Each waits for the disk.
+    pub(crate) every: Duration,
+    /// All leaf pages below this number are durable.
+    pub(crate) durable: watch::Sender<u64>,
+}
+
+/// Writes a disk to the new file that `create` makes, and removes the file after a failure. For a
+/// differencing disk, only chunks that differ from the tree `below` are written. Returns the number
+/// of bytes written.
+pub(crate) async fn write(
+    reader: &RestoreReader,
+    disk: &DiskManifest,
+    below: Option<ChunkId>,
+    chunk_size: u32,
+    path: &Path,
+    create: impl FnOnce() -> Result<Box<dyn NewDisk>, DiskError> + Send + 'static,
+) -> Result<u64, RestoreError> {
+    let begin = move || Ok((create()?, 0));
+    write_rest(reader, disk, below, chunk_size, path, begin, WriteOptions::default()).await
+}
+
+/// Like [`write`], but `begin` may also open a file that an earlier process has written up to a leaf
+/// page, whose number it returns.
+pub(crate) async fn write_rest(
+    reader: &RestoreReader,
+    disk: &DiskManifest,
+    below: Option<ChunkId>,
+    chunk_size: u32,
+    path: &Path,
+    begin: impl FnOnce() -> Result<(Box<dyn NewDisk>, u64), DiskError> + Send + 'static,
+    more: WriteOptions,
+) -> Result<u64, RestoreError> {
+    // The last layer is the whole disk at the point itself.
+    let Some(layer) = disk.layers.last() else {
+        return Err(RestoreError::NoLayers { slot: disk.slot.clone() });
+    };
+    let (begun, from) = reader.pool.run(begin).await??;
+    let guard = (!more.is_borrowed).then(|| PartialFileGuard::new(path));
+    let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
+    let writing =
+        writer::start(begun, path.to_owned(), receiver, more.marks, reader.pool.buffers.get());
+    let leaves =
+        LeafCursor::new(reader, disk.size, chunk_size, layer.root, below).over(more.existing);
+    let fetcher = PartFetcher::new(reader, more.old);
+    let fetched = tokio::select! {
+        fetched = fetcher.fetch_all(leaves, from, &sender) => fetched,
+        () = sender.closed() => Ok(()),
+    };
+    drop(sender);
+    let written = writing.await.map_err(|_| PoolError)?;
+    // A failed write also ends the fetching side, so its error comes first.
+    let written = written?;
+    fetched?;
+    let written = written.ok_or(PoolError)?;
+    guard.into_iter().for_each(PartialFileGuard::keep);
+    Ok(written)
+}
+
+/// Works, and finds out meanwhile how much of these disks there is to read, each with the tree of its
+/// parent.
+pub(crate) async fn counted<T>(
+    reader: &RestoreReader,
+    disks: Vec<(DiskManifest, Option<ChunkId>)>,
+    chunk_size: u32,
+    work: impl Future<Output = T>,
+) -> T {
+    let counting = async {
+        JobCounters::set(&reader.stats.changed_bytes, data_bytes(reader, &disks, chunk_size).await);
+        std::future::pending::<Infallible>().await
+    };
+    tokio::select! {
+        done = work => done,
+        never = counting => match never {},
+    }
+}
+
+/// How much of these disks there is to read, each with the tree of its parent.
+pub(crate) async fn data_bytes(
+    reader: &RestoreReader,
+    disks: &[(DiskManifest, Option<ChunkId>)],
+    chunk_size: u32,
+) -> u64 {
+    let mut total = 0;
+    for (disk, below) in disks {
+        let Some(layer) = disk.layers.last() else { continue };
+        let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *below);
+        // Writing meets the same error, and reports it.
+        while let Ok(Some((leaf, _))) = leaves.next().await {
+            total += leaves.bytes_of(leaf);
+        }
+    }
+    total
+}
+
+/// Removes the file on drop, unless it is complete.
+pub(crate) struct PartialFileGuard {
+    path: PathBuf,
+    whole: bool,
+}
+
+impl PartialFileGuard {
+    pub(crate) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), whole: false }
+    }
+
+    pub(crate) fn keep(mut self) {
+        self.whole = true;
+    }
+}
+
+impl Drop for PartialFileGuard {
+    fn drop(&mut self) {
+        if !self.whole {
+            remove_file(&self.path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use outrider_disk::{
+        DiskFormat, DiskKind, DiskWriter, NewDisk as Options, ReadDisk, open_disk,
+    };
+    use outrider_proto::ids::DiskId;
+    use outrider_proto::manifest::{ImageFormat, Layer};
+
+    use super::*;
+    use crate::fakes::{MemoryStore, sealer};
+    use crate::pipeline::WorkerPool;
+    use crate::pipeline::tests::{CHUNK, full, noise};
+
+    /// A disk whose process dies when it writes more after it has reported progress.
+    struct Dies {
+        disk: DiskWriter,
+        crashed: PathBuf,
+    }
+
+    impl NewDisk for Dies {
+        fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+            if self.crashed.exists() {
+                let source = std::io::ErrorKind::Interrupted.into();
+                return Err(DiskError::Io { path: self.crashed.clone(), op: "write", source });
+            }
+            self.disk.write_at(offset, bytes)
+        }
+
+        fn sync(&mut self) -> Result<bool, DiskError> {
+            self.disk.flush()?;
+            // As a crash would leave it: without the mark of a clean end.
+            std::fs::copy(self.disk.path(), &self.crashed).expect("copied");
+            Ok(true)
+        }
+
+        fn finish(self: Box<Self>) -> Result<(), DiskError> {
+            self.disk.close()
+        }
+    }
+
+    /// Sends the length of each write that suits direct I/O.
+    struct CountingDisk(std::sync::mpsc::SyncSender<usize>);
+
+    impl NewDisk for CountingDisk {
+        fn write_at(&mut self, _: u64, bytes: &[u8]) -> Result<(), DiskError> {
+            assert!(bytes.as_ptr().addr().is_multiple_of(4096));
+            self.0.send(bytes.len()).expect("the test waits");
+            Ok(())
+        }
+
+        fn finish(self: Box<Self>) -> Result<(), DiskError> {
+            Ok(())
+        }
+    }
+
+    async fn backed_up(bytes: &[u8]) -> (MemoryStore, RestoreReader, DiskManifest) {
+        let store = MemoryStore::default();
+        let root = full(&store, bytes).await;
+        let pool = WorkerPool::new(2, 4 << 20);
+        let reader = RestoreReader {
+            store: Arc::new(store.clone()),
+            sealer: sealer(),
+            pool,
+            stats: Default::default(),
+        };
+        let disk = DiskManifest {
+            disk_id: DiskId::random(),
+            slot: "0".into(),
+            file_name: "os.vhdx".into(),
+            size: bytes.len() as u64,
+            logical_sector: 512,
+            physical_sector: 4096,
+            block_size: 1 << 20,
+            fixed: false,
+            layers: vec![Layer { root_level: root.level, root: root.id }],
+            excluded: vec![],
+            format: ImageFormat::default(),
+        };
+        (store, reader, disk)
+    }
+
+    #[tokio::test]
+    async fn each_record_is_read_once_and_each_part_is_one_write() {
+        let (store, reader, disk) = backed_up(&noise(7, 128 * CHUNK as usize)).await;
+        let ((sender, writes), before) = (std::sync::mpsc::sync_channel(128), store.reads());
+        let create = || Ok(Box::new(CountingDisk(sender)) as Box<dyn NewDisk>);
+        write(&reader, &disk, None, CHUNK, Path::new(""), create).await.expect("written");
+        assert_eq!(Vec::from_iter(writes), [32 * CHUNK as usize; 4]);
+        assert_eq!(store.reads() - before, 128 + 1, "the chunks and their page");
+    }
+
+    #[tokio::test]
+    async fn a_disk_continues_where_it_was_durable_when_the_process_died() {
+        // Four leaf pages and a part of a fifth.
+        let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
+        let (store, reader, disk) = backed_up(&bytes).await;
+        let dir = tempfile::tempdir().expect("a folder");
+        let (path, crashed) = (dir.path().join("os.vhdx"), dir.path().join("crashed.vhdx"));
+
+        let (durable, seen) = watch::channel(0);
+        let begin = {
+            let (path, crashed) = (path.clone(), crashed.clone());
+            let new = Options::of(DiskFormat::Vhdx, DiskKind::Dynamic, disk.size);
+            move || {
+                let disk = DiskWriter::create(&path, &new)?;
+                Ok((Box::new(Dies { disk, crashed }) as Box<dyn NewDisk>, 0))
+            }
+        };
+        let marks = DurabilityMarks { every: Duration::ZERO, durable };
+        let died = write_rest(
+            &reader,
+            &disk,
+            None,
+            CHUNK,
+            &path,
+            begin,
+            WriteOptions {
+                marks: Some(marks),
+                old: None,
+                is_borrowed: false,
+                ..Default::default()
+            },
+        )
+        .await;
+        died.expect_err("the process died");
+        assert!(!path.exists(), "a process that lives removes its own file");
+        let from = *seen.borrow();
+        assert!((1..5).contains(&from), "{from}");
+
+        let file = crashed.clone();
+        let begin = move || Ok((Box::new(DiskWriter::open(&file)?) as Box<dyn NewDisk>, from));
+        let written =
+            write_rest(&reader, &disk, None, CHUNK, &crashed, begin, WriteOptions::default()).await;
+        let rest = disk.size - from * 128 * u64::from(CHUNK);
+        assert_eq!(written.expect("written"), rest, "only what was not durable");
+        let restored = open_disk(&crashed).expect("opens");
+        let mut found = vec![0; bytes.len()];
+        restored.read_at(0, &mut found).expect("reads");
+        assert!(found == bytes, "every byte is that of the recovery point");
+
+        // A target that fails at its first write.
+        let new = Options::of(DiskFormat::Vhdx, DiskKind::Dynamic, disk.size);
+        let failing = Dies { disk: DiskWriter::create(&path, &new).expect("created"), crashed };
+        let before = store.reads();
+        write(&reader, &disk, None, CHUNK, &path, || Ok(Box::new(failing)))
+            .await
+            .expect_err("it fails");
+        assert!(store.reads() - before < 4 * 128, "the rest is not fetched");
+    }
+}

@@ -1,0 +1,260 @@
+//! Cuts the tree of a disk into the parts that are fetched and written.
+
+use std::sync::Arc;
+
+use outrider_disk::{DiskError, RangeSet, ReadDisk};
+use outrider_proto::ids::ChunkId;
+use outrider_proto::page::ChunkRef;
+use outrider_proto::seal::{Sealer, is_zero};
+use outrider_proto::tree::open_page;
+
+use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader};
+use crate::restore::RestoreReader;
+use crate::restore::write::old_disk::ChunkRequest;
+
+/// Leaf pages that are fetched with one request.
+const LEAVES_PER_WINDOW: usize = 8;
+/// Maximum size of a part that has several chunks, bytes.
+const MAX_PART_BYTES: usize = 4 << 20;
+/// Maximum number of chunks in a part.
+const MAX_PART_CHUNKS: usize = 32;
+
+/// What is fetched with one request, and written in one go.
+#[derive(Default)]
+pub(super) struct DiskPart {
+    /// In ascending order.
+    pub(super) chunks: Vec<ChunkRequest>,
+    /// Offsets and lengths of holes where the parent has data.
+    pub(super) zeros: Vec<(u64, u64)>,
+    /// Bytes of the disk that count as done with this part.
+    pub(super) progress: u64,
+    /// With this part, all leaf pages below this number are written.
+    pub(super) leaves_done: u64,
+}
+
+/// A disk whose tree is unknown, and follows from its content.
+#[derive(Clone)]
+pub(crate) struct ExistingDisk {
+    /// `None` once it was compared: `allocated` then holds the chunks that differ.
+    disk: Option<Arc<dyn ReadDisk>>,
+    allocated: Arc<RangeSet>,
+}
+
+impl ExistingDisk {
+    /// Blocks.
+    pub(crate) fn new(disk: Arc<dyn ReadDisk>) -> Result<Self, DiskError> {
+        Ok(Self { allocated: disk.allocated()?.into(), disk: Some(disk) })
+    }
+
+    pub(crate) fn allocated_beyond(&self, size: u64) -> RangeSet {
+        self.allocated.subtract(&RangeSet::single(0, size))
+    }
+
+    /// Finds all that differs from a tree and closes the disk, so that it can be written in place.
+    pub(crate) async fn compared(
+        self,
+        reader: &RestoreReader,
+        size: u64,
+        chunk_size: u32,
+        root: ChunkId,
+    ) -> Result<Self, PipelineError> {
+        let mut leaves = LeafCursor::new(reader, size, chunk_size, root, None).over(Some(self));
+        let mut differing = RangeSet::new();
+        while let parts @ [_, ..] = &leaves.next_window(reader, 0).await?[..] {
+            for part in parts {
+                let data = part.chunks.iter().map(|it| (it.offset, it.len as u64));
+                data.chain(part.zeros.clone())
+                    .for_each(|(start, len)| differing.insert(start, len));
+            }
+        }
+        Ok(Self { disk: None, allocated: differing.into() })
+    }
+
+    /// Blocks.
+    fn chunk_id(
+        &self,
+        sealer: &Sealer,
+        (offset, len): (u64, usize),
+        wanted: ChunkId,
+    ) -> Result<ChunkId, DiskError> {
+        let disk = match (&self.disk, self.allocated.overlaps(offset, len as u64)) {
+            (None, true) => return Ok(ChunkId(wanted.0.map(|byte| !byte))),
+            (None, false) => return Ok(wanted),
+            (Some(_), false) => return Ok(ChunkId::HOLE),
+            (Some(disk), true) => disk,
+        };
+        let mut bytes = vec![0; len];
+        disk.read_at(offset, &mut bytes)?;
+        Ok(if is_zero(&bytes) { ChunkId::HOLE } else { sealer.chunk_id(&bytes) })
+    }
+}
+
+/// The leaf pages of a disk that have to be read.
+pub(super) struct LeafCursor {
+    plan: DiskPlan,
+    tree: TreeReader,
+    below: TreeReader,
+    existing: Option<ExistingDisk>,
+    next: u64,
+}
+
+impl LeafCursor {
+    pub(super) fn new(
+        reader: &RestoreReader,
+        size: u64,
+        chunk_size: u32,
+        root: ChunkId,
+        below: Option<ChunkId>,
+    ) -> Self {
+        // The plan of a full read over the whole disk lists every leaf once; only ranges with chunks
+        // are fetched.
+        let plan = DiskPlan::full(size, chunk_size, &RangeSet::new());
+        let tree = |root| {
+            TreeReader::new(reader.store.clone(), reader.sealer.clone(), root, plan.root_level())
+        };
+        // Without a parent, every chunk that is not a hole differs.
+        let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
+        Self { plan, tree, below, existing: None, next: 0 }
+    }
+
+    /// Compares with a disk instead of a parent.
+    pub(super) fn over(self, existing: Option<ExistingDisk>) -> Self {
+        Self { existing, ..self }
+    }
+
+    /// The next leaf page that differs from that of the parent, with both ids.
+    pub(super) async fn next(
+        &mut self,
+    ) -> Result<Option<(u64, (ChunkId, ChunkId))>, PipelineError> {
+        while self.next < self.plan.leaf_count() {
+            let leaf = self.next;
+            let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
+            self.next += 1;
+            let has_data = |disk: &ExistingDisk| {
+                disk.allocated.overlaps(self.plan.chunk_range(leaf, 0).0, self.bytes_of(leaf))
+            };
+            if pages.0 != pages.1 || self.existing.as_ref().is_some_and(has_data) {
+                return Ok(Some((leaf, pages)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Length of the part of the disk that a leaf describes.
+    pub(super) fn bytes_of(&self, leaf: u64) -> u64 {
+        let (start, _) = self.plan.chunk_range(leaf, 0);
+        let (last, len) = self.plan.chunk_range(leaf, self.plan.leaf_len(leaf).saturating_sub(1));
+        last + len as u64 - start
+    }
+
+    /// The parts of the next few leaves, none at the end of the disk. Leaves below `from` are skipped.
+    pub(super) async fn next_window(
+        &mut self,
+        reader: &RestoreReader,
+        from: u64,
+    ) -> Result<Vec<DiskPart>, PipelineError> {
+        let mut leaves = Vec::new();
+        while leaves.len() < LEAVES_PER_WINDOW
+            && let Some((leaf, pages)) = self.next().await?
+        {
+            match leaf < from {
+                true => JobCounters::add(&reader.stats.read_bytes, self.bytes_of(leaf)),
+                false => leaves.push((leaf, pages)),
+            }
+        }
+        let ids = leaves.iter().flat_map(|&(_, (own, below))| [own, below]);
+        let ids: Vec<ChunkId> = ids.filter(|id| !id.is_hole()).collect();
+        let mut records =
+            if ids.is_empty() { Vec::new() } else { reader.store.get(&ids).await? }.into_iter();
+        let mut children = |id: ChunkId| -> Result<_, PipelineError> {
+            if id.is_hole() {
+                return Ok(Vec::new());
+            }
+            let record = records.next().ok_or(outrider_repository::BackendError::Missing { id })?;
+            Ok(open_page(&reader.sealer, &record, id, 1)?)
+        };
+        let mut parts = Vec::new();
+        for (leaf, (own, below)) in leaves {
+            let (own, mut below) = (children(own)?, children(below)?);
+            if let Some(disk) = self.existing.clone() {
+                let chunks: Vec<_> = (0..self.plan.leaf_len(leaf))
+                    .map(|child| {
+                        (
+                            self.plan.chunk_range(leaf, child),
+                            own.get(child).map_or(ChunkId::HOLE, |it: &ChunkRef| it.id),
+                        )
+                    })
+                    .collect();
+                let sealer = reader.sealer.clone();
+                let hash = move || {
+                    chunks
+                        .into_iter()
+                        .map(|(chunk, wanted)| {
+                            disk.chunk_id(&sealer, chunk, wanted).map(ChunkRef::from)
+                        })
+                        .collect::<Result<_, _>>()
+                };
+                below = reader.pool.run(hash).await?.map_err(PipelineError::Source)?;
+            }
+            parts.extend(self.parts(leaf, &own, &below));
+        }
+        Ok(parts)
+    }
+
+    /// The parts of a leaf with these children, of which there is at least one.
+    fn parts(&self, leaf: u64, own: &[ChunkRef], below: &[ChunkRef]) -> Vec<DiskPart> {
+        let mut parts = Vec::new();
+        let mut part = DiskPart::default();
+        for child in 0..self.plan.leaf_len(leaf) {
+            let [stored, parent] = [own, below].map(|it| *it.get(child).unwrap_or(&ChunkRef::HOLE));
+            let (id, parent) = (stored.id, parent.id);
+            let (offset, len) = self.plan.chunk_range(leaf, child);
+            if id != parent && id.is_hole() {
+                part.zeros.push((offset, len as u64));
+            } else if id != parent {
+                let is_full = |first: &ChunkRequest| {
+                    part.chunks.len() >= (MAX_PART_BYTES / first.len).min(MAX_PART_CHUNKS)
+                };
+                if part.chunks.first().is_some_and(is_full) {
+                    parts.push(DiskPart { leaves_done: leaf, ..std::mem::take(&mut part) });
+                }
+                part.chunks.push(ChunkRequest { stored, offset, len });
+            }
+            part.progress += len as u64;
+        }
+        parts.push(DiskPart { leaves_done: leaf + 1, ..part });
+        parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::fakes::{MemoryStore, sealer};
+    use crate::pipeline::WorkerPool;
+
+    #[test]
+    fn parts_hold_what_differs_from_the_parent_and_only_the_last_one_completes_its_leaf() {
+        const CHUNK: u64 = 1 << 20;
+        let reader = RestoreReader {
+            store: Arc::new(MemoryStore::default()),
+            sealer: sealer(),
+            pool: WorkerPool::new(1, 1),
+            stats: Default::default(),
+        };
+        let size = (128 + 9) * CHUNK - 512;
+        let leaves = LeafCursor::new(&reader, size, CHUNK as u32, ChunkId::HOLE, None);
+        let ids =
+            |numbers: &[u8]| numbers.iter().map(|n| ChunkId([*n; 32]).into()).collect::<Vec<_>>();
+        let parts = leaves.parts(1, &ids(&[1, 2, 0, 0, 3, 4, 5, 6, 7]), &ids(&[1, 9, 9]));
+        let places = |part: &DiskPart| -> Vec<u64> {
+            part.chunks.iter().map(|chunk| chunk.offset / CHUNK - 128).collect()
+        };
+        assert_eq!(parts.iter().map(places).collect::<Vec<_>>(), [&[1, 4, 5, 6][..], &[7, 8]]);
+        assert_eq!(parts[0].zeros, [(130 * CHUNK, CHUNK)]);
+        assert_eq!([parts[0].leaves_done, parts[1].leaves_done], [1, 2]);
+        assert_eq!(parts[0].progress + parts[1].progress, leaves.bytes_of(1));
+    }
+}

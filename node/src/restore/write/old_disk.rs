@@ -1,0 +1,99 @@
+//! The disk of the VM that a restore replaces. What it still has in common with the recovery point is
+//! read there instead of being fetched from storage.
+//!
+//! The VM may run and write to the disk meanwhile. That does no harm, because only chunks count whose
+//! content matches their id.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use outrider_disk::ReadDisk;
+use outrider_proto::page::ChunkRef;
+use outrider_proto::seal::Sealer;
+
+/// After this many chunks in a row that differ, only samples are compared: a disk that was encrypted
+/// by an attacker is not read needlessly.
+const MAX_CONSECUTIVE_MISSES: u32 = 256;
+
+/// A chunk with its place on the disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ChunkRequest {
+    pub(crate) stored: ChunkRef,
+    pub(crate) offset: u64,
+    pub(crate) len: usize,
+}
+
+/// The old disk.
+#[derive(Clone)]
+pub(crate) struct OldDisk {
+    disk: Arc<dyn ReadDisk>,
+    /// Chunks in a row that differed.
+    vain: Arc<AtomicU32>,
+}
+
+impl OldDisk {
+    pub(crate) fn new(disk: Box<dyn ReadDisk>) -> Self {
+        Self { disk: disk.into(), vain: Arc::default() }
+    }
+
+    /// The content of those chunks that the disk has; `None` for the others. Blocks.
+    pub(crate) fn find(&self, sealer: &Sealer, wanted: &[ChunkRequest]) -> Vec<Option<Vec<u8>>> {
+        let mut found = Vec::with_capacity(wanted.len());
+        for (at, chunk) in wanted.iter().enumerate() {
+            let compares = at == 0 || self.vain.load(Ordering::Relaxed) < MAX_CONSECUTIVE_MISSES;
+            let same = compares.then(|| self.read(sealer, chunk)).flatten();
+            if same.is_some() {
+                self.vain.store(0, Ordering::Relaxed);
+            } else if compares {
+                self.vain.fetch_add(1, Ordering::Relaxed);
+            }
+            found.push(same);
+        }
+        found
+    }
+
+    fn read(&self, sealer: &Sealer, chunk: &ChunkRequest) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; chunk.len];
+        // An error is not fatal: the chunk is fetched.
+        self.disk.read_at(chunk.offset, &mut bytes).ok()?;
+        (sealer.chunk_id(&bytes) == chunk.stored.id).then_some(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, open_disk};
+
+    use super::*;
+    use crate::fakes::sealer;
+
+    const CHUNK: usize = 4096;
+
+    #[test]
+    fn only_equal_chunks_are_taken_and_a_disk_that_differs_everywhere_is_hardly_read() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("old.vhdx");
+        let new = NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, 4 << 20);
+        let mut writer = DiskWriter::create(&path, &new).expect("created");
+        writer.write_at(0, &vec![1; CHUNK * 2]).expect("written");
+        writer.close().expect("closed");
+        let old = OldDisk::new(open_disk(&path).expect("opens"));
+        let wanted = |at: u64, byte: u8| ChunkRequest {
+            stored: sealer().chunk_id(&[byte; CHUNK]).into(),
+            offset: at * CHUNK as u64,
+            len: CHUNK,
+        };
+        let found = old.find(&sealer(), &[wanted(0, 1), wanted(1, 2), wanted(1, 1)]);
+        assert_eq!(found, [Some(vec![1; CHUNK]), None, Some(vec![1; CHUNK])]);
+        let beyond = ChunkRequest { offset: 1 << 40, ..wanted(0, 1) };
+        assert_eq!(old.find(&sealer(), &[beyond]), [None]);
+
+        let others = vec![wanted(1, 9); MAX_CONSECUTIVE_MISSES as usize];
+        assert!(old.find(&sealer(), &others).iter().all(Option::is_none));
+        // The second one is equal, and not compared any more.
+        let found = old.find(&sealer(), &[wanted(0, 9), wanted(1, 1)]);
+        assert_eq!(found, [None, None]);
+        let found = old.find(&sealer(), &[wanted(0, 1), wanted(1, 1)]);
+        assert!(found.iter().all(Option::is_some), "a sample that is equal starts it again");
+    }
+}
