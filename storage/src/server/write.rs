@@ -145,8 +145,8 @@ pub(super) fn others<'a>(
 }
 
 /// Closes a window: syncs it, and collects receipts until each PG has `min_durable` of them.
-/// If the time runs out while a slow link still carries the window's records, the answer is empty,
-/// and the client asks again.
+/// If the time runs out because a slow link has spent it on the window's records, the answer is
+/// empty, and the client asks again. So a replica has the whole time for its receipt.
 pub(super) async fn barrier(
     context: &RequestContext,
     access: &SessionAccess,
@@ -166,7 +166,7 @@ pub(super) async fn barrier(
         .map(|&(pg, puts)| (pg, (puts, usize::from(layout.min_durable.max(1)))))
         .collect();
     let mut asked = FuturesUnordered::new();
-    let mut traffic_before = Vec::new();
+    let mut forwarding = Vec::new();
     if !access.is_storage() {
         let mut by_replica: BTreeMap<&str, Vec<(PgId, u32)>> = BTreeMap::new();
         for &(pg, puts) in pgs.iter().filter(|(_, puts)| *puts > 0) {
@@ -175,7 +175,9 @@ pub(super) async fn barrier(
             }
         }
         for (name, pgs) in by_replica {
-            traffic_before.push((name, context.peers.traffic(name)));
+            if !context.windows.forwarded(head, name).is_empty() {
+                forwarding.push((name, context.peers.traffic(name)));
+            }
             let replica = layout.node(name);
             asked.extend(replica.map(|replica| ask_replica(context, replica, head, pgs)));
         }
@@ -210,12 +212,10 @@ pub(super) async fn barrier(
         }
     }
 
-    let is_forwarding = |(name, before): &(&str, u64)| {
-        !context.windows.forwarded(head, name).is_empty()
-            && context.peers.traffic(name).saturating_sub(*before) >= MIN_PROGRESS_BYTES
-    };
-    if !lacking.is_empty() && Instant::now() >= deadline && traffic_before.iter().any(is_forwarding)
-    {
+    let has_progressed = forwarding.iter().any(|(replica, traffic_before)| {
+        context.peers.traffic(replica).saturating_sub(*traffic_before) >= MIN_PROGRESS_BYTES
+    });
+    if !lacking.is_empty() && Instant::now() >= deadline && has_progressed {
         receipts.clear();
     }
 
