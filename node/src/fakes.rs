@@ -394,6 +394,7 @@ impl Coordinator for MemoryCoordinator {
             incarnation: d.incarnation,
             current_lease_epoch: if d.has_forgotten_job { 0 } else { d.lease_epoch.max(1) },
             reservations: Vec::new(),
+            space_claims: Vec::new(),
         })
     }
 

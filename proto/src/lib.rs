@@ -20,6 +20,7 @@ pub mod page;
 pub mod receipt;
 pub mod record;
 pub mod removal;
+pub mod restore_space;
 pub mod role;
 pub mod root;
 pub mod rpc;

@@ -6,8 +6,9 @@ use outrider_proto::rpc;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::inventory::images::{ImageFile, VmImages};
 use outrider_state::inventory::vms::{VmReport, VmTraits};
-use outrider_state::jobs::HookRun;
 use outrider_state::jobs::cleanup::{CleanupState, CleanupTask};
+use outrider_state::jobs::{HookRun, Restore};
+use outrider_state::points::Point;
 
 use crate::events::{CloneHints, VmInstance};
 
@@ -18,6 +19,25 @@ pub fn held(
     epoch: u64,
 ) -> Result<(JobId, LeaseEpoch), FieldError> {
     Ok((parse(message, "job_id", job)?, LeaseEpoch(epoch)))
+}
+
+/// The planned places of a restore's disks. Their sizes are 0 once the point has expired.
+pub fn disk_places(restore: &Restore, point: Option<&Point>) -> Vec<rpc::DiskPlace> {
+    let disks = point.map_or(&[][..], |point| &point.disks[..]);
+
+    let places = restore.options.disk_places.iter().map(|place| {
+        let disk = disks.iter().find(|disk| disk.id == place.disk_id && disk.slot == place.slot);
+        rpc::DiskPlace {
+            disk_id: place.disk_id.clone(),
+            slot: place.slot.clone(),
+            volume: place.volume.clone(),
+            folder: restore.folder.clone(),
+            needed_bytes: place.needed_bytes,
+            size_bytes: disk.map_or(0, |disk| disk.size_bytes),
+            path: String::new(),
+        }
+    });
+    places.collect()
 }
 
 pub fn cleanup_task(duty: &CleanupTask) -> rpc::Duty {

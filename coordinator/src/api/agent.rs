@@ -504,6 +504,7 @@ fn answer(
         reservations: job
             .map(|job| schedule::space_budget::reservations(state, job))
             .unwrap_or_default(),
+        space_claims: Vec::new(),
     })
 }
 

@@ -168,7 +168,11 @@ impl Leader {
                 agent.free_space.insert(number, caller);
                 term.send_to_agent(
                     &host,
-                    agent_down::What::Room(rpc::RoomQuestion { number, folders }),
+                    agent_down::What::Room(rpc::RoomQuestion {
+                        number,
+                        folders,
+                        ..Default::default()
+                    }),
                 );
             });
             async move { Some((host, tokio::time::timeout_at(deadline, answer).await.ok()?.ok()?)) }

@@ -25,7 +25,8 @@ use outrider_proto::ids::{
 use queue::JobQueue;
 use register::JobRegister;
 pub use restore::{
-    BootCheck, DiskRestore, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder,
+    BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
+    RestoreOptions, RestoreOrder,
 };
 use serde::{Deserialize, Serialize};
 pub use work::{JobKind, Work};

@@ -125,6 +125,8 @@ pub const LOST_POINTS: u32 = 9;
 pub const TARGET_FINDINGS: u32 = 10;
 /// Since this level, the state records why a maintenance has deleted no data.
 pub const DELETION_OBSTACLES: u32 = 12;
+/// Since this level, a restore has the places of its disks, and the workload that it continues.
+pub const RESTORE_PLANS: u32 = 12;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.
@@ -359,7 +361,10 @@ pub fn level_of(change: &Change) -> u32 {
 fn of_restore(restore: &Restore) -> u32 {
     let waits_for_port =
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
+    let is_planned =
+        !restore.options.disk_places.is_empty() || !restore.options.continues.is_undecided();
     match restore.kind {
+        _ if is_planned => RESTORE_PLANS,
         _ if restore.options.zero_lost => ZERO_FILL,
         RestoreKind::Files(ref files) if files.in_place || files.relayed => FILES_IN_PLACE,
         RestoreKind::Files(_) => FILES,

@@ -31,7 +31,7 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
     let look = move || folders.map(|folder| measure(folder, &roots)).collect();
     // On another thread, because a folder may be on a server that does not answer.
     let folders = blocking::spawn(look).await.unwrap_or_default();
-    rpc::RoomAnswer { number: question.number, volumes: listed, folders }
+    rpc::RoomAnswer { number: question.number, volumes: listed, folders, ..Default::default() }
 }
 
 /// The free space at a folder that may not exist yet, and whether it has content. Blocks.
@@ -53,7 +53,14 @@ fn measure(path: String, volumes: &[PathBuf]) -> rpc::Room {
         // A file in its place is in the way, too.
         Err(_) => folder.is_file(),
     };
-    rpc::Room { volume: volume.unwrap_or_default(), path, free_bytes, occupied, error }
+    rpc::Room {
+        volume: volume.unwrap_or_default(),
+        path,
+        free_bytes,
+        occupied,
+        error,
+        capacity_bytes: 0,
+    }
 }
 
 #[cfg(test)]

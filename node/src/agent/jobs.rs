@@ -134,6 +134,7 @@ impl JobTable {
                     stats: Some(now.stats.into()),
                     total_bytes: now.total_bytes,
                     waits: r.waits.borrow_and_update().clone(),
+                    space_claims: Vec::new(),
                 }
             })
             .collect()

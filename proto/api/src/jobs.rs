@@ -88,6 +88,9 @@ view! {
         /// Its log, if this job alone was asked for.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         steps: Vec<JobStep>,
+        /// The plan of a restore of a VM, if this job alone was asked for.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        outline: Option<crate::restores::RestoreOutline>,
     }
 }
 

@@ -43,7 +43,7 @@ pub struct RestoreRequest {
     pub vm: String,
     /// Empty: where the VM ran last.
     pub to_host: String,
-    /// Empty: the old name.
+    /// Empty: the present name of the VM.
     pub name: String,
     pub folder: String,
     pub overwrite: bool,
@@ -121,8 +121,54 @@ view! {
         /// Why it would fail or wait.
         obstacles: Vec<String>,
         remarks: Vec<String>,
+        /// The remarks that need attention before the restore starts.
+        warnings: Vec<String> = plan.copy_warnings.clone(),
+        outline: Option<RestoreOutline>,
         /// Null: the host has not checked the plan.
         effects: Option<RestoreEffects>,
+    }
+}
+
+view! {
+    /// What a restore does with one VM. Plans and jobs show the same outline.
+    RestoreOutline from |outline: rpc::RestoreOutline| {
+        /// `replace`, `recover`, `copy` or `test`.
+        intent: String,
+        /// Of the restored VM. Empty: it gets a new one.
+        guid: String,
+        /// Empty: the host chooses their places.
+        disks: Vec<DiskPlace>,
+        disconnect: bool,
+        /// Other adapters return to the switches that they had.
+        switches: BTreeMap<String, String> = outline
+            .switches
+            .iter()
+            .map(|choice| (choice.from.clone(), choice.to.clone()))
+            .collect(),
+        /// `keep`, `create` or `none`.
+        cluster_role: String,
+        /// GUID of the VM that is turned off and removed. Empty: none.
+        replaces: String,
+        keeps_replaced_disks: bool,
+        starts: bool,
+        /// Id of the workload whose history the VM continues. Empty: it begins its own.
+        continues: String,
+    }
+}
+
+view! {
+    /// Where a restore writes one disk.
+    DiskPlace from |place: rpc::DiskPlace| {
+        disk_id: String,
+        slot: String,
+        volume: String,
+        /// Empty: the host makes a folder on the volume.
+        folder: String,
+        /// Empty: the host has not checked the plan.
+        path: String,
+        size_bytes: u64,
+        /// The most space that its files take.
+        needed_bytes: u64,
     }
 }
 
@@ -271,6 +317,10 @@ view! {
         /// They need a decision: the VM is not restored.
         obstacles: Vec<String>,
         remarks: Vec<String>,
+        /// The remarks that need attention before the restore starts.
+        warnings: Vec<String>,
+        /// Null: it is not restored.
+        outline: Option<RestoreOutline>,
         job: Option<Job>,
         /// Null: the host has not checked the plan.
         effects: Option<RestoreEffects>,

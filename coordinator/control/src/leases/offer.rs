@@ -264,6 +264,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         read_only: matches!(r.kind, RestoreKind::Test(_))
             && point.is_some_and(|point| test_restores::only_reads(state, point, &r.host)),
         excluded_disks: Vec::new(),
+        disk_places: wire::disk_places(r, point),
     }
 }
 

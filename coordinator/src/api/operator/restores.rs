@@ -147,7 +147,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         keep_replaced: r.keep_replaced || r.zero_lost,
         boot_check: r.boot_check.map(Into::into),
         volume: String::new(),
-        original_manifest: None,
+        ..RestoreOptions::default()
     };
     let restore = Restore {
         kind: if r.instant { RestoreKind::Instant } else { RestoreKind::Vm },

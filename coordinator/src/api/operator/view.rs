@@ -385,6 +385,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         instant: job.work.kind() == JobKind::InstantRecovery,
         job_type: job_type(job.work.kind()).into(),
         steps: Vec::new(),
+        outline: None,
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::JobEnd;
 use super::takeover::TakeoverOffer;
 use crate::points::test_restores::TestRestore;
+use crate::workloads::WorkloadId;
 
 /// Parameters of a job that reads a recovery point onto a host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -69,6 +70,39 @@ pub struct RestoreOptions {
     pub volume: String,
     /// For a failback: the manifest that defines the VM. The point gives only the content of its disks.
     pub original_manifest: Option<ChunkId>,
+    /// Empty: the host chooses the places by the same rule as the planner.
+    pub disk_places: Vec<DiskPlace>,
+    pub continues: Continuation,
+}
+
+/// Whose history a restored VM continues. The planner decides this, and the state obeys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Continuation {
+    /// No plan has decided it: the job is of an older release, or belongs to a failback.
+    #[default]
+    Undecided,
+    /// The VM is a copy, and begins a history of its own.
+    Nothing,
+    /// The VM becomes the current instance of this workload.
+    Workload(WorkloadId),
+}
+
+impl Continuation {
+    pub fn is_undecided(&self) -> bool {
+        *self == Self::Undecided
+    }
+}
+
+/// Where a restore writes one disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskPlace {
+    pub disk_id: String,
+    /// Its slot in the recovery point: copies of a file share their id.
+    pub slot: String,
+    /// Without [`Restore::folder`], the host makes a folder on this volume.
+    pub volume: String,
+    /// The most space that its files take.
+    pub needed_bytes: u64,
 }
 
 /// The place of a restore among those that were started together.

@@ -136,6 +136,7 @@ pub(crate) fn plan(
         name: restore.name,
         folder: restore.folder,
         effects: None,
+        outline: None,
     })
 }
 

@@ -5,7 +5,8 @@ use outrider_proto::ids::{ChunkId, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BootCheck, DiskRestore, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder,
+    BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
+    RestoreOptions, RestoreOrder,
 };
 use crate::jobs::JobEnd;
 use crate::jobs::takeover::TakeoverOffer;
@@ -59,6 +60,10 @@ pub(super) struct StoredRestore {
     offer: Option<TakeoverOffer>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     original_manifest: Option<ChunkId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    disk_places: Vec<DiskPlace>,
+    #[serde(default, skip_serializing_if = "Continuation::is_undecided")]
+    continues: Continuation,
 }
 
 impl From<StoredRestore> for Restore {
@@ -86,6 +91,8 @@ impl From<StoredRestore> for Restore {
             boot_check: stored.boot_check,
             volume: stored.volume,
             original_manifest: stored.original_manifest,
+            disk_places: stored.disk_places,
+            continues: stored.continues,
         };
         Self {
             kind,
@@ -141,6 +148,8 @@ impl From<Restore> for StoredRestore {
             boot_check: options.boot_check,
             volume: options.volume,
             original_manifest: options.original_manifest,
+            disk_places: options.disk_places,
+            continues: options.continues,
         }
     }
 }

@@ -43,7 +43,8 @@ fn live(hosts: &[&str]) -> LeaderFacts {
 /// Each host lists the cluster's volume with this much free space, and these folders.
 fn rooms(hosts: &[&str], gib: u64, folders: &[rpc::Room]) -> Rooms {
     let volume = rpc::Room { path: "V1".into(), free_bytes: gib * GIB, ..rpc::Room::default() };
-    let answer = rpc::RoomAnswer { volumes: vec![volume], folders: folders.to_vec(), number: 1 };
+    let answer =
+        rpc::RoomAnswer { volumes: vec![volume], folders: folders.to_vec(), ..Default::default() };
     hosts.iter().map(|host| ((*host).to_owned(), answer.clone())).collect()
 }
 
