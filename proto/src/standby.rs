@@ -67,7 +67,17 @@ impl PlanItem {
     /// A line of this kind.
     #[must_use]
     pub fn new(kind: &str, text: impl Into<String>) -> Self {
-        Self { kind: kind.to_owned(), text: text.into() }
+        Self { kind: kind.to_owned(), text: text.into(), full_read_bytes: 0 }
+    }
+
+    /// Warns that the last backup reads all of a disk while the VM is off.
+    #[must_use]
+    pub fn full_read(disk: &str, size_bytes: u64, reason: &str) -> Self {
+        let text = format!(
+            "the last backup must read all of {disk} ({} MiB) during the downtime, because {reason}",
+            size_bytes.div_ceil(1 << 20)
+        );
+        Self { full_read_bytes: size_bytes, ..Self::new(Self::WARNING, text) }
     }
 
     /// What a host lacks for a VM.
@@ -75,7 +85,7 @@ impl PlanItem {
     pub fn lack(missing: &MissingResource, needs_network: bool) -> Self {
         let MissingResource { kind, name, remedy, prevents_start } = missing;
         let is_fatal = *prevents_start || needs_network && kind == "network";
-        let text = format!("its host lacks the {kind} {name}: {remedy}");
+        let text = format!("the host that is to run the VM lacks the {kind} {name}: {remedy}");
         Self::new(if is_fatal { Self::OBSTACLE } else { Self::WARNING }, text)
     }
 }

@@ -163,8 +163,18 @@ async fn carry_out(
         ConfirmIdle => standby.confirm_idle().await.map(|()| String::new()),
         Release => return standby.release().await.map(|()| String::new()),
         Remove => return Box::pin(standby.remove(options.force)).await.map(|()| String::new()),
-        ShutDown | Start | Unspecified | Announce | CheckReturn | CheckShutdown | CheckStandby
-        | ConfirmOff | Fence | WriteAhead | WriteBack => Err(JobError::HostUnsuitable(
+        ShutDown
+        | Start
+        | Unspecified
+        | Announce
+        | CheckReturn
+        | CheckShutdown
+        | CheckStandby
+        | ConfirmOff
+        | Fence
+        | WriteAhead
+        | WriteBack
+        | StandbyAction::Unregister => Err(JobError::HostUnsuitable(
             "this agent is older than the coordinators: upgrade it".into(),
         )),
     };

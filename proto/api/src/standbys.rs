@@ -67,8 +67,8 @@ pub struct StandbyPlan {
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct StandbyPlanItem {
-    /// `host`, `point`, `data`, `steps`, `disk`, `network`, `replace`, `keep`, `warning` or
-    /// `obstacle`.
+    /// `host`, `point`, `data`, `downtime`, `steps`, `disk`, `network`, `replace`, `keep`,
+    /// `warning` or `obstacle`.
     pub kind: String,
     pub text: String,
 }
@@ -93,7 +93,7 @@ view! {
         host: String,
         /// `empty`, `ready`, `verifying`, `unreachable`, `failed-over` or `permanent`; with a problem also `lagging`,
         /// `held`, `same-host`, `changed`, `broken`,
-        /// `detached`, `test-failed`, `interrupted` or `split-brain`.
+        /// `detached`, `test-failed`, `start-failed`, `interrupted` or `split-brain`.
         state: String,
         problem: String,
         remedy: String,

@@ -426,6 +426,7 @@ impl CurrentStep<'_> {
             common_slots: common.map(|it| it.slot.clone()).collect(),
             start_action: if is_current { standby.report.start_action } else { 0 },
             present_disks: Vec::new(),
+            required_hook: String::new(),
             keeps_autostart: is_current && step == operation.shutdown(),
             is_dormant: is_current
                 && operation.kind.is_routine()

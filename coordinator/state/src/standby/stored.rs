@@ -82,6 +82,7 @@ stored! {
         common_slots: Vec<String>,
         present_disks: Vec<PresentDisk> => each,
         start_action: u32,
+        required_hook: String,
     }
     PresentDisk {
         slot: String,

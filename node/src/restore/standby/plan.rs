@@ -29,7 +29,7 @@ pub(crate) async fn preview(
 /// Fails with the obstacles of a plan, or returns its warnings.
 pub(super) fn enforce(items: Vec<PlanItem>) -> Result<Vec<String>, JobError> {
     let (mut obstacles, mut warnings) = (Vec::new(), Vec::new());
-    for PlanItem { kind, text } in items {
+    for PlanItem { kind, text, .. } in items {
         match kind.as_str() {
             PlanItem::OBSTACLE => obstacles.push(text),
             PlanItem::WARNING => warnings.push(text),
