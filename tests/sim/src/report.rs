@@ -38,6 +38,18 @@ pub(crate) const WORKLOAD_STATES: &[&str] = &[
     "workloads were reviewed after a loss of the state",
 ];
 
+/// What only years of administration reach.
+pub(crate) const YEAR_STATES: &[&str] = &[
+    "a backup was cancelled",
+    "a replica took over",
+    "a restore was cancelled",
+    "a VM failed back",
+    "a VM failed over",
+    "an attack was undone",
+    "an instant recovery was discarded",
+    "an instant recovery was finished",
+];
+
 /// What the coordinators, agents and operators must get into for a set of runs to prove anything.
 pub(crate) const RARE_STATES: &[&str] = &[
     "a VM inherited a history",

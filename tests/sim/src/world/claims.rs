@@ -209,6 +209,11 @@ impl Claims {
         self.ledger.lock().vm_of(point)
     }
 
+    /// What the backup of a point has read.
+    pub(super) fn disk_of(&self, point: PointId) -> Option<Vec<u64>> {
+        Some(self.ledger.lock().points.get(&point)?.checkpoints.last()?.disk.clone())
+    }
+
     /// The point that must have the WAL files of this one.
     pub(super) fn longest_run(&self, point: PointId) -> PointId {
         let next = self.ledger.lock().history(point).superseded_by;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod disk;
+mod instant_recovery;
 mod restore;
 mod standby;
 
@@ -19,9 +20,9 @@ use outrider_hypervisor::orphans::{
     CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_hypervisor::{
-    BootTest, DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError, Inventory,
-    InventoryEvent, PowerState, ReplicaRole, StandbyHost, VmDisk, VmImages, VmOperation,
-    VmSearchResult, VmState, VmSummary,
+    BootTest, DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError,
+    InstantRecovery, Inventory, InventoryEvent, PowerState, StandbyHost, VmDisk, VmImages,
+    VmOperation, VmSearchResult, VmState, VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
@@ -32,7 +33,7 @@ use tokio::time::sleep;
 
 use super::claims::Claims;
 use super::recorder::Recorder;
-use super::vms::{Instance, Vms, full_name, volume};
+use super::vms::{Instance, Side, Vms, full_name, volume};
 use crate::story::GUEST;
 
 const SLOT: &str = "SCSI 0:0";
@@ -74,6 +75,7 @@ impl Host {
         lease.wait_to_mutate().await?;
         delay().await;
         let result = effect();
+        self.vms.count_call();
         delay().await;
         result
     }
@@ -95,6 +97,10 @@ impl Hypervisor for Host {
 
     fn boot_test(&self) -> Option<&dyn BootTest> {
         self.vms.standbys.as_ref().map(|_| self as _)
+    }
+
+    fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
+        self.vms.year.as_ref().map(|_| self as _)
     }
 
     fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
@@ -167,7 +173,7 @@ impl HostInventory for Host {
             VmArtifacts {
                 checkpoints: checkpoints.collect(),
                 points: points.collect(),
-                ..VmArtifacts::of(vm.definition.guid, &vm.name, ReplicaRole::None)
+                ..VmArtifacts::of(vm.definition.guid, &vm.name, vm.replica)
             }
         };
         let instances = self.vms.instances.lock();
@@ -216,7 +222,8 @@ impl FailoverCluster for Host {
 impl Vms {
     /// A VM as the hypervisor of its host reports it.
     pub(super) fn summary(&self, vm: &Instance, host: &str) -> VmSummary {
-        let (clustered, image) = (!self.cluster(host).is_empty(), image_file(&vm.image));
+        let clustered = vm.side != Side::Idle && !self.cluster(host).is_empty();
+        let image = image_file(&vm.image);
         let disk = VmDisk {
             disk_id: Some(vm.definition.disk_id),
             size: disk::size(vm.disk.len()),
@@ -231,7 +238,7 @@ impl Vms {
             guid: vm.definition.guid,
             name: vm.name.clone(),
             power: if vm.is_running { PowerState::Running } else { PowerState::Off },
-            replica: ReplicaRole::None,
+            replica: vm.replica,
             realized: true,
             clustered,
             cluster_owner: clustered.then(|| full_name(host)),

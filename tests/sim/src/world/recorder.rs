@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::clocks::Clocks;
 use crate::report::{
     Failure, PATCH_STATE, RARE_STATES, Report, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES,
+    YEAR_STATES,
 };
 use crate::story::Fault;
 
@@ -46,9 +47,16 @@ impl Recorder {
 
     pub(super) fn reach(&self, state: &'static str) {
         assert!(
-            [RARE_STATES, SITE_STATES, STANDBY_STATES, WORKLOAD_STATES, &[PATCH_STATE]]
-                .concat()
-                .contains(&state),
+            [
+                RARE_STATES,
+                SITE_STATES,
+                STANDBY_STATES,
+                WORKLOAD_STATES,
+                YEAR_STATES,
+                &[PATCH_STATE]
+            ]
+            .concat()
+            .contains(&state),
             "{state:?} is not listed as a rare state"
         );
         if self.report.lock().reached.insert(state.to_owned()) {

@@ -69,6 +69,7 @@ pub(super) struct Instance {
     pub(super) host: Option<String>,
     pub(super) is_running: bool,
     pub(super) side: Side,
+    pub(super) replica: ReplicaRole,
     /// Whether a restore has removed the VM, and so has to define it again.
     pub(super) is_being_replaced: bool,
     pub(super) definition_file: PathBuf,
@@ -123,6 +124,7 @@ impl Instance {
             host: None,
             is_running: true,
             side: Side::Original,
+            replica: ReplicaRole::None,
             is_being_replaced: false,
             definition_file,
             image,
@@ -296,19 +298,20 @@ impl Vms {
 
     /// Moves a VM, and tells the agents.
     pub(super) fn place(&self, place: usize, to: Option<&str>) {
-        let Instance { definition: Definition { guid, .. }, name, host: from, .. } =
+        let Instance { definition: Definition { guid, .. }, name, host: from, replica, .. } =
             self.get(place);
         self.instances.lock()[place].host = to.map(str::to_owned);
         self.recorder
             .tell(to.map_or(format!("{name} is deleted"), |to| format!("{name} is on {to}")));
         if let Some(from) = from {
-            self.report(&from, InventoryEvent::VmRemoved(guid, ReplicaRole::None));
+            self.report(&from, InventoryEvent::VmRemoved(guid, replica));
         }
         let Some(to) = to else { return };
-        for member in self.cluster(to) {
-            self.report(&member, InventoryEvent::OwnerChanged(guid, full_name(to)));
+        let summary = self.summary(&self.get(place), to);
+        for member in self.cluster(to).iter().filter(|_| summary.clustered) {
+            self.report(member, InventoryEvent::OwnerChanged(guid, full_name(to)));
         }
-        self.report(to, InventoryEvent::VmChanged(Box::new(self.summary(&self.get(place), to))));
+        self.report(to, InventoryEvent::VmChanged(Box::new(summary)));
     }
 
     /// An agent that does not take the event has to subscribe again.

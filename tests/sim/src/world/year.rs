@@ -4,7 +4,9 @@
 mod calendar;
 mod clusters;
 mod commands;
+mod jobs;
 mod restores;
+mod standbys;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,7 +19,7 @@ pub(super) use self::clusters::ClusterFacts;
 use super::World;
 use super::rpc::method;
 use crate::story::Step;
-use crate::year::oracle::{Alarm, Oracle, Order, Point};
+use crate::year::oracle::{Alarm, Oracle, Order, Point, Switch, is_encrypted};
 use crate::year::story::{GROUPS, YearShape, YearStep};
 
 /// The administrators of the hypervisors and the operators of Outrider.
@@ -79,12 +81,18 @@ impl Staff {
             }
             YearStep::Migrate { vm } => self.world.vms.migrate(self.oracle.instance(vm)?.serial)?,
             YearStep::Move { vm, host, keeps_old } => self.move_vm(vm, &host, keeps_old)?,
+            YearStep::Replicate { vm, host } => self.replicate(vm, &host)?,
+            YearStep::FailOverReplica { vm } => self.fail_over_replica(vm)?,
+            YearStep::Encrypt { vm } => self.encrypt(vm)?,
             YearStep::DeleteLeftovers { vm } => self.delete_leftovers(vm),
             YearStep::Lose(place) => self.lose(&place).await,
             YearStep::Regain(place) => self.regain(&place).await,
             YearStep::FillVolumes(is_full) => self.fill_volumes(is_full),
             YearStep::Protect { vm, group } => self.protect(vm, group).await?,
             YearStep::BackUp { vm } => self.back_up(vm).await?,
+            YearStep::CancelBackup { vm, after_calls } => {
+                self.cancel_backup(vm, after_calls).await?;
+            }
             YearStep::Schedule { group, hour } => self.schedule(group, hour).await,
             YearStep::PauseGroup { group, paused } => {
                 self.give(&Order::PauseGroup { group, paused }, None).await.ok()?;
@@ -93,6 +101,9 @@ impl Staff {
             YearStep::Forget { vm } => self.forget(vm).await?,
             YearStep::Inherit { vm, from } => self.inherit(vm, from).await?,
             YearStep::Restore(restore) => self.restore(restore).await?,
+            YearStep::EnableStandby { vm, host } => self.enable_standby(vm, host).await?,
+            YearStep::FailOver { vm } => self.switch(vm, Switch::Failover).await?,
+            YearStep::FailBack { vm } => self.switch(vm, Switch::Failback).await?,
             YearStep::RestartCoordinator => self.restart_coordinator().await,
             YearStep::FollowAdvice => self.follow_advice().await,
             YearStep::Report => return self.read_report(),
@@ -113,11 +124,20 @@ impl Staff {
         self.wait_for_jobs().await;
         self.oracle.see_instances(&self.instances());
 
+        let points = self.points().await;
+        self.oracle.see_points(&points);
+    }
+
+    async fn points(&self) -> Vec<Point> {
         let request = rpc::ListPointsRequest::default();
         let listing = self.world.ask(method!(OperatorClient::list_points), request).await;
         let listed = listing.expect("the coordinator runs").points;
         let points: Vec<_> = listed.into_iter().map(|point| self.with_content(point)).collect();
-        self.oracle.see_points(&points);
+
+        for point in points.iter().filter(|point| is_encrypted(point.data)) {
+            self.world.vms.cluster_facts().unsaved_attacks.remove(&point.serial);
+        }
+        points
     }
 
     /// The hypervisor knows what the point's checkpoint held.
@@ -129,6 +149,7 @@ impl Staff {
             taken_ms: point.taken_unix_ms,
             serial: checkpoints[&id].instance,
             data: checkpoints[&id].disk[0],
+            is_suspect: !point.suspicion.is_empty(),
         }
     }
 

@@ -12,8 +12,8 @@ use rand::{Rng, SeedableRng};
 
 use super::oracle::VmNumber;
 use super::story::{
-    CLUSTERS, GROUPS, Pattern, PointChoice, Purpose, Restore, YEAR_HOSTS, YearShape, YearStep,
-    cluster_of,
+    CLUSTERS, Course, GROUPS, Pattern, PointChoice, Purpose, Restore, YEAR_HOSTS, YearShape,
+    YearStep, cluster_of,
 };
 use crate::story::{Shape, Step, Story};
 
@@ -21,7 +21,7 @@ const STEPS: usize = 50;
 const NAMES: [&str; 4] = ["web", "web-2", "sql", "erp"];
 /// Each VM costs a backup in every night.
 const MAX_VMS: usize = 5;
-const OPTIONAL_ACTIONS_PER_YEAR: usize = 7;
+const OPTIONAL_ACTIONS_PER_YEAR: usize = 8;
 
 /// Appends steps, or returns `None` if the situation allows none.
 type Action = fn(&mut Generator) -> Option<()>;
@@ -46,6 +46,8 @@ const OPTIONAL: &[Action] = &[
     Generator::clone_vm,
     Generator::migrate,
     Generator::move_vm,
+    Generator::replicate,
+    Generator::encrypt,
     Generator::lose,
     Generator::fill_volumes,
     Generator::protect,
@@ -58,6 +60,8 @@ const OPTIONAL: &[Action] = &[
     Generator::copy,
     Generator::copy,
     Generator::recover_group,
+    Generator::cancel_backup,
+    Generator::fail_over,
     Generator::restart_coordinator,
 ];
 
@@ -80,6 +84,8 @@ struct AssumedVm {
     cluster: Option<&'static str>,
     /// The VM that it is a copy of.
     source: Option<VmNumber>,
+    /// The cluster that has its Hyper-V replica.
+    replica_cluster: Option<&'static str>,
 }
 
 /// The year of a seed.
@@ -109,6 +115,8 @@ pub(crate) fn generate(seed: u64) -> Story {
     }
     generator.steps.extend([YearStep::Night, YearStep::Report]);
 
+    let has_standbys =
+        generator.steps.iter().any(|step| matches!(step, YearStep::EnableStandby { .. }));
     let shape = Shape {
         seed,
         coordinators: 1,
@@ -121,7 +129,7 @@ pub(crate) fn generate(seed: u64) -> Story {
         delete_delay_minutes: 3 * 24 * 60,
         hdd: false,
         disk_kib: 0,
-        standbys: false,
+        standbys: has_standbys,
         patches: false,
         sites: false,
         workloads: false,
@@ -189,6 +197,13 @@ impl Generator {
         hosts.choose(&mut self.rng).copied()
     }
 
+    /// A VM, and a host of the cluster that does not have it.
+    fn vm_and_other_site(&mut self) -> Option<(VmNumber, &'static str)> {
+        let host = self.working_host()?;
+        let vm = self.pick(|own, vm| own.is_there(vm) && vm.cluster != cluster_of(host))?;
+        Some((vm, host))
+    }
+
     fn group(&mut self) -> String {
         self.any(&[GROUPS[0], GROUPS[0], GROUPS[1]]).to_owned()
     }
@@ -215,7 +230,7 @@ impl Generator {
         }
 
         self.focus = VmNumber::try_from(self.vms.len()).ok()?;
-        self.vms.push(AssumedVm { name, cluster: cluster_of(host), source });
+        self.vms.push(AssumedVm { name, cluster: cluster_of(host), source, replica_cluster: None });
         Some(self.focus)
     }
 }
@@ -290,12 +305,35 @@ impl Generator {
     }
 
     fn move_vm(&mut self) -> Option<()> {
-        let host = self.working_host()?;
-        let cluster = cluster_of(host);
-        let vm = self.pick(|own, vm| own.is_there(vm) && vm.cluster != cluster)?;
+        let (vm, host) = self.vm_and_other_site()?;
         let keeps_old = self.one_in(2);
-        self.vm(vm).cluster = cluster;
+        self.vm(vm).cluster = cluster_of(host);
         self.push(YearStep::Move { vm, host: host.to_owned(), keeps_old })
+    }
+
+    /// Replicates a VM, or fails one over that has a replica.
+    fn replicate(&mut self) -> Option<()> {
+        let replicated = self.pick(|_, vm| vm.cluster.is_some() && vm.replica_cluster.is_some());
+        if let Some(vm) = replicated.filter(|_| !self.one_in(4)) {
+            let assumed = self.vm(vm);
+            std::mem::swap(&mut assumed.cluster, &mut assumed.replica_cluster);
+            return self.push(YearStep::FailOverReplica { vm });
+        }
+
+        let (vm, host) = self.vm_and_other_site()?;
+        self.vm(vm).replica_cluster = cluster_of(host);
+        self.push(YearStep::Replicate { vm, host: host.to_owned() })
+    }
+
+    /// Half of the attacks are noticed and undone in the next morning.
+    fn encrypt(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        self.push(YearStep::Encrypt { vm });
+        if self.one_in(2) {
+            self.nights();
+            self.follow_advice();
+        }
+        Some(())
     }
 
     fn lose(&mut self) -> Option<()> {
@@ -330,6 +368,12 @@ impl Generator {
     fn back_up(&mut self) -> Option<()> {
         let vm = self.existing_vm()?;
         self.push(YearStep::BackUp { vm })
+    }
+
+    fn cancel_backup(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        let after_calls = self.rng.random_range(0..=2);
+        self.push(YearStep::CancelBackup { vm, after_calls })
     }
 
     fn schedule(&mut self) -> Option<()> {
@@ -412,17 +456,51 @@ impl Generator {
         })
     }
 
-    /// Sometimes the operator is not content with the result, and tries another point.
+    /// Sometimes the operator is not content with the result, and tries again with any point.
     fn restore(&mut self, mut restore: Restore) -> Option<()> {
         restore.point = self.point();
         restore.twice = self.one_in(6);
+        restore.course = self.course(&restore);
         self.push(YearStep::Restore(restore.clone()));
-        if restore.purpose == Purpose::Recover || !self.one_in(4) {
+
+        let tries_again = match restore.course {
+            Course::CancelledAfter(_) | Course::InstantDiscarded => !self.one_in(3),
+            _ => restore.purpose != Purpose::Recover && self.one_in(4),
+        };
+        if !tries_again {
             return Some(());
         }
 
         restore.point = self.point();
+        restore.course = Course::Awaited;
         self.push(YearStep::Restore(restore))
+    }
+
+    fn course(&mut self, restore: &Restore) -> Course {
+        let can_be_instant = restore.vms.len() == 1 && !restore.migrates;
+        match self.rng.random_range(0..10) {
+            0 => Course::CancelledAfter(self.rng.random_range(0..=5)),
+            1 if can_be_instant => Course::InstantFinished,
+            2 if can_be_instant => Course::InstantDiscarded,
+            _ => Course::Awaited,
+        }
+    }
+
+    /// Runs a VM on its standby for a while, or for the rest of the year.
+    fn fail_over(&mut self) -> Option<()> {
+        let (vm, host) = self.vm_and_other_site()?;
+        self.push(YearStep::EnableStandby { vm, host: host.to_owned() });
+        self.push(YearStep::BackUp { vm });
+        self.push(YearStep::FailOver { vm });
+
+        let meanwhile =
+            self.any(&[Self::hours as Action, Self::nights, Self::back_up, Self::encrypt]);
+        meanwhile(self);
+        if self.one_in(5) {
+            self.vm(vm).cluster = cluster_of(host);
+            return Some(());
+        }
+        self.push(YearStep::FailBack { vm })
     }
 
     fn restart_coordinator(&mut self) -> Option<()> {

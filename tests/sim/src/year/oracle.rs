@@ -5,15 +5,20 @@
 //! instance after another, when it is moved or restored. Each write of a guest is a new number, so
 //! the data of a disk tells who wrote it and when.
 
+mod attacks;
 mod backups;
 mod orders;
 mod restores;
+mod switches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::attacks::Attack;
+pub(crate) use self::attacks::{ENCRYPTED, is_encrypted};
 pub(crate) use self::backups::{KEEP_LAST, ReportRow};
 pub(crate) use self::orders::Order;
-pub(crate) use self::restores::{Intent, RestoreResult, Wish};
+pub(crate) use self::restores::{Intent, Interruption, RestoreResult, Wish};
+pub(crate) use self::switches::{Switch, SwitchResult};
 
 /// Stories count their VMs from 0.
 pub(crate) type VmNumber = u16;
@@ -38,6 +43,7 @@ pub(crate) struct Instance {
     pub(crate) name: String,
     pub(crate) data: u64,
     pub(crate) is_running: bool,
+    pub(crate) has_checkpoint: bool,
     /// False while its whole cluster is lost.
     pub(crate) is_reachable: bool,
 }
@@ -50,6 +56,7 @@ pub(crate) struct Point {
     /// Of the instance.
     pub(crate) serial: usize,
     pub(crate) data: u64,
+    pub(crate) is_suspect: bool,
 }
 
 /// An alarm about a VM.
@@ -71,7 +78,11 @@ pub(crate) enum Origin {
     Overwritten,
     Recovered,
     Copied,
-    /// Its VM has moved on, or a restore has made it unasked. Nothing is demanded for it.
+    /// Its Hyper-V replica has taken over.
+    Replicated,
+    FailedOver,
+    FailedBack,
+    /// Its VM has moved on, it is a replica, or a restore has made it unasked. Nothing is demanded for it.
     Leftover,
 }
 
@@ -80,6 +91,8 @@ struct Vm {
     /// As they were last seen. The last one is the current one.
     instances: Vec<Instance>,
     is_deleted: bool,
+    /// Whether the VM that has left this instance runs as it again.
+    is_taken_back: bool,
     origin: Origin,
     /// The VM that it is a copy or a leftover of.
     source: Option<VmNumber>,
@@ -97,6 +110,7 @@ struct Vm {
     has_idle_night: bool,
     /// Whether that happened while it existed and a group had it.
     has_missed_backup: bool,
+    attack: Attack,
 }
 
 struct KnownPoint {
@@ -148,6 +162,7 @@ impl Oracle {
         for vm in self.vms.values_mut() {
             let serial = vm.current().serial;
             let seen = instances.iter().find(|instance| instance.serial == serial);
+            let seen = seen.filter(|_| !vm.is_taken_back);
             vm.is_deleted = seen.is_none();
             if let Some(seen) = seen {
                 if seen.name != vm.current().name {
@@ -180,7 +195,18 @@ impl Oracle {
             self.add_leftover(self.vms[&number].current().clone(), Some(number));
         }
 
+        for (_, leftover) in self.vms.range_mut(FIRST_LEFTOVER..) {
+            if leftover.current().serial == instance.serial {
+                leftover.is_taken_back = true;
+                leftover.is_deleted = true;
+            }
+        }
+
+        let moment = self.moment;
         let vm = self.vm_mut(number);
+        if instance.name != vm.current().name {
+            vm.named_at = moment;
+        }
         vm.instances.push(instance);
         vm.origin = origin;
         vm.is_deleted = false;
@@ -194,7 +220,17 @@ impl Oracle {
 
     /// The instance of a VM, if a working host has it.
     pub(crate) fn instance(&self, number: VmNumber) -> Option<Instance> {
-        self.vms.get(&number).filter(|vm| vm.is_there()).map(|vm| vm.current().clone())
+        self.undeleted_instance(number).filter(|instance| instance.is_reachable)
+    }
+
+    /// The instance of a VM, also if its cluster is lost.
+    pub(crate) fn undeleted_instance(&self, number: VmNumber) -> Option<Instance> {
+        self.vms.get(&number).filter(|vm| !vm.is_deleted).map(|vm| vm.current().clone())
+    }
+
+    /// The group that should back a VM up.
+    pub(crate) fn group(&self, number: VmNumber) -> Option<&str> {
+        self.group_of(self.vms.get(&number)?)
     }
 
     /// The leftovers that exist, each with the VM that has left it.
@@ -223,7 +259,7 @@ impl Oracle {
         others.map(|(_, vm)| vm).filter(move |vm| vm.current().name == *name)
     }
 
-    fn add_leftover(&mut self, instance: Instance, source: Option<VmNumber>) {
+    pub(crate) fn add_leftover(&mut self, instance: Instance, source: Option<VmNumber>) {
         let last = self.vms.range(FIRST_LEFTOVER..).next_back();
         let number = last.map_or(FIRST_LEFTOVER, |(last, _)| last + 1);
         self.add_vm(number, instance, Origin::Leftover, source);
@@ -233,7 +269,6 @@ impl Oracle {
         self.vms.get_mut(&number).expect("a VM of the story")
     }
 
-    /// The group that should back a VM up.
     fn group_of<'a>(&'a self, vm: &'a Vm) -> Option<&'a str> {
         let pattern = self.pattern.as_ref();
         let matching = pattern.filter(|(_, prefix)| vm.current().name.starts_with(prefix));

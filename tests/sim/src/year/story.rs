@@ -74,6 +74,12 @@ pub enum YearStep {
     /// A VM is exported, and imported with its id in the other cluster. The old one is deleted, or
     /// stays there and is off.
     Move { vm: VmNumber, host: String, keeps_old: bool },
+    /// Hyper-V Replica begins to send a VM to the other cluster.
+    Replicate { vm: VmNumber, host: String },
+    /// A VM's replica takes over. Unless the old side is lost, that becomes the replica.
+    FailOverReplica { vm: VmNumber },
+    /// Ransomware encrypts a VM's files.
+    Encrypt { vm: VmNumber },
     /// What moves and recoveries have left of a VM is deleted.
     DeleteLeftovers { vm: VmNumber },
     /// A host or a whole cluster fails. A host's VMs start on the other host, if that works.
@@ -87,6 +93,8 @@ pub enum YearStep {
     Protect { vm: VmNumber, group: String },
     /// The guest writes; `outrider backup run`.
     BackUp { vm: VmNumber },
+    /// The same, and `outrider job cancel` after so many calls of the hypervisor.
+    CancelBackup { vm: VmNumber, after_calls: u8 },
     /// The group gets another hour of the evening.
     Schedule { group: String, hour: u8 },
     /// `outrider group pause` or `resume`.
@@ -100,6 +108,12 @@ pub enum YearStep {
     Inherit { vm: VmNumber, from: VmNumber },
     /// `outrider restore`, if its dry run shows no obstacle.
     Restore(Restore),
+    /// `outrider standby enable`, for the group of this VM.
+    EnableStandby { vm: VmNumber, host: String },
+    /// `outrider standby failover --planned`.
+    FailOver { vm: VmNumber },
+    /// `outrider standby failback`.
+    FailBack { vm: VmNumber },
     /// The coordinator is off for eight minutes.
     RestartCoordinator,
     /// The operator runs the commands that the alarms about VMs advise.
@@ -138,6 +152,30 @@ pub struct Restore {
     /// Whether the first VM migrates while its new disk is written.
     #[serde(skip_serializing_if = "is_default")]
     pub migrates: bool,
+    /// How it runs and ends.
+    #[serde(skip_serializing_if = "is_default")]
+    pub course: Course,
+}
+
+/// How a restore runs and ends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Course {
+    /// The operator waits for it.
+    #[default]
+    Awaited,
+    /// `outrider job cancel`, after so many calls of the hypervisor.
+    CancelledAfter(u8),
+    /// `--instant`, and `outrider instant finish`.
+    InstantFinished,
+    /// `--instant`, and `outrider instant discard`.
+    InstantDiscarded,
+}
+
+impl Course {
+    pub(crate) fn is_instant(self) -> bool {
+        matches!(self, Self::InstantFinished | Self::InstantDiscarded)
+    }
 }
 
 /// What a restore is for.
@@ -164,6 +202,8 @@ pub enum PointChoice {
     Before(u8),
     /// `--point`.
     Id(u8),
+    /// `--before-change`.
+    BeforeChange,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -3,6 +3,7 @@ use std::path::{Path, PathBuf};
 
 use super::FIRST_SEED;
 use crate::generator::generate;
+use crate::report::YEAR_STATES;
 use crate::search::StoryRun;
 use crate::story::Story;
 
@@ -59,6 +60,17 @@ fn the_second_year_has_only_known_faults() {
 #[test]
 fn the_third_year_has_only_known_faults() {
     assert_only_known_faults(FIRST_SEED + 2);
+}
+
+#[test]
+fn each_way_to_recover_is_carried_out_and_meets_all_demands() {
+    let story = include_str!("../../stories/a-year-with-every-way-to-recover.jsonl");
+    let run = StoryRun::of(story.parse().unwrap());
+
+    assert!(run.report.failure.is_none(), "{run}");
+    for state in YEAR_STATES {
+        assert!(run.report.reached.contains(*state), "not reached: {state}\n{run}");
+    }
 }
 
 #[test]

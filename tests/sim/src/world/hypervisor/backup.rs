@@ -86,7 +86,8 @@ impl BackupSource for Host {
                 instance: vm.definition.identity,
                 disk: vm.disk.clone(),
                 writes: vm.writes.len(),
-                is_encrypted: std::mem::take(&mut vm.is_encrypted),
+                is_encrypted: std::mem::take(&mut vm.is_encrypted)
+                    || self.vms.has_unsaved_attack(vm.definition.identity),
             };
             if writes {
                 vm.write();

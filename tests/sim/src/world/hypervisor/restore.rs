@@ -17,6 +17,8 @@ use super::disk::{OpenDisk, RestoredDisk, size};
 use super::{Host, SLOT};
 use crate::world::vms::{DEFINITION_FILE, Definition, HOSTS, Instance, Side, write_json};
 
+const STANDBY_INFIX: &str = "-outrider-standby-";
+
 fn refusal(reason: String) -> HypervisorError {
     HypervisorError::Refused {
         doing: "define a VM".to_owned(),
@@ -53,8 +55,11 @@ impl Host {
             vm.definition.guid = VmGuid::random();
         }
         // In a year, only the oracle decides which instances are one VM.
-        if self.vms.year.is_some() {
+        if self.vms.year.is_some() && !new.from_own_files {
             vm.definition.identity = self.vms.instances.lock().len();
+        }
+        if new.name.contains(STANDBY_INFIX) {
+            vm.side = Side::Idle;
         }
         let Definition { identity, guid, .. } = vm.definition;
         if self.place_of(guid).is_ok() || self.owner(guid).is_some() {
@@ -64,7 +69,7 @@ impl Host {
             .map_err(|error| refusal(error.to_string()))?;
         if new.from_own_files {
             self.recorder.reach("a replaced VM was brought back");
-        } else {
+        } else if vm.side != Side::Idle && !new.takes_over {
             self.claims.check_disk(self.points.lock()[&lease.job()], &vm.disk);
             self.recorder.reach("a point was restored");
         }

@@ -98,7 +98,8 @@ impl Host {
     }
 
     pub(super) fn judge_removal(&self, vm: &Instance) {
-        if self.vms.standbys.as_ref().is_some_and(|facts| !facts.lock().is_replacing)
+        if self.vms.year.is_none()
+            && self.vms.standbys.as_ref().is_some_and(|facts| !facts.lock().is_replacing)
             && vm.side != Side::Idle
             && !self.is_backed_up(vm)
             && !self.vms.facts().unsaved.contains_key(&vm.image)
@@ -159,7 +160,11 @@ impl StandbyHost for Host {
     }
 
     async fn request_shutdown(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.instance(vm)?.write();
+        if self.vms.year.is_some() {
+            self.vms.let_guest_write(self.place_of(vm)?);
+        } else {
+            self.instance(vm)?.write();
+        }
         self.stop_vm(lease, vm).await
     }
 

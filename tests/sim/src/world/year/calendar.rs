@@ -21,7 +21,7 @@ const REST_TIME: Duration = Duration::from_millis(1250);
 const CLOCK_CHECK_TIME: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long people wait for a job, or for members to connect.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Staff {
     pub(super) async fn begin_first_day(&mut self) {
@@ -98,12 +98,15 @@ impl Staff {
         }
     }
 
-    fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         let instances = self.instances();
-        let can_progress = |job: &Job| {
-            let id = job.vm.to_string();
-            matches!(job.work, Work::Restore(_))
-                || instances.iter().any(|instance| instance.is_reachable && instance.id == id)
+        let can_progress = |job: &Job| match &job.work {
+            Work::Restore(_) => true,
+            Work::Standby(step) => !self.world.vms.is_down(&step.host),
+            Work::Backup { .. } | Work::Cleanup { .. } => {
+                let id = job.vm.to_string();
+                instances.iter().any(|instance| instance.is_reachable && instance.id == id)
+            }
         };
         let state = self.world.coordinators.state();
         state.is_none_or(|state| state.jobs.unfinished().any(can_progress))

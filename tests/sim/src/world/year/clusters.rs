@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_hypervisor::InventoryEvent;
-use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_hypervisor::{InventoryEvent, ReplicaRole};
+use outrider_proto::ids::{DiskId, VmGuid, VmKey, VmRole};
 use parking_lot::MutexGuard;
 
 use super::Staff;
 use crate::storage::backup::{CHUNK_SIZE, PATCHABLE};
-use crate::world::vms::{self, Vms, write_json};
-use crate::year::oracle::{Instance, Origin, VmNumber};
+use crate::world::vms::{self, Side, Vms, write_json};
+use crate::year::oracle::{ENCRYPTED, Instance, Origin, VmNumber, is_encrypted};
 use crate::year::story::{cluster_of, hosts_of};
 
 /// How long it takes people to notice that hosts have failed.
@@ -24,6 +24,20 @@ pub(in crate::world) struct ClusterFacts {
     pub(super) migrates_in_restore: Option<usize>,
     /// Of all guests together.
     writes: u64,
+    /// Of all hypervisors together. Only those count that change something.
+    pub(super) calls: u64,
+    /// The instances that were encrypted since their last recovery point.
+    pub(super) unsaved_attacks: BTreeSet<usize>,
+    pub(super) hydration: Hydration,
+}
+
+/// The copying of an instant recovery's disks, which lasts until its operator has decided.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Hydration {
+    #[default]
+    Awaited,
+    Running,
+    Complete,
 }
 
 impl Vms {
@@ -42,6 +56,25 @@ impl Vms {
         if let Some(serial) = serial {
             self.migrate(serial);
         }
+    }
+
+    pub(in crate::world) fn count_call(&self) {
+        if let Some(facts) = &self.year {
+            facts.lock().calls += 1;
+        }
+    }
+
+    pub(in crate::world) fn has_unsaved_attack(&self, serial: usize) -> bool {
+        self.year.as_ref().is_some_and(|facts| facts.lock().unsaved_attacks.contains(&serial))
+    }
+
+    /// Returns whether the disks of the instant recovery are complete.
+    pub(in crate::world) fn hydrate(&self) -> bool {
+        let mut facts = self.cluster_facts();
+        if facts.hydration == Hydration::Awaited {
+            facts.hydration = Hydration::Running;
+        }
+        facts.hydration == Hydration::Complete
     }
 
     pub(super) fn cluster_facts(&self) -> MutexGuard<'_, ClusterFacts> {
@@ -64,10 +97,12 @@ impl Vms {
         }
     }
 
-    pub(super) fn let_guest_write(&self, serial: usize) {
+    pub(in crate::world) fn let_guest_write(&self, serial: usize) {
         let vm = &mut self.instances.lock()[serial];
         if vm.is_running && vm.host.as_ref().is_some_and(|host| !self.is_down(host)) {
+            let encryption = vm.disk[0] & ENCRYPTED;
             vm.disk = self.new_data();
+            vm.disk[0] |= encryption;
             vm.writes.push(0);
         }
     }
@@ -80,8 +115,32 @@ impl Vms {
         vec![facts.writes * 2 * PATCHABLE]
     }
 
-    /// Starts a new instance, unless the host is down or its cluster has the GUID.
     fn start_new(
+        &self,
+        name: String,
+        host: &str,
+        ids: (VmGuid, DiskId),
+        disk: Vec<u64>,
+    ) -> Option<usize> {
+        let serial = self.prepare_new(name, host, ids, disk)?;
+        self.place(serial, Some(host));
+        Some(serial)
+    }
+
+    /// Creates the receiving side of a replication.
+    fn add_replica(&self, primary: vms::Instance, host: &str) -> Option<usize> {
+        let ids = (primary.definition.guid, primary.definition.disk_id);
+        let serial = self.prepare_new(primary.name, host, ids, primary.disk)?;
+        self.edit(serial, |vm| {
+            vm.replica = ReplicaRole::Replica;
+            vm.is_running = false;
+        });
+        self.place(serial, Some(host));
+        Some(serial)
+    }
+
+    /// Creates the files of a new instance, unless the host is down or its cluster has the GUID.
+    fn prepare_new(
         &self,
         name: String,
         host: &str,
@@ -101,7 +160,6 @@ impl Vms {
             vm.definition.disk_id = disk_id;
             write_json(&vm.definition_file, &vm.definition).expect("written");
         });
-        self.place(serial, Some(host));
         Some(serial)
     }
 
@@ -121,7 +179,7 @@ fn new_ids() -> (VmGuid, DiskId) {
 }
 
 impl Staff {
-    /// All instances that exist.
+    /// All instances that exist, except for idle standbys, which are the product's own.
     pub(super) fn instances(&self) -> Vec<Instance> {
         let count = self.world.vms.instances.lock().len();
         (0..count).filter_map(|serial| self.instance(serial)).collect()
@@ -130,13 +188,15 @@ impl Staff {
     fn instance(&self, serial: usize) -> Option<Instance> {
         let vms = &self.world.vms;
         let vm = &vms.instances.lock()[serial];
-        let host = vm.host.as_ref()?;
+        let host = vm.host.as_ref().filter(|_| vm.side != Side::Idle)?;
+        let role = if vm.replica == ReplicaRole::None { VmRole::Primary } else { VmRole::Replica };
         Some(Instance {
             serial,
-            id: vms.key_on(host, vm.definition.guid).to_string(),
+            id: VmKey { role, ..vms.key_on(host, vm.definition.guid) }.to_string(),
             name: vm.name.clone(),
             data: vm.disk[0],
             is_running: vm.is_running,
+            has_checkpoint: !vm.checkpoints.is_empty(),
             is_reachable: !vms.is_down(host),
         })
     }
@@ -222,6 +282,63 @@ impl Staff {
 
         self.oracle.see_instances(&self.instances());
         self.oracle.continue_vm(vm, instance, Origin::Imported);
+        Some(())
+    }
+
+    pub(super) fn replicate(&mut self, vm: VmNumber, host: &str) -> Option<()> {
+        let vms = &self.world.vms;
+        let primary = vms.get(self.oracle.instance(vm)?.serial);
+        let replica = self.instance(vms.add_replica(primary, host)?)?;
+
+        self.tell(format!("it is the replica of VM {vm}, {}", replica.id));
+        self.oracle.add_leftover(replica, Some(vm));
+        Some(())
+    }
+
+    /// Each side becomes a new instance, because operators see it under a new id.
+    pub(super) fn fail_over_replica(&mut self, vm: VmNumber) -> Option<()> {
+        let vms = &self.world.vms;
+        let current = self.oracle.undeleted_instance(vm)?;
+        let old = vms.get(current.serial);
+        let ids = (old.definition.guid, old.definition.disk_id);
+        let is_own_replica = |instance: &Instance| {
+            let other = vms.get(instance.serial);
+            other.replica == ReplicaRole::Replica && other.definition.guid == old.definition.guid
+        };
+        let mut own = self.oracle.leftovers().into_iter().filter(|(source, _)| *source == Some(vm));
+        let (_, replica) = own.find(|(_, own)| own.is_reachable && is_own_replica(own))?;
+        let new_host = vms.get(replica.serial).host?;
+
+        self.tell(format!("the replica of VM {vm} takes over"));
+        let mut reversed = None;
+        if current.is_reachable {
+            vms.edit(current.serial, |old| old.is_running = false);
+            vms.place(current.serial, None);
+            reversed = old.host.as_ref().and_then(|host| vms.add_replica(old.clone(), host));
+        }
+        vms.place(replica.serial, None);
+        let instance = self.instance(vms.start_new(old.name, &new_host, ids, old.disk)?)?;
+        self.world.recorder.reach("a replica took over");
+
+        self.oracle.see_instances(&self.instances());
+        self.oracle.continue_vm(vm, instance, Origin::Replicated);
+        if let Some(replica) = reversed.and_then(|serial| self.instance(serial)) {
+            self.oracle.add_leftover(replica, Some(vm));
+        }
+        Some(())
+    }
+
+    pub(super) fn encrypt(&self, vm: VmNumber) -> Option<()> {
+        let vms = &self.world.vms;
+        let instance = self.oracle.instance(vm)?;
+        if !instance.is_running || is_encrypted(instance.data) {
+            return None;
+        }
+
+        self.tell(format!("ransomware encrypts VM {vm}"));
+        vms.instances.lock()[instance.serial].disk[0] |= ENCRYPTED;
+        vms.let_guest_write(instance.serial);
+        vms.cluster_facts().unsaved_attacks.insert(instance.serial);
         Some(())
     }
 

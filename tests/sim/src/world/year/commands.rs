@@ -10,8 +10,8 @@ use tonic::Status;
 use super::Staff;
 use crate::oracle::retention::KeepRule;
 use crate::world::rpc::method;
-use crate::year::oracle::{KEEP_LAST, Order, ReportRow, VmNumber};
-use crate::year::story::GROUPS;
+use crate::year::oracle::{Alarm, KEEP_LAST, Order, ReportRow, VmNumber, is_encrypted};
+use crate::year::story::{GROUPS, PointChoice, Restore};
 
 const FIRST_RUN_HOUR: u8 = 22;
 
@@ -96,14 +96,55 @@ impl Staff {
             // Earlier advice may have ended or changed this alarm.
             let current = alarms.iter().find(|now| now.code == first.code && now.id == first.id);
             let Some(alarm) = current.cloned() else { continue };
-            let Some((order, vm)) = self.oracle.advice(&alarm) else { continue };
+            if let Some(vm) = self.oracle.attacked_vm(&alarm) {
+                Box::pin(self.undo_attack(vm, &alarm)).await;
+            } else if let Some((order, vm)) = self.oracle.advice(&alarm) {
+                self.follow(&alarm, &order, vm).await;
+            } else {
+                continue;
+            }
 
-            self.tell(format!("alarm {}: {}; {}", alarm.code, alarm.what, alarm.next));
-            let answer = self.insist(&order, vm).await;
-            self.settle().await;
+            if self.has_given_up {
+                return;
+            }
             alarms = self.alarms().await;
-            self.oracle.judge_advice(&alarm, &order, answer, &alarms);
         }
+    }
+
+    /// Returns whether the order was accepted.
+    async fn follow(&mut self, alarm: &Alarm, order: &Order, vm: Option<VmNumber>) -> bool {
+        self.tell(format!("alarm {}: {}; {}", alarm.code, alarm.what, alarm.next));
+        let answer = self.insist(order, vm).await;
+        let is_accepted = answer.is_ok();
+
+        self.settle().await;
+        let alarms = self.alarms().await;
+        self.oracle.judge_advice(alarm, order, answer, &alarms);
+        is_accepted
+    }
+
+    /// Follows the guide that the alarm names: restores the last clean point, backs the VM up, and
+    /// ends the alarm.
+    async fn undo_attack(&mut self, vm: VmNumber, alarm: &Alarm) -> Option<()> {
+        if is_encrypted(self.oracle.instance(vm)?.data) {
+            let point = PointChoice::BeforeChange;
+            self.restore(Restore { vms: vec![vm], point, ..Restore::default() }).await?;
+            self.settle().await;
+        }
+        if self.has_given_up || is_encrypted(self.oracle.instance(vm)?.data) {
+            return None;
+        }
+
+        self.back_up(vm).await?;
+        self.settle().await;
+
+        let alarm = Alarm { id: self.oracle.id(vm), ..alarm.clone() };
+        let order = Order::ClearChange { vm: self.existing_argument(vm)? };
+        if self.follow(&alarm, &order, Some(vm)).await {
+            self.oracle.judge_undone_attack(vm);
+            self.world.recorder.reach("an attack was undone");
+        }
+        Some(())
     }
 
     /// Builds the report as the console does, which the simulator does not run.
@@ -167,6 +208,7 @@ impl Staff {
                 let request = rpc::ForgetVmRequest { vm };
                 world.ask(method!(GroupsClient::forget_vm), request).await.map(drop)
             }
+            Order::ClearChange { vm } => world.clear_change(vm).await,
             Order::Inherit { vm, from } => {
                 let request = rpc::InheritVmRequest { vm, from };
                 world.ask(method!(GroupsClient::inherit_vm), request).await.map(drop)

@@ -7,9 +7,10 @@ use outrider_proto::rpc::restores_client::RestoresClient;
 use tonic::Status;
 
 use super::Staff;
+use super::clusters::Hydration;
 use crate::world::rpc::method;
 use crate::year::oracle::{Intent, RestoreResult, Wish};
-use crate::year::story::{PointChoice, Purpose, Restore};
+use crate::year::story::{Course, PointChoice, Purpose, Restore};
 
 impl Staff {
     pub(super) async fn restore(&mut self, mut restore: Restore) -> Option<()> {
@@ -44,7 +45,7 @@ impl Staff {
             command = with_ids;
         }
 
-        let result = self.run(&command).await;
+        let result = self.run(&command, restore.course).await;
         self.has_given_up = !self.oracle.judge_restore(&intent, &wishes, &result);
         if !restore.twice || !result.has_succeeded || self.has_given_up {
             return Some(());
@@ -52,7 +53,7 @@ impl Staff {
 
         // A VM may be overwritten again. Nothing else may happen twice.
         if self.dry_run(&command).await.is_ok() {
-            let result = self.run(&command).await;
+            let result = self.run(&command, restore.course).await;
             self.has_given_up = if intent == Intent::Overwrite {
                 !self.oracle.judge_restore(&intent, &wishes, &result)
             } else {
@@ -67,6 +68,9 @@ impl Staff {
         let age = match restore.point {
             PointChoice::Newest => 0,
             PointChoice::Before(age) | PointChoice::Id(age) => age,
+            PointChoice::BeforeChange => {
+                return Some(vec![self.oracle.wish_before_attack(*restore.vms.first()?)?]);
+            }
         };
         let vms = match &restore.group {
             Some(group) => self.oracle.members(group),
@@ -105,26 +109,36 @@ impl Staff {
     }
 
     /// Runs the command with `--wait`.
-    async fn run(&self, command: &rpc::RestoresRequest) -> RestoreResult {
+    async fn run(&self, command: &rpc::RestoresRequest, course: Course) -> RestoreResult {
         let before = self.instances();
+        self.world.vms.cluster_facts().hydration = Hydration::Awaited;
         let started = self.start(command).await;
+        let interruption = self.accompany(started.as_deref().unwrap_or_default(), course).await;
         self.wait_for_jobs().await;
         self.world.vms.cluster_facts().migrates_in_restore = None;
 
-        let mut job_failure = None;
-        match started {
-            Ok(jobs) => {
-                for job in jobs {
-                    job_failure = job_failure.or(self.failure_of(job).await);
-                }
+        let mut job_failure = started.as_ref().err().map(|refusal| refusal.message().to_owned());
+        let mut has_succeeded = started.is_ok();
+        for job in started.unwrap_or_default() {
+            let job = self.job(job.job_id).await;
+            if job.state.starts_with("completed") && job.error_code.is_empty() {
+                continue;
             }
-            Err(refusal) => job_failure = Some(refusal.message().to_owned()),
+
+            has_succeeded = false;
+            let text = format!("its job is {}: {}", job.state, job.reason);
+            if interruption.is_some() && job.state.starts_with("cancel") {
+                self.tell(format!("  {text}"));
+            } else {
+                job_failure = Some(text);
+            }
         }
 
-        let has_succeeded = job_failure.is_none();
-        self.tell(format!("  {}", job_failure.as_deref().unwrap_or("the command succeeds")));
+        let outcome = if has_succeeded { "the command succeeds" } else { "the command fails" };
+        self.tell(format!("  {}", job_failure.as_deref().unwrap_or(outcome)));
         let was_volume_full = self.world.vms.cluster_facts().are_volumes_full;
         RestoreResult {
+            interruption,
             has_succeeded,
             job_failure,
             before,
@@ -156,13 +170,10 @@ impl Staff {
         Ok(jobs)
     }
 
-    async fn failure_of(&self, job: rpc::Job) -> Option<String> {
-        let request = rpc::ListJobsRequest { job_id: job.job_id, ..Default::default() };
+    async fn job(&self, job_id: String) -> rpc::Job {
+        let request = rpc::ListJobsRequest { job_id, ..Default::default() };
         let listing = self.world.ask(method!(OperatorClient::list_jobs), request).await;
-        let job = listing.expect("the coordinator runs").jobs.pop().expect("the job is listed");
-
-        let has_succeeded = job.state.starts_with("completed") && job.error_code.is_empty();
-        (!has_succeeded).then(|| format!("its job is {}: {}", job.state, job.reason))
+        listing.expect("the coordinator runs").jobs.pop().expect("the job is listed")
     }
 }
 
@@ -179,10 +190,12 @@ fn command_line(
         keep_guid: restore.keep_guid,
         power_on: !is_copy,
         disconnect: is_copy,
+        instant: restore.course.is_instant(),
         ..Default::default()
     };
     let mut command = rpc::RestoresRequest {
         hosts: restore.host.iter().cloned().collect(),
+        before_change: restore.point == PointChoice::BeforeChange,
         options: Some(options),
         ..Default::default()
     };
@@ -205,7 +218,7 @@ fn command_line(
 /// The command line has other calls for the newest point of one VM, and for one point.
 fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
     let [wanted] = &command.vms[..] else { return None };
-    (command.before_unix_ms == 0).then(|| rpc::RestoreRequest {
+    (command.before_unix_ms == 0 && !command.before_change).then(|| rpc::RestoreRequest {
         vm: wanted.vm.clone(),
         point_id: wanted.point_id.clone(),
         to_host: command.hosts.first().cloned().unwrap_or_default(),
@@ -223,6 +236,8 @@ fn describe(command: &rpc::RestoresRequest) -> String {
     values.push(("--name", &options.new_name));
     let flags = [
         ("--before TIME", command.before_unix_ms > 0),
+        ("--before-change", command.before_change),
+        ("--instant", options.instant),
         ("--overwrite", options.overwrite),
         ("--keep-guid", options.keep_guid),
         ("--power-on", options.power_on),

@@ -15,14 +15,19 @@ pub(crate) struct ReportRow {
 impl Oracle {
     /// Takes in all points that operators are shown now.
     pub(crate) fn see_points(&mut self, points: &[Point]) {
-        for point in points {
-            if self.points.iter().any(|known| known.point.id == point.id) {
+        let mut oldest_first = Vec::from_iter(points);
+        oldest_first.sort_by_key(|point| point.taken_ms);
+        for point in oldest_first {
+            if let Some(known) = self.points.iter_mut().find(|known| known.point.id == point.id) {
+                known.point.is_suspect = point.is_suspect;
                 continue;
             }
+
             // A leftover comes after the VM that has left it.
-            let mut vms = self.vms.iter().rev();
+            let mut vms = self.vms.iter().rev().filter(|(_, vm)| !vm.is_taken_back);
             let owner = vms.find(|(_, vm)| vm.current().serial == point.serial);
             let (&vm, _) = owner.expect("a backup reads an instance that exists");
+            self.notice_attack(vm, point);
             self.points.push(KnownPoint { point: point.clone(), vm, is_listed: true });
         }
         self.points.sort_by_key(|known| known.point.taken_ms);
@@ -34,6 +39,7 @@ impl Oracle {
                 self.judge_expiry(position);
             }
         }
+        self.judge_clean_points();
     }
 
     /// Only a VM's own backups may displace its points. No operator accepts anything else.
@@ -59,8 +65,11 @@ impl Oracle {
     pub(crate) fn judge_night(&mut self, evening_ms: u64, alarms: &[Alarm]) {
         for number in Vec::from_iter(self.vms.keys().copied()) {
             let mut new_points = self.points.iter().filter(|new| new.point.taken_ms >= evening_ms);
+            let is_backed_up = new_points.any(|new| new.vm == number);
+            self.judge_checkpoint(number, alarms);
+
             let vm = &self.vms[&number];
-            if new_points.any(|new| new.vm == number) || vm.is_forgotten || vm.heir.is_some() {
+            if is_backed_up || vm.is_forgotten || vm.heir.is_some() {
                 continue;
             }
 
@@ -75,6 +84,15 @@ impl Oracle {
             let vm = self.vm_mut(number);
             vm.has_idle_night = true;
             vm.has_missed_backup |= is_owed;
+        }
+    }
+
+    /// No backup leaves its checkpoint overnight, however it has ended.
+    fn judge_checkpoint(&mut self, number: VmNumber, alarms: &[Alarm]) {
+        let instance = self.instance(number).filter(|instance| instance.has_checkpoint);
+        if instance.is_some_and(|instance| alarms.iter().all(|alarm| alarm.id != instance.id)) {
+            let text = format!("{} has a checkpoint, and no alarm", self.label(number));
+            self.violate("checkpoint-stays", text);
         }
     }
 
@@ -96,13 +114,16 @@ impl Oracle {
             Origin::Overwritten => "overwritten-vm-unprotected",
             Origin::Recovered => "recovered-vm-unprotected",
             Origin::Copied => "copy-unprotected",
+            Origin::Replicated => "former-replica-unprotected",
+            Origin::FailedOver | Origin::FailedBack => "switched-vm-unprotected",
         };
         let label = self.label(number);
         self.violate(kind, format!("{label} runs as {id}, and has neither a backup nor an alarm"));
     }
 
-    /// A VM is late only if it has missed a run.
+    /// A VM is late only if it has missed a run, and an attack has its alarm.
     pub(crate) fn judge_alarms(&mut self, alarms: &[Alarm]) {
+        self.judge_attack_alarms(alarms);
         for alarm in alarms.iter().filter(|alarm| alarm.code == "backup-late") {
             if !self.has_idle_night(&alarm.id) {
                 self.violate("late-without-missed-run", alarm.what.clone());

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Alarm, Oracle, Origin, VmNumber};
+use super::{Alarm, Attack, Oracle, Origin, VmNumber};
 
 /// A command of an operator. VMs are given by name or id.
 #[derive(Debug, Clone, PartialEq)]
@@ -13,6 +13,7 @@ pub(crate) enum Order {
     PauseVm { vm: String, paused: bool },
     Forget { vm: String },
     Inherit { vm: String, from: String },
+    ClearChange { vm: String },
 }
 
 impl Order {
@@ -47,6 +48,7 @@ impl fmt::Display for Order {
             Self::PauseVm { vm, paused } => write!(f, "vm {} {vm}", verb(paused)),
             Self::Forget { vm } => write!(f, "vm forget {vm}"),
             Self::Inherit { vm, from } => write!(f, "vm inherit {vm} --from {from}"),
+            Self::ClearChange { vm } => write!(f, "vm clear-change {vm}"),
         }
     }
 }
@@ -73,6 +75,7 @@ impl Oracle {
                 vm.is_paused = false;
                 vm.group = None;
             }
+            (Order::ClearChange { .. }, Some(number)) => self.vm_mut(number).attack = Attack::Over,
             _ => {}
         }
     }
@@ -126,12 +129,15 @@ impl Oracle {
 
         let giver = self.vm_mut(from);
         giver.heir = Some(heir);
+        giver.attack = Attack::Over;
         let group = giver.group.clone();
         let is_paused = giver.is_paused;
 
         let vm = self.vm_mut(heir);
         vm.group = vm.group.take().or(group);
         vm.is_paused |= is_paused;
+        // What is usual for the joined history is the product's to decide.
+        vm.attack = Attack::Over;
     }
 
     /// The first command in an alarm's advice that fits what really happened, and the VM whose

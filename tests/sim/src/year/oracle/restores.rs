@@ -17,8 +17,19 @@ pub(crate) struct Wish {
     pub(crate) point: Point,
 }
 
+/// How an operator has stopped a restore.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Interruption {
+    /// It may come too late to have an effect.
+    Cancel,
+    /// Of an instant recovery.
+    Discard,
+}
+
 /// What a command has said and done.
 pub(crate) struct RestoreResult {
+    /// Set if the product has accepted it.
+    pub(crate) interruption: Option<Interruption>,
     /// Whether it has exited with 0.
     pub(crate) has_succeeded: bool,
     /// Why a job has failed although its dry run had shown no obstacle.
@@ -38,7 +49,7 @@ impl RestoreResult {
 }
 
 impl Oracle {
-    /// The point of a VM that has so many later ones, or its oldest. `None` if the VM has none, or
+    /// The trusted point of a VM that has so many later ones, or its oldest. `None` if the VM has none, or
     /// if the intent does not fit its situation.
     pub(crate) fn wish(&self, intent: &Intent, number: VmNumber, age: u8) -> Option<Wish> {
         let vm = self.vms.get(&number)?;
@@ -47,7 +58,8 @@ impl Oracle {
             Intent::Recover => !vm.is_there(),
             Intent::Copy(..) => true,
         };
-        let point = self.history(number).take(usize::from(age) + 1).last().filter(|_| fits)?;
+        let trusted = self.history(number).filter(|point| !point.is_suspect);
+        let point = trusted.take(usize::from(age) + 1).last().filter(|_| fits)?;
         Some(Wish { vm: number, point: point.clone() })
     }
 
@@ -96,6 +108,11 @@ impl Oracle {
 
         self.see_instances(&result.after);
         let harmless = self.violations.len();
+        if result.interruption == Some(Interruption::Discard) && !new_instances.is_empty() {
+            self.violate("discard-keeps-vm", format!("{} still exists", new_instances[0].name));
+            return false;
+        }
+
         let mut replaced = Vec::new();
         let mut unmet = Vec::new();
         for wish in wishes {
@@ -111,7 +128,7 @@ impl Oracle {
             if *intent == Intent::Overwrite {
                 replaced.push(self.vms[&wish.vm].current().serial);
             }
-            self.judge_new_instance(intent, wish.vm, new);
+            self.judge_new_instance(intent, wish.vm, new, result);
         }
         for wish in unmet {
             self.judge_unmet(intent, wish, &new_instances, result);
@@ -121,7 +138,11 @@ impl Oracle {
             let mut others = result.before.iter().filter(|old| !replaced.contains(&old.serial));
             if let Some(old) = others.find(|old| !result.after.contains(old)) {
                 let text = format!("{} ({}) was removed, stopped or changed", old.name, old.id);
-                self.violate("restore-changes-other-vm", text);
+                let kind = match result.interruption {
+                    None => "restore-changes-other-vm",
+                    Some(_) => "interrupted-restore-changes-vm",
+                };
+                self.violate(kind, text);
             }
         }
 
@@ -143,7 +164,13 @@ impl Oracle {
     }
 
     /// An instance with the requested data has appeared.
-    fn judge_new_instance(&mut self, intent: &Intent, number: VmNumber, new: Instance) {
+    fn judge_new_instance(
+        &mut self,
+        intent: &Intent,
+        number: VmNumber,
+        new: Instance,
+        result: &RestoreResult,
+    ) {
         let label = self.label(number);
         let vm = &self.vms[&number];
         let origin = match intent {
@@ -155,12 +182,15 @@ impl Oracle {
             Intent::Copy(copy, _) => return self.add_vm(*copy, new, Origin::Copied, Some(number)),
         };
 
+        // An operator who cancels has to expect that a VM does not start, but not that one stops.
+        let must_run = result.interruption.is_none()
+            || origin == Origin::Overwritten && vm.current().is_running;
         if origin == Origin::Overwritten && !vm.is_deleted {
             let text = format!("{label} is untouched, and {} runs beside it", new.name);
             self.violate("overwrite-starts-second-vm", text);
         } else if new.name != vm.current().name {
             self.violate("restore-reverts-name", format!("{label} is now called {}", new.name));
-        } else if !new.is_running {
+        } else if must_run && !new.is_running {
             self.violate("restore-leaves-vm-off", format!("{label} was not started"));
         }
         self.continue_vm(number, new, origin);

@@ -1,0 +1,85 @@
+//! `outrider standby`: planned failovers and failbacks.
+
+use outrider_proto::rpc::standbys_client::StandbysClient;
+use outrider_proto::rpc::{self, StandbyOperation};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Staff;
+use super::calendar::PATIENCE;
+use crate::world::rpc::method;
+use crate::year::oracle::{Switch, SwitchResult, VmNumber};
+
+impl Staff {
+    pub(super) async fn enable_standby(&self, vm: VmNumber, host: String) -> Option<()> {
+        let group = self.oracle.group(vm)?.to_owned();
+        self.tell(format!("operator: standby enable {group} --to-host {host}"));
+
+        let policy = Some(rpc::StandbyPolicy { hosts: vec![host], ..Default::default() });
+        let request = rpc::GroupStandbyPolicy { group, policy };
+        let answer = self.world.ask(method!(StandbysClient::set_standby_policy), request).await;
+        answer.map(drop).map_err(|refusal| self.tell(format!("  {}", refusal.message()))).ok()
+    }
+
+    pub(super) async fn switch(&mut self, vm: VmNumber, switch: Switch) -> Option<()> {
+        let old_serial = self.oracle.side_to_leave(vm, switch)?.serial;
+        self.world.vms.let_guest_write(old_serial);
+        let before = self.instances();
+        let first_new_serial = self.world.vms.instances.lock().len();
+
+        let answer = self.operate_standby(vm, switch).await;
+        match (&answer, switch) {
+            (Err(failure), _) => self.tell(format!("  failed: {}", failure.message())),
+            (Ok(()), Switch::Failover) => self.world.recorder.reach("a VM failed over"),
+            (Ok(()), Switch::Failback) => self.world.recorder.reach("a VM failed back"),
+        }
+
+        // The backups of the switch belong to the sides as they were before it.
+        let mut points = self.points().await;
+        points.retain(|point| point.serial < first_new_serial);
+        self.oracle.see_points(&points);
+
+        let result = SwitchResult {
+            has_succeeded: answer.is_ok(),
+            before,
+            after: self.instances(),
+            last_data: self.world.vms.get(old_serial).disk[0],
+        };
+        self.has_given_up = !self.oracle.judge_switch(vm, switch, &result);
+        Some(())
+    }
+
+    /// Runs the command, and waits for its end.
+    async fn operate_standby(&self, vm: VmNumber, switch: Switch) -> Result<(), Status> {
+        let (operation, command) = match switch {
+            Switch::Failover => (StandbyOperation::PlannedFailover, "failover --planned"),
+            Switch::Failback => (StandbyOperation::Failback, "failback"),
+        };
+        let argument = self.oracle.safe_argument(vm);
+        self.tell(format!("operator: standby {command} --vm {argument}"));
+
+        let request = rpc::OperateStandbysRequest {
+            operation: operation.into(),
+            vms: vec![rpc::WantedStandby { vm: argument, ..Default::default() }],
+            ..Default::default()
+        };
+        let begun = self.world.ask(method!(StandbysClient::operate_standbys), request).await?;
+        let progress = begun.standbys.into_iter().find_map(|standby| standby.progress);
+        let id = progress.ok_or_else(|| Status::aborted("no operation has begun"))?.id;
+
+        let deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline {
+            self.wait_for_jobs().await;
+            let request = rpc::ListStandbysRequest::default();
+            let list = self.world.ask(method!(StandbysClient::list_standbys), request).await?;
+            let mut results =
+                list.standbys.into_iter().filter_map(|standby| standby.last_operation);
+            match results.find(|result| result.id == id) {
+                Some(result) if result.failure.is_empty() => return Ok(()),
+                Some(result) => return Err(Status::aborted(result.failure)),
+                None => {}
+            }
+        }
+        Err(Status::deadline_exceeded("it does not end"))
+    }
+}

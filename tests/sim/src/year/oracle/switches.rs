@@ -1,0 +1,75 @@
+//! Demands that a planned failover or a failback loses nothing, and leaves exactly one side running.
+
+use super::{Instance, Oracle, Origin, VmNumber};
+
+/// A change between a VM's original and its standby.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Switch {
+    Failover,
+    Failback,
+}
+
+/// What a switch has said and done.
+pub(crate) struct SwitchResult {
+    pub(crate) has_succeeded: bool,
+    pub(crate) before: Vec<Instance>,
+    pub(crate) after: Vec<Instance>,
+    /// What the old side wrote last, which may have been during its shutdown.
+    pub(crate) last_data: u64,
+}
+
+impl Oracle {
+    /// The running instance of a VM, if it is the side that this switch leaves.
+    pub(crate) fn side_to_leave(&self, number: VmNumber, switch: Switch) -> Option<Instance> {
+        let instance = self.instance(number).filter(|instance| instance.is_running)?;
+        let is_failed_over = self.vms[&number].origin == Origin::FailedOver;
+        (is_failed_over == (switch == Switch::Failback)).then_some(instance)
+    }
+
+    /// Returns whether it is still clear which instance is which VM.
+    pub(crate) fn judge_switch(
+        &mut self,
+        number: VmNumber,
+        switch: Switch,
+        result: &SwitchResult,
+    ) -> bool {
+        let label = self.label(number);
+        let old = self.vms[&number].current().clone();
+        self.see_instances(&result.after);
+
+        let runs_in = |instances: &[Instance], serial| {
+            instances.iter().any(|instance| instance.serial == serial && instance.is_running)
+        };
+        let old_side_runs = runs_in(&result.after, old.serial);
+        let mut running = result.after.iter().filter(|instance| instance.is_running);
+        let new = running.find(|instance| !runs_in(&result.before, instance.serial));
+
+        let is_side = |instance: &Instance| {
+            instance.serial == old.serial || new.is_some_and(|new| new.serial == instance.serial)
+        };
+        let mut others = result.before.iter().filter(|instance| !is_side(instance));
+        let has_changed_other = others.any(|instance| !result.after.contains(instance));
+
+        let (kind, text) = match new {
+            None if result.has_succeeded => ("switch-starts-nothing", "has no new side that runs"),
+            None if !old_side_runs => ("switch-leaves-vm-off", "is off"),
+            None => return true,
+            Some(_) if old_side_runs => ("switch-runs-both-sides", "runs twice"),
+            Some(new) if new.data != result.last_data => ("switch-loses-data", "lacks a write"),
+            Some(new) if switch == Switch::Failover && new.name != old.name => {
+                ("switch-reverts-name", "has another name")
+            }
+            Some(_) if has_changed_other => ("switch-changes-other-vm", "is not all that changed"),
+            Some(new) => {
+                let origin = match switch {
+                    Switch::Failover => Origin::FailedOver,
+                    Switch::Failback => Origin::FailedBack,
+                };
+                self.continue_vm(number, new.clone(), origin);
+                return true;
+            }
+        };
+        self.violate(kind, format!("after the {switch:?}, {label} {text}"));
+        false
+    }
+}
