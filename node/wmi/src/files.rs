@@ -7,6 +7,7 @@
 
 pub(crate) mod aligned;
 mod certificates;
+pub(crate) mod handle_pool;
 #[cfg(windows)]
 mod privilege;
 mod rights;

@@ -70,6 +70,16 @@ impl State {
         Ok(id)
     }
 
+    /// Opens another handle of a file that the host has open.
+    pub(crate) fn reopen_file(&mut self, host: &str, path: &Path) -> Result<u64, Refusal> {
+        let file = self.readers_of(path).find(|file| file.host == host).cloned();
+        let file = file.ok_or_else(|| Refusal::Sharing { path: path.display().to_string() })?;
+
+        let id = self.next();
+        self.open_files.insert(id, file);
+        Ok(id)
+    }
+
     pub(crate) fn close_file(&mut self, id: u64) {
         self.open_files.remove(&id);
         self.paused_reads.remove(&id);

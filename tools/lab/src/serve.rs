@@ -228,6 +228,11 @@ async fn session(
     }
 }
 
+async fn real_file(path: String) -> Result<std::path::PathBuf, Refusal> {
+    let real = tokio::fs::canonicalize(host_path(&path)).await;
+    real.map_err(|_| Refusal::NotFound { namespace: "lab".into(), path })
+}
+
 /// A folder in another mount namespace has no canonical path.
 async fn real_folder(path: String) -> Result<std::path::PathBuf, Refusal> {
     let folder = host_path(&path);
@@ -338,15 +343,14 @@ impl Session {
     async fn file(&self, host: &str, ask: Ask) -> Result<Answer, Refusal> {
         match ask {
             Ask::OpenFile { path } => {
-                let not_found =
-                    |_| Refusal::NotFound { namespace: "lab".into(), path: path.clone() };
-                let real = tokio::fs::canonicalize(host_path(&path)).await.map_err(not_found)?;
+                let real = real_file(path).await?;
                 let id = self.cluster.change(|s| s.open_file(host, &real))?;
-                let before = self.file_slot().replace(id);
-                if let Some(before) = before {
-                    self.cluster.change(|s| s.close_file(before));
-                }
-                Ok(Answer::Done)
+                Ok(self.use_file(id))
+            }
+            Ask::ReopenFile { path } => {
+                let real = real_file(path).await?;
+                let id = self.cluster.change(|s| s.reopen_file(host, &real))?;
+                Ok(self.use_file(id))
             }
             Ask::Read { length } => {
                 let no_file = || methods::invalid("read", "no file is open on this connection");
@@ -399,6 +403,13 @@ impl Session {
             }
             _ => Err(methods::invalid("request", "not one of an open file")),
         }
+    }
+
+    /// A connection stands for one handle.
+    fn use_file(&self, id: u64) -> Answer {
+        self.close_file();
+        *self.file_slot() = Some(id);
+        Answer::Done
     }
 
     fn file_slot(&self) -> parking_lot::MutexGuard<'_, Option<u64>> {

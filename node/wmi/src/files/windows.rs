@@ -8,21 +8,28 @@ use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
+use std::os::windows::io::{AsRawHandle, FromRawHandle};
 use std::path::Path;
 use std::sync::{Arc, Once};
 
 use windows::Win32::Foundation::{
     ERROR_CLUSTER_CSV_IO_PAUSE_TIMEOUT, ERROR_INVALID_PARAMETER, ERROR_LOCK_VIOLATION,
     ERROR_NETNAME_DELETED, ERROR_SEM_TIMEOUT, ERROR_SHARING_PAUSED, ERROR_SHARING_VIOLATION,
-    ERROR_TIMEOUT, ERROR_UNEXP_NET_ERR,
+    ERROR_TIMEOUT, ERROR_UNEXP_NET_ERR, GENERIC_READ, HANDLE,
 };
 use windows::Win32::Storage::FileSystem::{
-    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_NO_BUFFERING, FILE_SHARE_DELETE, FILE_SHARE_READ,
-    FILE_SHARE_WRITE,
+    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_NO_BUFFERING, FILE_FLAGS_AND_ATTRIBUTES,
+    FILE_SHARE_DELETE, FILE_SHARE_MODE, FILE_SHARE_READ, FILE_SHARE_WRITE, ReOpenFile,
 };
 
+use super::handle_pool::{HandlePool, SerialHandle};
 use super::{Attached, HostFile, HostFiles, aligned, privilege};
 use crate::virtdisk::VirtualDisk;
+
+const FULL_SHARING: FILE_SHARE_MODE =
+    FILE_SHARE_MODE(FILE_SHARE_READ.0 | FILE_SHARE_WRITE.0 | FILE_SHARE_DELETE.0);
+const UNCACHED: FILE_FLAGS_AND_ATTRIBUTES =
+    FILE_FLAGS_AND_ATTRIBUTES(FILE_FLAG_BACKUP_SEMANTICS.0 | FILE_FLAG_NO_BUFFERING.0);
 
 /// Source files of this Windows host.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,15 +55,15 @@ impl WindowsFiles {
 impl HostFiles for WindowsFiles {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn HostFile>> {
         if is_disk(path) {
-            match open(path, FILE_FLAG_BACKUP_SEMANTICS.0 | FILE_FLAG_NO_BUFFERING.0) {
-                Ok(file) => return Ok(Arc::new(Uncached(file))),
+            match open(path, UNCACHED.0) {
+                Ok(file) => return Ok(Arc::new(HandlePool::new(Uncached(file)))),
                 // Some file systems do not support uncached reads.
                 Err(e) if e.raw_os_error() == Some(ERROR_INVALID_PARAMETER.0.cast_signed()) => {}
                 Err(e) => return Err(named(e)),
             }
         }
         let file = open(path, FILE_FLAG_BACKUP_SEMANTICS.0).map_err(named)?;
-        Ok(Arc::new(Cached(file)))
+        Ok(Arc::new(HandlePool::new(Cached(file))))
     }
 
     fn attach(&self, path: &Path) -> io::Result<Option<Attached>> {
@@ -83,8 +90,19 @@ fn is_disk(path: &Path) -> bool {
 }
 
 fn open(path: &Path, flags: u32) -> io::Result<File> {
-    let shared = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
-    OpenOptions::new().read(true).share_mode(shared.0).custom_flags(flags).open(path)
+    OpenOptions::new().read(true).share_mode(FULL_SHARING.0).custom_flags(flags).open(path)
+}
+
+/// Unlike a duplicate of the handle, the new one does not share its queue of requests.
+#[expect(unsafe_code, reason = "the standard library has no ReOpenFile")]
+fn reopen(file: &File, flags: FILE_FLAGS_AND_ATTRIBUTES) -> io::Result<File> {
+    let original = HANDLE(file.as_raw_handle());
+
+    // SAFETY: `file` keeps the original handle open during the call.
+    let handle = unsafe { ReOpenFile(original, GENERIC_READ.0, FULL_SHARING, flags) }?;
+
+    // SAFETY: the handle is new, and nothing else owns it.
+    Ok(unsafe { File::from_raw_handle(handle.0) })
 }
 
 /// Maps sharing violations and temporary storage failures to the error kinds that callers check.
@@ -122,6 +140,12 @@ impl HostFile for Cached {
     }
 }
 
+impl SerialHandle for Cached {
+    fn reopen(&self) -> io::Result<Self> {
+        reopen(&self.0, FILE_FLAG_BACKUP_SEMANTICS).map(Self)
+    }
+}
+
 struct Uncached(File);
 
 impl HostFile for Uncached {
@@ -131,6 +155,12 @@ impl HostFile for Uncached {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+}
+
+impl SerialHandle for Uncached {
+    fn reopen(&self) -> io::Result<Self> {
+        reopen(&self.0, UNCACHED).map(Self)
     }
 }
 
@@ -174,6 +204,21 @@ mod tests {
         drop(writer);
         std::fs::rename(&path, path.with_extension("moved")).expect("others may rename");
         std::fs::remove_file(path.with_extension("moved")).expect("others may delete");
+    }
+
+    #[test]
+    fn a_further_handle_reads_the_same_file_although_another_has_taken_its_name() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("disk.vhdx");
+        std::fs::write(&path, [1; 4096]).expect("written");
+        let first = Uncached(open(&path, UNCACHED.0).expect("opened"));
+
+        std::fs::rename(&path, path.with_extension("moved")).expect("renamed");
+        std::fs::write(&path, [2; 4096]).expect("written");
+
+        let mut byte = [0];
+        first.reopen().expect("reopened").read_at(&mut byte, 0).expect("read");
+        assert_eq!(byte, [1]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::wire::{self, Answer, Ask, Refusal, Reply, Request, Role};
+use crate::files::handle_pool::{HandlePool, SerialHandle};
 use crate::files::{
     Attached, CertificateAction, DiskFacts, HostFile, HostFiles, PlainFile, positional_read,
 };
@@ -18,9 +19,9 @@ use crate::files::{
 /// How long closing a file waits for the lab's confirmation.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Files of one simulated host. Every open file has its own connection, so that killing a process
-/// closes its files as on a real host. Every read first asks the lab, which counts reads per host
-/// and file and can pause them.
+/// Files of one simulated host. Every handle has its own connection, so that killing a process
+/// closes its files, and a handle serves one read at a time, as on a real host. Every read first
+/// asks the lab, which counts reads per host and file and can pause them.
 #[derive(Debug, Clone)]
 pub struct LabFiles {
     addr: String,
@@ -56,7 +57,9 @@ impl HostFiles for LabFiles {
         let mut link = self.link()?;
         link.call(Ask::OpenFile { path: name.to_owned() })?;
         let file = File::open(path)?;
-        Ok(Arc::new(LabFile { file, path: path.to_owned(), link: Mutex::new(link) }))
+        let link = Mutex::new(link);
+        let handle = LabFile { host: self.clone(), file, path: path.to_owned(), link };
+        Ok(Arc::new(HandlePool::new(handle)))
     }
 
     fn attach(&self, path: &Path) -> io::Result<Option<Attached>> {
@@ -97,6 +100,7 @@ fn unicode(path: &Path) -> io::Result<&str> {
 }
 
 struct LabFile {
+    host: LabFiles,
     file: File,
     path: PathBuf,
     link: Mutex<Link>,
@@ -126,6 +130,20 @@ impl HostFile for LabFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+}
+
+impl SerialHandle for LabFile {
+    fn reopen(&self) -> io::Result<Self> {
+        let mut link = self.host.link()?;
+        link.call(Ask::ReopenFile { path: unicode(&self.path)?.to_owned() })?;
+
+        Ok(Self {
+            host: self.host.clone(),
+            file: self.file.try_clone()?,
+            path: self.path.clone(),
+            link: Mutex::new(link),
+        })
     }
 }
 

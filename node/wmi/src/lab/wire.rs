@@ -122,6 +122,11 @@ pub enum Ask {
         /// Full path.
         path: String,
     },
+    /// Like [`Ask::OpenFile`], for a further handle of a file that the host has open.
+    ReopenFile {
+        /// Full path.
+        path: String,
+    },
     /// Requests permission to read the next `length` bytes. The answer is [`Answer::Granted`],
     /// possibly after a delay.
     Read {
