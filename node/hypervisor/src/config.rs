@@ -35,7 +35,7 @@ pub struct MachineConfig {
     pub shared: BTreeMap<String, Vec<PathBuf>>,
     /// Size of an LVM snapshot, in percent of its volume.
     pub snapshot_percent: u8,
-    /// Longest time for which writes to a volume are blocked.
+    /// Time after which a frozen volume is thawed. The kernel cannot end a freeze that is still in progress.
     #[serde(with = "humantime_serde")]
     pub freeze_timeout: Duration,
     /// Whether applications on Windows prepare for a shadow copy.

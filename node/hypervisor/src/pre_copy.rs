@@ -2,6 +2,7 @@
 //! changed meanwhile, until the rest can be read during a short freeze.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_disk::{RangeSet, ReadDisk};
 
@@ -14,6 +15,20 @@ pub trait PreCopy: Send {
     /// # Errors
     /// A write may have gone unnoticed, or the disks change faster than they are stored.
     fn next_round(&mut self) -> Result<PreCopyRound<Checkpoint>, HypervisorError>;
+
+    /// What the rounds so far have cost and left out.
+    fn summary(&self) -> PreCopySummary;
+}
+
+/// What an operator should know of a [`PreCopy`].
+#[derive(Debug, Clone, Default)]
+pub struct PreCopySummary {
+    /// The longest time for which writes were blocked.
+    pub longest_pause: Duration,
+    /// The slots of the disks that the checkpoint lacks, each with the reason and the remedy.
+    pub omitted: Vec<(String, &'static str)>,
+    /// Each ends with the remedy.
+    pub warnings: Vec<String>,
 }
 
 /// What follows in a [`PreCopy`].

@@ -9,6 +9,7 @@
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `live` | reads volumes without snapshots while they are in use |
 //! | `trace`, `free_space` | what is written to them meanwhile, and what need not be read |
+//! | `settle`, `long_operation` | whether a freeze would be short |
 //! | `freeze` | blocks writes for a limited time, also if the agent dies |
 //! | `layout`, `span`, `raid` | where the volumes lie on their disks |
 //! | `ciphertext` | reads an encrypted volume as its disks hold it |
@@ -29,8 +30,10 @@ mod freeze;
 mod inventory;
 mod layout;
 mod live;
+mod long_operation;
 mod lvm;
 mod raid;
+mod settle;
 mod snapshot;
 mod span;
 mod trace;
@@ -70,7 +73,7 @@ pub(crate) fn freeze(
         return Err(MachineError::Changed { volume: volume.name.clone() }.into());
     }
     let machine = without_volumes(settings, &inventory, &volumes);
-    volumes.iter().try_for_each(snapshot::flush)?;
+    settle::settle(&Vec::from_iter(&volumes), settings.config.freeze_timeout)?;
     lease.may_mutate()?;
     Ok(FrozenMachine { volumes: settings.snapshot(&volumes, FreezeStack::default())?, ..machine })
 }

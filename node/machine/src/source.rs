@@ -13,7 +13,7 @@ use outrider_hypervisor::facts::VmFacts;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::{CheckpointArtifact, CheckpointKind, VmArtifacts};
 #[cfg(target_os = "linux")]
-use outrider_hypervisor::pre_copy::{PreCopy, PreCopyRound};
+use outrider_hypervisor::pre_copy::{PreCopy, PreCopyRound, PreCopySummary};
 use outrider_hypervisor::requirements::StartRequirements;
 use outrider_hypervisor::{
     BackupSource, CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, FrozenDisk, FrozenSource,
@@ -98,6 +98,10 @@ impl PreCopy for PendingCheckpoint {
                 PreCopyRound::Done(self.checkpoint.clone())
             }
         })
+    }
+
+    fn summary(&self) -> PreCopySummary {
+        self.capture.summary()
     }
 }
 

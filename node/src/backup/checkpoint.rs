@@ -1,5 +1,6 @@
 //! The start of a checkpoint: prechecks, cleanup task, creation and name.
 
+use outrider_hypervisor::pre_copy::PreCopySummary;
 use outrider_hypervisor::{
     CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, Hypervisor, HypervisorError, PowerState,
     ReferencePoint, Remnants, RetryHint, VmState, is_outrider_name,
@@ -97,7 +98,7 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
-        let (state, mut warnings) =
+        let (mut state, mut warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
         if let Some(disk) = context.source.dependent_disk(&state.vm).await? {
             return Err(JobError::Precheck(precheck::shared_parent(&state, &disk)));
@@ -122,9 +123,11 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         let attempt = CheckpointAttempt { context, vm: vm.guid, name: &checkpoint_name, work };
         let copied = Box::pin(pre_copy::run(backup, &checkpoint_name)).await;
         let made = match copied.map(|copied| copied.zip(plan.ways.last())) {
-            Ok(Some(((checkpoint, trees), way))) => {
-                pre_copied = trees;
-                Ok((checkpoint, way.clone()))
+            Ok(Some((copied, way))) => {
+                let mut way = way.clone();
+                apply_summary(copied.summary, &mut state, &mut way, &mut warnings);
+                pre_copied = copied.trees;
+                Ok((copied.checkpoint, way))
             }
             Ok(None) => attempt.try_methods(&plan.ways).await,
             Err(error) => Err(error),
@@ -179,6 +182,25 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         how: CheckpointDetails { way, taken_unix_ms, untracked, omitted, pre_copied },
         warnings,
     })
+}
+
+/// Marks the volumes that were too busy as omitted, and records how long writes were paused.
+fn apply_summary(
+    summary: PreCopySummary,
+    state: &mut VmState,
+    way: &mut CheckpointStrategy,
+    warnings: &mut Vec<String>,
+) {
+    for (slot, reason) in summary.omitted {
+        warnings.push(format!("the recovery point lacks volume {slot}: {reason}"));
+        if let Some(disk) = state.vm.disks.iter_mut().find(|disk| disk.slot == slot) {
+            disk.uncapturable = Some(reason);
+        }
+    }
+    warnings.extend(summary.warnings);
+
+    let seconds = summary.longest_pause.as_secs_f64();
+    way.reason = format!("{}; the longest pause of writes was {seconds:.1} s", way.reason);
 }
 
 /// Ends the cleanup task of a checkpoint that could not be made, if certainly nothing of it exists.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::FutureExt;
 use outrider_hypervisor::Checkpoint;
-use outrider_hypervisor::pre_copy::{LiveRanges, PreCopyRound};
+use outrider_hypervisor::pre_copy::{LiveRanges, PreCopyRound, PreCopySummary};
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::{ChunkId, DiskId};
 
@@ -17,11 +17,18 @@ use crate::pipeline::{DiskJob, DiskPlan, Pipeline, PoolError};
 /// For each slot, the root of what the rounds have stored, and the bytes of the first round.
 pub(super) type PreCopiedTrees = HashMap<String, (ChunkId, u64)>;
 
+/// A checkpoint whose disks were stored while they were in use.
+pub(super) struct PreCopied {
+    pub(super) checkpoint: Checkpoint,
+    pub(super) trees: PreCopiedTrees,
+    pub(super) summary: PreCopySummary,
+}
+
 /// `None` if the source makes its checkpoint at once.
 pub(super) async fn run(
     attempt: BackupAttempt<'_>,
     name: &str,
-) -> Result<Option<(Checkpoint, PreCopiedTrees)>, JobError> {
+) -> Result<Option<PreCopied>, JobError> {
     let BackupAttempt { context, message, vm, .. } = attempt;
     let begun = context.source.begin_pre_copy(&context.lease, vm.guid, name, message.chunk_size);
     let Some(mut source) = begun.await? else { return Ok(None) };
@@ -32,7 +39,9 @@ pub(super) async fn run(
         let next = blocking::spawn(move || (source.next_round(), source));
         (round, source) = next.await.map_err(|_| PoolError)?;
         let stored = match round {
-            Ok(PreCopyRound::Done(checkpoint)) => return Ok(Some((checkpoint, trees))),
+            Ok(PreCopyRound::Done(checkpoint)) => {
+                return Ok(Some(PreCopied { checkpoint, trees, summary: source.summary() }));
+            }
             Ok(PreCopyRound::Store(disks)) => tokio::select! {
                 biased;
                 over = attempt.window_closed() => Err(over),

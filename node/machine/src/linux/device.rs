@@ -137,7 +137,16 @@ pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
 
 /// The kernel's counts of written and of discarded sectors.
 pub(super) fn changed_sectors(device: Dev) -> io::Result<[u64; 2]> {
+    statistics(device, [6, 13])
+}
+
+pub(super) fn read_sectors(device: Dev) -> io::Result<u64> {
+    statistics(device, [2]).map(|[sectors]| sectors)
+}
+
+/// Older kernels lack the later fields.
+fn statistics<const N: usize>(device: Dev, fields: [usize; N]) -> io::Result<[u64; N]> {
     let text = std::fs::read_to_string(sysfs(device).join("stat"))?;
     let count = |field| text.split_whitespace().nth(field)?.parse().ok();
-    Ok([6, 13].map(|field| count(field).unwrap_or(0)))
+    Ok(fields.map(|field| count(field).unwrap_or(0)))
 }

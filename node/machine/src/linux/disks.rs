@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::seal::is_zero;
 use rustix::fs::{Dev, major, makedev, minor};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::command::report;
 use super::content::{HEAD_BYTES, identify};
@@ -19,6 +19,8 @@ const BLANK_BYTES: u64 = 1 << 20;
 const MAX_LOADER_BYTES: u64 = 16 << 20;
 /// The partition types for data of Linux, in an MBR and in a GPT.
 const DATA_PARTITIONS: [&str; 2] = ["0x83", "0fc63daf-8483-4772-8e79-3d69d8477de4"];
+/// Parts of the paths that served disks have in `/sys`.
+const SERVED_DISKS: [&str; 5] = ["/nbd", "/ublk", "/session", "/tcm_loop", "/nvme-fabrics"];
 
 /// A node of the tree that `lsblk` prints.
 #[derive(Default, Deserialize)]
@@ -29,6 +31,7 @@ pub(crate) struct Node {
     number: String,
     #[serde(rename = "type")]
     pub(crate) kind: String,
+    #[serde(deserialize_with = "number_or_text")]
     pub(crate) size: u64,
     pub(crate) fstype: Option<String>,
     pub(crate) uuid: Option<String>,
@@ -73,12 +76,33 @@ fn tree_of(device: Option<&str>) -> Result<Vec<Node>, MachineError> {
     struct Tree {
         blockdevices: Vec<Node>,
     }
-    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,LABEL,PTUUID,UUID,PARTUUID,PARTTYPE,WWN";
-    let arguments = [&["--json", "--bytes", "--paths", columns][..], device.as_slice()].concat();
-    let mut tree = report::<Tree>("lsblk", &arguments)?.blockdevices;
+    let list = |columns: &str| {
+        let arguments = [&["--json", "--bytes", "--paths", columns][..], device.as_slice()];
+        report::<Tree>("lsblk", &arguments.concat())
+    };
+
+    // Before version 2.33, as on RHEL 8, `lsblk` refuses the column PTUUID.
+    let columns = "--output=NAME,MAJ:MIN,TYPE,SIZE,FSTYPE,LABEL,UUID,PARTUUID,PARTTYPE,WWN";
+    let mut tree = list(&format!("{columns},PTUUID")).or_else(|_| list(columns))?.blockdevices;
     tree.retain(|it| it.size > 0 && it.kind != "rom" && !it.name.starts_with("/dev/fd"));
     tree.iter_mut().for_each(Node::probe);
     Ok(tree)
+}
+
+/// Before version 2.33, `lsblk` prints sizes as strings.
+fn number_or_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Size {
+        Number(u64),
+        Text(String),
+    }
+
+    match Option::<Size>::deserialize(deserializer)? {
+        Some(Size::Number(bytes)) => Ok(bytes),
+        Some(Size::Text(text)) => text.parse().map_err(serde::de::Error::custom),
+        None => Ok(0),
+    }
 }
 
 /// Parses `MAJOR:MINOR`.
@@ -143,6 +167,13 @@ impl Node {
         self.fstype.as_deref() == Some(fstype)
     }
 
+    /// Whether it is a disk of NBD, ublk, iSCSI or the kernel's own SCSI or NVMe target.
+    pub(super) fn is_served(&self) -> bool {
+        let path = self.number().and_then(|number| sysfs(number).canonicalize().ok());
+        let path = path.unwrap_or_default();
+        SERVED_DISKS.iter().any(|part| path.to_string_lossy().contains(part))
+    }
+
     /// Such a partition is saved with the layout.
     pub(super) fn may_hold_loader(&self) -> bool {
         self.kind == "part"
@@ -160,5 +191,18 @@ impl Node {
     /// Whether a device is this one, or is built on it.
     pub(super) fn carries(&self, device: Dev) -> bool {
         self.number() == Some(device) || self.children.iter().any(|it| it.carries(device))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_as_older_and_newer_versions_of_lsblk_print_them() {
+        for (size, bytes) in [("1024", 1024), (r#""1024""#, 1024), ("null", 0)] {
+            let json = format!(r#"{{"name": "/dev/sda", "maj:min": "8:0", "size": {size}}}"#);
+            assert_eq!(serde_json::from_str::<Node>(&json).expect("a node").size, bytes);
+        }
     }
 }

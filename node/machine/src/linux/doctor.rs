@@ -10,6 +10,7 @@ use super::error::MachineError;
 use super::freeze::FreezeStack;
 use super::inventory::{DeviceInventory, is_mounted};
 use super::live::LiveCapture;
+use super::settle::settle;
 use super::volume::{Method, Volume, VolumeSelection};
 use super::{layout, remove_snapshots};
 use crate::frozen::{OmittedVolume, Settings};
@@ -101,6 +102,7 @@ fn finding(name: &Path, result: Result<(Verdict, String), MachineError>) -> Find
 
 fn trial(settings: &Settings, volume: &Volume) -> Result<(Verdict, String), MachineError> {
     let read = || {
+        settle(&[volume], settings.config.freeze_timeout)?;
         let frozen = settings.snapshot(std::slice::from_ref(volume), FreezeStack::default())?;
         frozen.iter().try_for_each(|it| it.read_at(0, &mut [0])).map_err(MachineError::Read)
     };

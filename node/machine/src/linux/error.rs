@@ -7,6 +7,8 @@ use std::time::Duration;
 use outrider_disk::DiskError;
 use outrider_hypervisor::{BackendError, RetryHint};
 
+use super::settle::BusyReason;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MachineError {
     #[error("cannot open volume {}: {source}; attach it, or correct `[machine] volumes` in the agent's configuration", volume.display())]
@@ -25,6 +27,8 @@ pub(crate) enum MachineError {
         volume.display()
     )]
     Freeze { volume: PathBuf, source: io::Error },
+    #[error("cannot back up volume {} now: {}", volume.display(), reason.text())]
+    Busy { volume: PathBuf, reason: BusyReason },
     #[error("`{command}` failed: {output}; `outrider node doctor` checks the machine")]
     Command { command: String, output: String },
     #[error(
@@ -56,9 +60,11 @@ pub(crate) enum MachineError {
 impl BackendError for MachineError {
     fn retry(&self) -> RetryHint {
         match self {
-            Self::Command { .. } | Self::Freeze { .. } | Self::Changed { .. } | Self::Trace(_) => {
-                RetryHint::Later
-            }
+            Self::Busy { .. }
+            | Self::Command { .. }
+            | Self::Freeze { .. }
+            | Self::Changed { .. }
+            | Self::Trace(_) => RetryHint::Later,
             _ => RetryHint::Never,
         }
     }

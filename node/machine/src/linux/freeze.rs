@@ -6,8 +6,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
 
 use super::command::failed;
@@ -28,6 +30,7 @@ held=$?
 
 /// Arguments: seconds, the tool that thaws, its verb, the mount points. A line on standard input
 /// ends it. It repeats after the timeout, because a freeze may still have been under way.
+/// Each volume is thawed by a process of its own, since one whose freeze hangs blocks that process.
 const WATCHDOG: &str = r#"
 trap '' HUP INT TERM PIPE
 seconds=$0 tool=$1 verb=$2
@@ -36,7 +39,8 @@ command -v "$tool" >/dev/null || { echo "it is not installed" >&2; exit 1; }
 until timeout -s KILL "$seconds" sh -c 'echo; read line'; do
     status=$? seconds=1
     exec 2>/dev/null
-    for mount; do "$tool" "$verb" "$mount"; done
+    for mount; do "$tool" "$verb" "$mount" & done
+    wait
     [ $status = 124 ] || [ $status -gt 128 ] || exit
 done
 "#;
@@ -101,32 +105,66 @@ impl Drop for Freeze {
     }
 }
 
-/// Frozen file systems. Freezing and thawing an image writes to the volume with its file, so it is
-/// frozen before that volume and thawed after it, also on drop.
+/// The longest time for which any of several freezes has blocked writes.
+#[derive(Clone, Default)]
+pub(crate) struct LongestPause(Arc<Mutex<Duration>>);
+
+impl LongestPause {
+    pub(crate) fn get(&self) -> Duration {
+        *self.0.lock()
+    }
+
+    fn note(&self, pause: Duration) {
+        let mut longest = self.0.lock();
+        *longest = pause.max(*longest);
+    }
+}
+
+/// Frozen file systems, which are thawed on drop. Freezing a volume that is served from a file writes
+/// to the volume with that file, so it is frozen first.
 #[derive(Default)]
 pub(crate) struct FreezeStack {
     frozen: Vec<(PathBuf, File)>,
     /// It starts before the first freeze, so that writes wait for no program.
     watchdog: Option<Watchdog>,
+    frozen_since: Option<Instant>,
+    longest_pause: LongestPause,
 }
 
 impl FreezeStack {
     pub(crate) fn of<'v>(
         volumes: impl IntoIterator<Item = &'v Volume>,
         timeout: Duration,
+        longest_pause: LongestPause,
     ) -> Result<Self, MachineError> {
         let mut volumes = Vec::from_iter(volumes);
-        volumes.sort_by_key(|it| (Reverse(it.loop_depth), it.blocks_lvm(), it.number));
-        volumes.dedup_by_key(|it| it.number);
-        let mounts = Vec::from_iter(volumes.iter().filter_map(|it| Some((*it, it.freezable()?))));
-        let last_first = mounts.iter().rev().map(|it| it.1);
-        let watchdog = Watchdog::start(["fsfreeze", "--unfreeze"], last_first, timeout)?;
-        let mut stack = Self { frozen: Vec::new(), watchdog: Some(watchdog) };
+        volumes.sort_by_key(|volume| {
+            (Reverse(volume.loop_depth), !volume.is_served, volume.blocks_lvm(), volume.number)
+        });
+        volumes.dedup_by_key(|volume| volume.number);
+        let mounts = Vec::from_iter(
+            volumes.iter().filter_map(|volume| Some((*volume, volume.freezable()?))),
+        );
+
+        let paths = mounts.iter().map(|(_, mount)| *mount);
+        let watchdog = Watchdog::start(["fsfreeze", "--unfreeze"], paths, timeout)?;
+        let mut stack = Self {
+            frozen: Vec::new(),
+            watchdog: Some(watchdog),
+            frozen_since: Some(Instant::now()),
+            longest_pause,
+        };
+
         for (volume, mount) in mounts {
             let folder = File::open(mount).map_err(cannot_open(volume))?;
             control::<FIFREEZE>(&folder)
                 .map_err(|source| MachineError::Freeze { volume: mount.to_owned(), source })?;
             stack.frozen.push((mount.to_owned(), folder));
+
+            // The watchdog has thawed the earlier ones, so further freezes would be in vain.
+            if stack.watchdog.as_ref().is_some_and(Watchdog::is_late) {
+                return Err(MachineError::Thawed { volume: mount.to_owned(), timeout });
+            }
         }
         Ok(stack)
     }
@@ -134,18 +172,38 @@ impl FreezeStack {
     /// Fails unless all were frozen until now.
     pub(crate) fn thaw(&mut self) -> Result<(), MachineError> {
         let Some(watchdog) = &mut self.watchdog else { return Ok(()) };
-        let (timeout, mut result) = (watchdog.timeout, Ok(()));
-        let is_late = watchdog.started.elapsed() >= timeout;
-        while let Some((volume, folder)) = self.frozen.pop() {
-            if control::<FITHAW>(&folder).is_err() || is_late {
-                result = Err(MachineError::Thawed { volume, timeout });
-            }
+        let is_late = watchdog.is_late();
+
+        let frozen = std::mem::take(&mut self.frozen);
+        let were_frozen = thaw_each(&frozen);
+        if let Some(since) = self.frozen_since.take() {
+            self.longest_pause.note(since.elapsed());
         }
-        if result.is_ok() {
-            watchdog.dismiss();
+
+        let mut results = frozen.into_iter().zip(were_frozen);
+        if let Some(((volume, _), _)) = results.find(|(_, was_frozen)| is_late || !was_frozen) {
+            let timeout = watchdog.timeout;
+            // Dropping it makes it thaw whatever is still frozen.
+            self.watchdog = None;
+            return Err(MachineError::Thawed { volume, timeout });
         }
-        result
+        watchdog.dismiss();
+        Ok(())
     }
+}
+
+/// Thaws each volume on a thread of its own, because a thaw writes to its disk, which may hang or
+/// wait for another volume. Returns whether each was still frozen.
+fn thaw_each(frozen: &[(PathBuf, File)]) -> Vec<bool> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(frozen.iter().map(|(_, folder)| {
+            std::thread::Builder::new().spawn_scoped(scope, || control::<FITHAW>(folder))
+        }));
+
+        // If a thread cannot be started, the watchdog thaws its volume.
+        let results = threads.into_iter().map(|thread| thread.ok()?.join().ok()?.ok());
+        results.map(|result| result.is_some()).collect()
+    })
 }
 
 impl Drop for FreezeStack {
@@ -178,6 +236,10 @@ impl Watchdog {
         shell.args(["-c", WATCHDOG, &seconds.to_string()]).args(tool).args(mounts);
         let process = start_shell(&mut shell).map_err(|why| failed(tool[0], &tool[1..], why))?;
         Ok(Self { process, started, timeout: Duration::from_secs(seconds) })
+    }
+
+    fn is_late(&self) -> bool {
+        self.started.elapsed() >= self.timeout
     }
 
     fn dismiss(&mut self) {
@@ -223,6 +285,22 @@ mod tests {
         let mut late = watch(1);
         late.process.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it repeats");
         assert!(!is_frozen(file.path()));
+    }
+
+    #[test]
+    fn a_thaw_that_waits_for_another_volume_does_not_keep_that_one_frozen() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [tool, upper, lower] = ["thaw", "upper", "lower"].map(|name| folder.path().join(name));
+        let script = format!(
+            r#"[ "$1" = {lower:?} ] || until [ -e {lower:?} ]; do sleep 0.1; done; touch "$1""#
+        );
+        std::fs::write(&tool, script).expect("written");
+
+        let command = ["sh", tool.to_str().expect("Unicode")];
+        let mounts = [upper.as_path(), lower.as_path()];
+        drop(Watchdog::start(command, mounts, Duration::from_secs(600)).expect("it runs"));
+
+        assert!(upper.exists() && lower.exists());
     }
 
     #[test]

@@ -27,6 +27,7 @@ pub(crate) struct DeviceInventory {
     pub(super) mounts: Vec<Mount>,
     /// The local file systems that `/etc/fstab` mounts at boot.
     pub(super) expected: Vec<Mount>,
+    pub(super) swap_files: Vec<PathBuf>,
     pub(super) logical: Vec<LogicalVolume>,
     pub(super) physical: Vec<PhysicalVolume>,
 }
@@ -82,7 +83,9 @@ impl DeviceInventory {
         )?;
         let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
         let mut expected = parse_fstab(&String::from_utf8_lossy(&fstab));
-        let mut found = Self { tree: disks::tree()?, ..Self::default() };
+        let swaps = std::fs::read("/proc/swaps").unwrap_or_default();
+        let swap_files = parse_swap_files(&String::from_utf8_lossy(&swaps));
+        let mut found = Self { tree: disks::tree()?, swap_files, ..Self::default() };
         for mount in mounts.iter_mut().chain(&mut expected) {
             mount.device = mount.source.as_ref().and_then(|it| found.device_at(it));
             // The kernel keeps the name that a device had when it was mounted.
@@ -170,6 +173,15 @@ impl DeviceInventory {
         let mut files = self.tree.iter().filter_map(|it| it.backing_file.as_deref());
         files.any(|it| self.device_with(it) == Some(device))
     }
+}
+
+fn parse_swap_files(swaps: &str) -> Vec<PathBuf> {
+    let files = swaps.lines().filter_map(|line| {
+        let mut fields = line.split_whitespace();
+        let path = fields.next()?.replace(r"\040", " ");
+        (fields.next()? == "file").then(|| path.into())
+    });
+    files.collect()
 }
 
 fn parse_fstab(text: &str) -> Vec<Mount> {

@@ -18,7 +18,7 @@ use rustix::fs::{Dev, Mode, OFlags, major, makedev, minor};
 use uuid::Uuid;
 
 use super::command::run;
-use super::device::changed_sectors;
+use super::device::{changed_sectors, read_sectors};
 use super::disks::{SECTOR_BYTES, attribute, partition_of};
 use super::volume::Volume;
 
@@ -47,8 +47,6 @@ pub(super) fn misses_writes_to(device: Dev) -> bool {
 pub(super) struct WriteTrace {
     reader: Arc<Mutex<EventReader>>,
     thread: Option<(SyncSender<()>, JoinHandle<()>)>,
-    /// Each volume, and the kernel's count of its written sectors once all writes were traced.
-    baseline: Vec<(Dev, u64)>,
     /// Last, because it can be removed only when its pipe is closed.
     instance: TraceInstance,
 }
@@ -59,7 +57,12 @@ impl WriteTrace {
         let flags = OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pipe = rustix::fs::open(instance.path.join("trace_pipe"), flags, Mode::empty())?;
         let maps = Vec::from_iter(volumes.iter().map(|it| {
-            DirtyMap::new(partition_of(it.number).unwrap_or((it.number, 0)), it.size, chunk)
+            DirtyMap::new(
+                it.number,
+                partition_of(it.number).unwrap_or((it.number, 0)),
+                it.size,
+                chunk,
+            )
         }));
         let disks =
             maps.iter().map(|it| format!("dev == {}", major(it.disk) << 20 | minor(it.disk)));
@@ -81,34 +84,63 @@ impl WriteTrace {
                 shared.lock().drain();
             }
         })?;
-        Ok(Self { reader, thread: Some((stop, thread)), baseline: Vec::new(), instance })
+        Ok(Self { reader, thread: Some((stop, thread)), instance })
     }
 
-    /// To be called for each volume in turn, when the writes from before the trace are complete.
-    pub(super) fn set_baseline(&mut self, device: Dev) -> io::Result<()> {
-        self.baseline.push((device, changed_sectors(device)?[0]));
+    /// Starts to check the trace of a volume. It must be frozen, or a write that is traced before
+    /// this call and counted after it looks like a gap.
+    pub(super) fn set_baseline(&self, index: usize) -> io::Result<()> {
+        let mut reader = self.reader.lock();
+        reader.drain();
+
+        let map = &mut reader.maps[index];
+        let written = changed_sectors(map.volume)?[0];
+        let read = read_sectors(map.volume)?;
+        map.baseline = Some(SectorCounts { traced: map.sectors, written, read });
         Ok(())
+    }
+
+    pub(super) fn forget(&self, volume: Option<Dev>) {
+        self.reader.lock().maps.retain(|map| Some(map.volume) != volume);
     }
 
     /// Passes the map of each volume, with every write that began before this call.
     pub(super) fn read<T>(&self, each: impl FnMut(&mut DirtyMap) -> T) -> io::Result<Vec<T>> {
-        let since =
-            |(device, before): &(Dev, u64)| Ok(changed_sectors(*device)?[0].wrapping_sub(*before));
-        let counted = self.baseline.iter().map(since).collect::<io::Result<Vec<_>>>()?;
         let mut reader = self.reader.lock();
+        self.catch_up(&mut reader)?;
+        Ok(reader.maps.iter_mut().map(each).collect())
+    }
+
+    /// For each volume, whether its statistics prove that no write was missed. They must be frozen.
+    pub(super) fn proofs(&self) -> io::Result<Vec<bool>> {
+        let counts = self.catch_up(&mut self.reader.lock())?;
+        Ok(counts.iter().map(|counts| counts.is_some_and(SectorCounts::proves_no_gap)).collect())
+    }
+
+    /// Applies all events, and fails if one may be missing. Returns the counts since the baselines.
+    fn catch_up(&self, reader: &mut EventReader) -> io::Result<Vec<Option<SectorCounts>>> {
+        // A write is traced before it is counted, so the statistics are read first.
+        let statistics = reader
+            .maps
+            .iter()
+            .map(|map| Ok((changed_sectors(map.volume)?[0], read_sectors(map.volume)?)));
+        let statistics = statistics.collect::<io::Result<Vec<_>>>()?;
+
         reader.drain();
         if let Some(fault) = &reader.fault {
             return Err(io::Error::other(fault.clone()));
         }
         self.instance.check()?;
-        // The statistics of a device are independent of the trace.
-        for (counted, DirtyMap { sectors, .. }) in counted.iter().zip(&reader.maps) {
-            if counted > sectors {
-                let why = format!("it shows {sectors} of {counted} written sectors");
-                return Err(io::Error::other(why));
-            }
+
+        let counts =
+            Vec::from_iter(reader.maps.iter().zip(statistics).map(|(map, (written, read))| {
+                Some(SectorCounts { traced: map.sectors, written, read }.since(map.baseline?))
+            }));
+        if let Some(gap) = counts.iter().flatten().find(|counts| counts.shows_a_gap()) {
+            let why = format!("it shows {} of {} written sectors", gap.traced, gap.written);
+            return Err(io::Error::other(why));
         }
-        Ok(reader.maps.iter_mut().map(each).collect())
+        Ok(counts)
     }
 }
 
@@ -218,6 +250,7 @@ fn apply(line: &[u8], maps: &mut [DirtyMap]) -> Result<(), String> {
 
 /// The written chunks of a volume. Events name the whole disk of a partition.
 pub(super) struct DirtyMap {
+    volume: Dev,
     disk: Dev,
     offset: u64,
     size: u64,
@@ -225,12 +258,42 @@ pub(super) struct DirtyMap {
     bits: Vec<u64>,
     /// Written since the trace began.
     pub(super) sectors: u64,
+    baseline: Option<SectorCounts>,
+}
+
+/// The sectors of a volume that the trace and the device's statistics have counted. The statistics
+/// are independent of the trace, so they show whether it has missed a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct SectorCounts {
+    traced: u64,
+    written: u64,
+    read: u64,
+}
+
+impl SectorCounts {
+    fn since(self, baseline: Self) -> Self {
+        Self {
+            traced: self.traced - baseline.traced,
+            written: self.written.wrapping_sub(baseline.written),
+            read: self.read.wrapping_sub(baseline.read),
+        }
+    }
+
+    fn shows_a_gap(self) -> bool {
+        self.written > self.traced
+    }
+
+    /// Statistics that have not seen the backup's own reads count nothing. A surplus of the trace
+    /// could hide a gap of the same size.
+    fn proves_no_gap(self) -> bool {
+        self.read > 0 && self.written == self.traced
+    }
 }
 
 impl DirtyMap {
-    fn new((disk, offset): (Dev, u64), size: u64, chunk: u64) -> Self {
+    fn new(volume: Dev, (disk, offset): (Dev, u64), size: u64, chunk: u64) -> Self {
         let bits = vec![0; size.div_ceil(chunk * 64) as usize];
-        Self { disk, offset, size, chunk, bits, sectors: 0 }
+        Self { volume, disk, offset, size, chunk, bits, sectors: 0, baseline: None }
     }
 
     fn mark(&mut self, start: u64, end: u64, is_discard: bool) {
@@ -266,8 +329,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn writes_before_the_baseline_hide_no_gap_and_still_statistics_prove_nothing() {
+        let baseline = SectorCounts { traced: 5000, written: 70, read: 10 };
+        let since = |traced, written, read| SectorCounts { traced, written, read }.since(baseline);
+
+        assert!(since(5008, 78, 20).proves_no_gap());
+        assert!(since(5008, 79, 20).shows_a_gap());
+        for unproven in [since(5000, 70, 10), since(5008, 70, 10), since(5016, 78, 20)] {
+            assert!(!unproven.shows_a_gap() && !unproven.proves_no_gap(), "{unproven:?}");
+        }
+    }
+
+    #[test]
     fn an_event_marks_the_chunks_of_its_partition_and_any_other_line_is_a_fault() {
-        let mut maps = [DirtyMap::new((makedev(8, 0), 100 * 512), 1001 * 512, 4096)];
+        let mut maps = [DirtyMap::new(makedev(8, 1), (makedev(8, 0), 100 * 512), 1001 * 512, 4096)];
         for (event, start, len) in [
             ("8,0 WS 107 + 2", 0, 8192),
             ("8,0 W 92 + 8", 0, 0),

@@ -42,6 +42,9 @@ pub(crate) struct Volume {
     pub(crate) mount: Option<Mount>,
     pub(crate) method: Method,
     pub(crate) loop_depth: usize,
+    /// Whether a program serves its disk, perhaps from a file on another volume of this machine.
+    pub(super) is_served: bool,
+    pub(super) has_swap_file: bool,
     /// Set for the second copy of an encrypted volume.
     pub(super) ciphertext: Option<Ciphertext>,
     is_system: bool,
@@ -280,6 +283,11 @@ impl DeviceInventory {
             mount: mount.cloned(),
             method: if mount.is_some() { Method::Live } else { Method::Lock },
             loop_depth: self.loop_depth(number),
+            is_served: self.tree.iter().any(|disk| disk.carries(number) && disk.is_served()),
+            has_swap_file: self
+                .swap_files
+                .iter()
+                .any(|file| self.device_with(file) == Some(number)),
             ciphertext: None,
             is_system: SYSTEM_FOLDERS.iter().any(holds),
         };

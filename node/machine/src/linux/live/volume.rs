@@ -15,7 +15,6 @@ use crate::linux::device::{Device, ReopenedDevice};
 use crate::linux::disks::{attribute, sysfs};
 use crate::linux::error::MachineError;
 use crate::linux::free_space;
-use crate::linux::freeze::FreezeStack;
 use crate::linux::inventory::Mount;
 use crate::linux::snapshot::{cannot_open, flush};
 use crate::linux::volume::{Volume, spans_devices};
@@ -26,6 +25,8 @@ const SAMPLE_CHUNKS: u64 = 16;
 pub(super) struct LiveVolume {
     pub(super) volume: Volume,
     pub(super) disk: Arc<dyn ReadDisk>,
+    /// Chunks that were taken from the trace, and that no round has stored since.
+    pub(super) unstored: RangeSet,
     mount: Mount,
     stamp: [Option<u64>; 3],
     chunk: u64,
@@ -51,7 +52,14 @@ impl LiveVolume {
         };
         let disk = Arc::new(RawDisk::from_source(name.clone(), device)?);
         let disk = settings.frozen_volume(name, &volume.identity, disk, sector, RangeSet::new());
-        Ok(Self { volume: volume.clone(), disk: Arc::new(disk), mount, stamp, chunk })
+        Ok(Self {
+            volume: volume.clone(),
+            disk: Arc::new(disk),
+            unstored: RangeSet::new(),
+            mount,
+            stamp,
+            chunk,
+        })
     }
 
     /// While it was not mounted here, another machine may have written to it.
@@ -68,12 +76,6 @@ impl LiveVolume {
     pub(super) fn flush(&self) -> Result<(), MachineError> {
         self.check_mount()?;
         flush(&self.volume)
-    }
-
-    /// Returns when all writes that have begun are complete. Only a freeze waits for direct I/O.
-    pub(super) fn await_writes(&self, timeout: Duration) -> Result<(), MachineError> {
-        self.flush()?;
-        FreezeStack::of([&self.volume], timeout)?.thaw()
     }
 
     /// The chunks with data. Any other has to be written before it has some.

@@ -1,0 +1,89 @@
+//! Decides whether a freeze may begin. Blocks.
+//!
+//! The kernel cannot cancel a freeze that is in progress: all writers wait until it has written back
+//! the dirty pages. So one begins only directly after a flush that was short.
+
+use std::time::{Duration, Instant};
+
+use super::error::MachineError;
+use super::long_operation;
+use super::snapshot::flush;
+use super::volume::Volume;
+
+/// The part of `freeze_timeout` that a flush may take, as a divisor.
+const FLUSH_SHARE: u32 = 10;
+/// The first flush writes the backlog. The later ones show whether the disk keeps up.
+const MAX_FLUSHES: usize = 4;
+
+/// Why a volume cannot be frozen now without a long pause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BusyReason {
+    LongOperation,
+    SlowFlush,
+    FastChange,
+}
+
+impl BusyReason {
+    /// Ends with the remedy.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::LongOperation => {
+                "a Btrfs scrub, balance or resize is running, and a freeze would block all writes \
+                 until it ends; back up afterwards, or pause it"
+            }
+            Self::SlowFlush => {
+                "programs write to it faster than its disk takes the data, so a freeze would block \
+                 them for too long; back up at a quieter time, or raise `[machine] freeze_timeout`"
+            }
+            Self::FastChange => {
+                "it changes faster than it is stored; back up at a quieter time, put it on LVM \
+                 with free extents, or back up its files as a stream"
+            }
+        }
+    }
+}
+
+/// Flushes the volumes until that is quick.
+///
+/// # Errors
+/// [`MachineError::Busy`] names the volume that must not be frozen now.
+pub(super) fn settle(volumes: &[&Volume], freeze_timeout: Duration) -> Result<(), MachineError> {
+    let limit = freeze_timeout / FLUSH_SHARE;
+    let mut slowest = None;
+
+    for _ in 0..MAX_FLUSHES {
+        // A slow flush holds writers up. The next one is to measure what they write at their own pace.
+        if slowest.is_some() {
+            std::thread::sleep(limit);
+        }
+
+        let times = volumes.iter().map(|volume| Ok((time_flush(volume)?, *volume)));
+        let times = times.collect::<Result<Vec<_>, MachineError>>()?;
+        volumes.iter().try_for_each(|volume| refuse_long_operation(volume))?;
+
+        let total: Duration = times.iter().map(|(time, _)| *time).sum();
+        if total <= limit {
+            return Ok(());
+        }
+        tracing::info!(took = ?total, "the flush was too slow for a freeze");
+        slowest = times.into_iter().max_by_key(|(time, _)| *time);
+    }
+
+    let volume = slowest.map(|(_, volume)| volume.name.clone()).unwrap_or_default();
+    Err(MachineError::Busy { volume, reason: BusyReason::SlowFlush })
+}
+
+fn time_flush(volume: &Volume) -> Result<Duration, MachineError> {
+    let began = Instant::now();
+    flush(volume)?;
+    Ok(began.elapsed())
+}
+
+fn refuse_long_operation(volume: &Volume) -> Result<(), MachineError> {
+    let name = volume.name.clone();
+    match long_operation::is_running(volume) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(MachineError::Busy { volume: name, reason: BusyReason::LongOperation }),
+        Err(source) => Err(MachineError::Freeze { volume: name, source }),
+    }
+}
