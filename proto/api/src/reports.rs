@@ -75,7 +75,7 @@ pub struct ProtectionReport {
     /// How many missed a recovery objective at some time.
     #[serde(default)]
     pub missed_objectives: usize,
-    /// When no coordinator led.
+    /// When no coordinator led. A workload that missed a run then has a gap for it.
     #[serde(default)]
     pub outages: Vec<ProtectionGap>,
     /// Set if the time before this is not judged, because an earlier version ran then.
@@ -161,11 +161,14 @@ pub struct ReportedRestore {
 /// The causes of a gap that are not conditions.
 pub const NO_COORDINATOR: &str = "no-coordinator";
 pub const NOT_RECORDED: &str = "not-recorded";
+/// The event of a VM that was deleted, and that an operator has forgotten.
+pub const RETIRED: &str = "retired";
 
-/// A time in which a workload was not protected, or missed an objective.
+/// A time in which a workload was not protected, missed an objective, or had an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionGap {
-    /// A condition, an objective, `no-coordinator` or `not-recorded`. Empty before version 0.4.
+    /// A condition, an objective, `no-coordinator`, `not-recorded` or `retired`. Empty before
+    /// version 0.4.
     #[serde(default)]
     pub cause: String,
     pub from_unix_ms: u64,
@@ -200,8 +203,11 @@ pub struct VmProtection {
     pub longest_gap_ms: u64,
     /// Whether it has `gaps`.
     pub had_gap: Option<bool>,
-    /// Null without a schedule.
+    /// Null without a schedule, and while it `awaits_first_run`.
     pub throughout: Option<bool>,
+    /// It has no recovery point yet, and has missed no run.
+    #[serde(default)]
+    pub awaits_first_run: bool,
     /// When its protection began, if that lies in the period and it has had no gap.
     pub protected_since_unix_ms: Option<u64>,
     /// Its last restore or test restore in the period that read all of a point.
@@ -213,6 +219,10 @@ pub struct VmProtection {
     pub gaps: Vec<ProtectionGap>,
     #[serde(default)]
     pub missed_objectives: Vec<ProtectionGap>,
+    /// Times in which it missed no run, although it was new, paused or absent, for example.
+    /// The 20 longest, in their order.
+    #[serde(default)]
+    pub events: Vec<ProtectionGap>,
     /// Off-site copies that were made in the period, and attempts that failed.
     #[serde(default)]
     pub copies_succeeded: u32,

@@ -55,6 +55,12 @@ view! {
         /// The point that `vm clear-change` accepts without its check for unusual change.
         #[serde(skip_serializing_if = "String::is_empty")]
         accepted_point_id: String,
+        /// The points that `vm clear-change` marks as suspect.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        marked_point_ids: Vec<String> = reply.marked_point_ids.clone(),
+        /// The last clean point of another change of the VM, which `vm clear-change` has left.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        still_held_point_id: String,
         #[serde(flatten)]
         effect: RetentionEffect = reply.effect.as_ref().into(),
     }

@@ -99,6 +99,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 &RetainedPoints {
                     points: outrider_api::list(&points),
                     accepted_point_id: String::new(),
+                    marked_point_ids: Vec::new(),
+                    still_held_point_id: String::new(),
                     effect: RetentionEffect::default(),
                 },
             );
