@@ -137,6 +137,10 @@ impl DeferredAnswer {
 }
 
 impl JobOutcome {
+    pub(crate) fn succeeded(summary: String) -> Self {
+        Self { data_safe: true, host_clean: true, summary, ..Self::default() }
+    }
+
     pub(crate) fn failed(error: JobError, host_clean: bool) -> Self {
         Self { host_clean, error: Some(error), ..Self::default() }
     }

@@ -1,298 +1,237 @@
-//! Turns a recovery point into disks, and disks into a VM.
+//! The restore of a VM, divided into phases.
+//!
+//! ```text
+//! request -> check: host, location, space -> write: definition, trial import, disks
+//!     -> register: a new VM, or in the place of an old one -> start -> finish: remove what was replaced
+//! ```
+//! An instant recovery exports the disks instead of writing them, and hydrates them after the start.
+//! A test restore removes its VM at the end. A later attempt (with a new lease, after a crash or on
+//! another host) finds the job's progress file in the VM's folder, and continues from there:
+//!
+//! | state found | action |
+//! | --- | --- |
+//! | no progress file | starts at the beginning, unless the host's record says that the VM exists |
+//! | some disks are written | writes the others, and continues inside a partly written one |
+//! | the old VM is stopped or removed | goes on replacing it, whatever the host lacks |
+//! | the restored VM exists | completes its registration, and starts it |
+//! | the host's record has an outcome | reports that outcome again |
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `check` | the checks before anything is changed |
-//! | `write` | writes the disks |
-//! | `register` | has the hypervisor make the VM, or replace one |
-//! | `start` | starts the VM |
-//! | `finish` | removes what a restore leaves behind |
+//! | `request` | the wire format's flags, parsed into what they mean (pure) |
+//! | `check` | refuses what cannot succeed, and chooses the location; a dry run ends here |
+//! | `write` | the configuration files and the disks |
+//! | `register` | has the hypervisor make the VM, and replaces an existing one |
+//! | `start` | the start, the boot check, and the hydration of an instant recovery |
+//! | `finish` | deletes replaced files, removes a test VM, and cleans up after a failure |
+//! | `attempt` | the state that the phases share |
 //! | `progress` | what an attempt records for the next one |
-//! | `without_vm` | restores that make no VM |
+//! | `reader` | reads manifests and chunks from storage |
+//! | `files` | the layout of a VM's folder, and file operations that all phases use |
+//! | `context`, `error` | the host's hypervisor, and the errors of writing a disk |
+//! | `without_vm` | the other kinds: guest files, a single disk, exports, read tests |
 //! | [`standby`] | keeps standby VMs, and starts them |
 
+mod attempt;
 mod check;
 mod context;
 mod error;
+mod files;
 mod finish;
 mod progress;
+mod reader;
 mod register;
+pub(crate) mod request;
 pub mod standby;
 mod start;
-mod steps;
 mod without_vm;
 mod write;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub(crate) use context::{RestoreContext, hypervisor_of};
-pub use error::RestoreError;
 pub use outrider_hypervisor::ImageKind;
 pub use outrider_hypervisor::layout::LAYOUT_FILE;
-use outrider_hypervisor::paths;
-use outrider_proto::ids::{ChunkId, VmGuid, VmKey, VmRole};
-use outrider_proto::manifest::Manifest;
+use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc;
-use outrider_proto::seal::Sealer;
-use outrider_repository::{ReadBackend, get_one};
-pub use without_vm::device::{DeviceRefusal, TargetDevice};
-pub use without_vm::export::{TreeFile, export_disk, export_disks, export_tree};
-pub use write::machine::MachinePoint;
 
+use self::attempt::VmRestore;
 use self::check::inputs::{self, RestoreInputs};
 pub(crate) use self::check::preview;
-use self::check::{guardians, location};
+pub(crate) use self::context::{RestoreContext, hypervisor_of};
+pub use self::error::RestoreError;
+use self::files::{
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file, safe_name,
+};
 use self::finish::{test_vm, undo};
 pub(crate) use self::progress::host_record;
-use self::register::planned_vms;
+pub use self::reader::{RestoreReader, fetch_manifest};
+use self::request::{RestoreJob, RestoreMode, RestoreRequest, VmAction};
 pub(crate) use self::start::screenshots;
-use self::steps::VmRestore;
-pub(crate) use self::without_vm::{guest_files, read_test, single_disk};
+pub use self::without_vm::device::{DeviceRefusal, TargetDevice};
+pub use self::without_vm::export::{TreeFile, export_disk, export_disks, export_tree};
+use self::without_vm::read_test;
+pub(crate) use self::without_vm::{guest_files, single_disk};
+pub use self::write::machine::MachinePoint;
 use self::write::zero_lost;
 use crate::job::{JobContext, JobError, JobOutcome};
-use crate::pipeline::{JobCounters, PoolError, WorkerPool};
+use crate::pipeline::JobCounters;
+use crate::postgres::test_restore as database_test;
 
-/// Folders of a restored VM.
-const DISKS_FOLDER: &str = "Virtual Hard Disks";
-const DEFINITION_FOLDER: &str = "Virtual Machines";
-const CHECKPOINTS_FOLDER: &str = "Snapshots";
-
-/// Reads and decrypts chunks from storage.
-#[derive(Clone)]
-pub struct RestoreReader {
-    /// Client of the storage tier, with a ticket that permits reading data.
-    pub store: Arc<dyn ReadBackend>,
-    /// Decrypts records with the keys of the dedup domain.
-    pub sealer: Sealer,
-    /// Worker threads and the budget of bytes in flight.
-    pub pool: WorkerPool,
-    /// How much of the disks is to be read (`changed_bytes`) and was read (`read_bytes`).
-    pub stats: Arc<JobCounters>,
-}
-
-impl RestoreReader {
-    fn of(context: &JobContext, stats: &Arc<JobCounters>) -> Self {
-        Self {
-            store: context.store.clone(),
-            sealer: context.sealer.clone(),
-            pool: context.pool.clone(),
-            stats: stats.clone(),
-        }
-    }
-}
-
-/// Reads a manifest.
-///
-/// # Errors
-/// [`RestoreError`].
-pub async fn fetch_manifest(reader: &RestoreReader, id: ChunkId) -> Result<Manifest, RestoreError> {
-    let record = get_one(&*reader.store, id).await?;
-    Ok(Manifest::open(&reader.sealer, &record)?)
-}
-
+/// Runs one attempt of a job.
 pub(crate) async fn run(
-    context: &RestoreContext,
+    context: &JobContext,
     message: &rpc::JobLease,
-    vm: VmKey,
-    work: &rpc::RestoreWork,
+    vm: &VmKey,
+    job: &RestoreJob,
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
-    match work.discard {
-        true => test_vm::run(context, message, vm, work, stats).await,
-        false => {
-            let attempt = Box::pin(restore(context, message, vm, work, stats));
-            host_record::restore_once(context, work, attempt).await
+    let reader = RestoreReader::of(context, stats);
+
+    match job {
+        RestoreJob::Vm(action, request) => match RestoreContext::new(context) {
+            Ok(context) => {
+                Box::pin(run_for_vm(&context, message, vm, *action, request, reader)).await
+            }
+            // An earlier attempt may have run with another configuration, and left files.
+            Err(no_hypervisor) => JobOutcome::failed(no_hypervisor, message.attempt <= 1),
+        },
+        RestoreJob::ReadTest(manifest) => read_test::run(context, &reader, *manifest).await,
+        RestoreJob::EndReadTest => JobOutcome::succeeded(String::new()),
+        RestoreJob::DatabaseTest(test) => database_test::run(context, &reader, test).await,
+        RestoreJob::RemoveDatabaseTest(parent_folder) => {
+            database_test::remove(context, parent_folder.as_deref()).await
         }
     }
 }
 
-/// Removes what earlier attempts of a restore wrote, which was given up.
-pub(crate) async fn undo(
-    context: &RestoreContext,
-    vm: &VmKey,
-    work: &rpc::RestoreWork,
-) -> JobOutcome {
-    host_record::undo_once(context, Box::pin(undo::run(context, vm, work))).await
-}
-
-async fn restore(
+async fn run_for_vm(
     context: &RestoreContext,
     message: &rpc::JobLease,
-    vm: VmKey,
-    work: &rpc::RestoreWork,
-    stats: &Arc<JobCounters>,
+    vm: &VmKey,
+    action: VmAction,
+    request: &RestoreRequest,
+    reader: RestoreReader,
 ) -> JobOutcome {
-    let mut warnings = Vec::new();
-    let (mut reader, mut work, mut lost) = (RestoreReader::of(context, stats), work.clone(), None);
-    if work.zero_lost {
+    match action {
+        VmAction::Restore if request.is_test() => {
+            if let Err(error) = test_vm::check_folders(context, request).await {
+                // An earlier attempt may have made the VM while its folder was still there.
+                return JobOutcome::failed(error, message.attempt <= 1);
+            }
+
+            let outcome = Box::pin(restore_point(context, message, vm, request, reader)).await;
+            test_vm::remove_after(context, request, outcome).await
+        }
+        VmAction::Restore => {
+            let attempt = Box::pin(restore_point(context, message, vm, request, reader));
+            host_record::restore_once(context, request, attempt).await
+        }
+        VmAction::RemoveTestVm => {
+            test_vm::remove_after(context, request, JobOutcome::succeeded(String::new())).await
+        }
+        VmAction::Undo => {
+            host_record::undo_once(context, Box::pin(undo::run(context, vm, request))).await
+        }
+    }
+}
+
+/// Restores the recovery point as it is, or on request with zeros in the place of its lost data.
+async fn restore_point(
+    context: &RestoreContext,
+    message: &rpc::JobLease,
+    vm: &VmKey,
+    request: &RestoreRequest,
+    mut reader: RestoreReader,
+) -> JobOutcome {
+    let mut request = request.clone();
+    let mut lost_ranges = None;
+    if request.source.zeroes_lost_data {
         context.phase("searching for lost data");
-        match Box::pin(zero_lost::prepare(&mut reader, &mut work)).await {
-            Ok(ranges) => lost = Some(ranges),
+        match Box::pin(zero_lost::prepare(&mut reader, &mut request.source)).await {
+            Ok(ranges) => lost_ranges = Some(ranges),
             Err(error) => return JobOutcome::failed(error, message.attempt <= 1),
         }
     }
-    let result = restore_vm(context, message, &vm, &work, &reader, &mut warnings).await;
-    let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
-    let mut outcome = match result {
-        Ok(RestoreResult { guid, clean, summary }) => JobOutcome {
-            data_safe: true,
-            host_clean: clean,
-            restored_vm: restored(guid),
-            warnings,
-            error: None,
-            summary,
-            sender: crate::job::DeferredAnswer::default(),
-            standby: None,
-        },
-        Err(RestoreFailure { error, made, clean }) => JobOutcome {
-            // If the VM exists but could not be started, the restore has failed. If it was started
-            // and does not boot, the restore is complete: its bytes are those of the point.
-            data_safe: matches!(error, JobError::NotBooted(_)),
-            host_clean: clean,
-            restored_vm: made.and_then(restored),
-            warnings,
-            error: Some(error),
-            ..JobOutcome::default()
-        },
-    };
-    if let Some(lost) = lost.filter(|_| outcome.restored_vm.is_some()) {
-        zero_lost::report(&mut outcome, &lost, message.attempt > 1);
+
+    let mut outcome = Box::pin(restore_vm(context, message, vm, &request, &reader)).await;
+
+    if let Some(lost_ranges) = lost_ranges.filter(|_| outcome.restored_vm.is_some()) {
+        zero_lost::report(&mut outcome, &lost_ranges, message.attempt > 1);
     }
     outcome
 }
 
-/// The result of a successful restore.
-struct RestoreResult {
-    guid: VmGuid,
-    /// Whether the restore left nothing on the host except the VM.
-    clean: bool,
-    summary: String,
-}
-
-/// Why a restore failed, and the VM that exists nevertheless.
-struct RestoreFailure {
-    error: JobError,
-    made: Option<VmGuid>,
-    /// Whether the restore left nothing on the host except that VM.
-    clean: bool,
-}
-
-impl<E: Into<JobError>> From<E> for RestoreFailure {
-    fn from(error: E) -> Self {
-        Self { error: error.into(), made: None, clean: true }
-    }
-}
-
+/// Checks the restore, runs its phases, and cleans up if one of them fails.
 async fn restore_vm(
     context: &RestoreContext,
     message: &rpc::JobLease,
     vm: &VmKey,
-    work: &rpc::RestoreWork,
+    request: &RestoreRequest,
     reader: &RestoreReader,
-    warnings: &mut Vec<String>,
-) -> Result<RestoreResult, RestoreFailure> {
+) -> JobOutcome {
     context.phase("reading the manifest");
-    let manifest = inputs::manifest(&context.hypervisor, reader, work).await?;
-    let inputs = RestoreInputs::of(context, reader, &manifest, work);
+    let manifest = match inputs::manifest(&context.hypervisor, reader, request).await {
+        Ok(manifest) => manifest,
+        Err(error) => return JobOutcome::failed(error, true),
+    };
+
     context.phase("planning");
-    let facts = context.hypervisor.host_facts().await?;
-    warnings.extend(inputs.check_options(&facts)?);
-    let roots = context.hypervisor.storage_roots().await?;
-    if message.attempt > 1 {
-        remove_planned(context, &manifest, work, &roots).await?;
-    }
-    let inventory = context.hypervisor.inventory().await?;
-    let target = inputs.locate(inventory, &roots, context.lease.job()).await?;
-    warnings.extend(context.hypervisor.folder_warning(&target.folder));
-    // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
-    let has_begun = target
-        .progress
-        .as_ref()
-        .is_some_and(|progress| progress.stopped.is_some() || progress.replaced.is_some());
-    let replaces = target.replaces.is_some() && !has_begun;
-    let new = inputs.new_vm(&target, inputs.config().await?);
-    if replaces {
-        inputs.check_startable(&context.hypervisor.restore_effects(&new).await?.missing, true)?;
-    }
-    warnings
-        .extend(guardians::provide(inputs, Some(&context.lease), &facts, replaces).await?.note());
-    if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
-        // Existing change tracking of these disks does not record what is written now.
-        context
-            .coordinator
-            .raise_incarnation(rpc::RaiseIncarnationRequest {
-                job_id: context.lease.job().to_string(),
-                lease_epoch: context.lease.epoch().0,
-                vm: message.vm.clone(),
-                why: format!("restore of recovery point {} for VM {}", manifest.point, vm),
-            })
-            .await?;
-    }
-    let mut restore = VmRestore::new(context, inputs, target, new);
-    restore.on_shared_volume = context.hypervisor.capabilities().shared_storage
-        && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
-    let made = restore.run().await;
-    if let Err(error) = &made
-        && !work.discard
+    let inputs = RestoreInputs::of(context, reader, &manifest, request);
+    let mut warnings = Vec::new();
+    let checked = match Box::pin(check::run(context, message, vm, inputs, &mut warnings)).await {
+        Ok(checked) => checked,
+        Err(error) => return JobOutcome { warnings, ..JobOutcome::failed(error, true) },
+    };
+
+    let mut restore = VmRestore::new(context, inputs, checked, warnings);
+    let result = Box::pin(phases(&mut restore)).await;
+
+    // The caller removes everything of a test restore, whatever its result.
+    if let Err(error) = &result
+        && !request.is_test()
     {
         restore.clean_up(error).await;
     }
-    warnings.append(&mut restore.notes);
-    let (clean, vm) = (restore.clean, restore.progress.made);
-    let summary = std::mem::take(&mut restore.summary);
-    made.map(|guid| RestoreResult { guid, clean, summary }).map_err(|error| RestoreFailure {
-        error,
-        made: vm,
-        clean,
-    })
+    restore.into_outcome(vm, result)
 }
 
-/// Removes the planned VM that an attempt left when its agent died. It has the name of the VM that
-/// is to be restored, and would be in its way.
-async fn remove_planned(
-    context: &RestoreContext,
-    manifest: &Manifest,
-    work: &rpc::RestoreWork,
-    roots: &[(PathBuf, u64)],
-) -> Result<(), JobError> {
-    let name = match work.target_name.as_str() {
-        "" => manifest.vm_name.clone(),
-        name => name.to_owned(),
-    };
-    let (work, roots, job) = (work.clone(), roots.to_vec(), context.lease.job());
-    let begun = blocking(move || location::begun(&work, &name, &roots, job)).await??;
-    if let Some((folder, _)) = begun {
-        context.lease.wait_to_mutate().await?;
-        planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;
-    }
-    Ok(())
-}
+/// The phases that change the host. Each records its progress, and can be repeated after a crash.
+async fn phases(restore: &mut VmRestore<'_>) -> Result<VmGuid, JobError> {
+    let mode = restore.request.mode;
 
-/// The file name, without any folder that the manifest might contain.
-fn safe_name(name: &str, otherwise: &str) -> String {
-    let name = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    if name.is_empty() || name.starts_with('.') { otherwise.to_owned() } else { name.to_owned() }
-}
+    let vm = if let Some(vm) = restore.progress.made {
+        restore.resume_registered(vm).await?;
+        vm
+    } else {
+        // The disks may take hours, so the hypervisor gets to refuse the definition before them.
+        restore.write_definition().await?;
+        restore.try_definition().await?;
 
-/// Removes a file; returns whether it no longer exists. Blocks.
-fn remove_file(path: &Path) -> bool {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), error = %e, "cannot remove a file of a failed restore");
-            false
+        match mode {
+            RestoreMode::Full | RestoreMode::Test => restore.write_disks_on_offer().await?,
+            RestoreMode::Instant => restore.export().await?,
         }
-        _ => true,
-    }
-}
 
-/// Runs blocking file operations on another thread: a paused volume must not block the async
-/// runtime.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, PoolError> {
-    let span = tracing::Span::current();
-    outrider_process::runtime::blocking::spawn(move || span.in_scope(work))
-        .await
-        .map_err(|_| PoolError)
+        restore.register().await?
+    };
+
+    // From here on the VM may run, so no later attempt may start over and replace it.
+    if mode != RestoreMode::Test {
+        host_record::vm_defined(restore.context, &restore.target.folder).await;
+    }
+    restore.reattach_excluded(vm).await?;
+
+    match mode {
+        RestoreMode::Full | RestoreMode::Test => restore.start(vm).await?,
+        RestoreMode::Instant => restore.run_exported(vm).await?,
+    }
+
+    // The old files go last: if the restored VM does not boot, they are the way back.
+    restore.remove_replaced(vm).await?;
+
+    // The removal of a test VM still needs the progress file.
+    if mode != RestoreMode::Test {
+        host_record::end(restore.context, &restore.target.folder).await;
+    }
+    Ok(vm)
 }

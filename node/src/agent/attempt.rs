@@ -11,6 +11,7 @@ use outrider_proto::rpc::{self};
 
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::request::RestoreJob;
 use crate::{backup, restore};
 
 /// How often the counters of a running job are sampled.
@@ -118,6 +119,13 @@ async fn dispatch(
         Ok(vm) => vm,
         Err(e) => return JobOutcome::failed(JobError::Message(e), true),
     };
+
+    match message.work.as_ref().map_or(Ok(None), RestoreJob::parse) {
+        Ok(Some(job)) => return restore::run(context, message, &vm, &job, stats).boxed().await,
+        Ok(None) => {}
+        Err(error) => return JobOutcome::failed(error.into(), message.attempt <= 1),
+    }
+
     match (&message.work, restore::RestoreContext::new(context)) {
         (Some(Work::Backup(work) | Work::ExtendedBackup(work)), _) => {
             backup::run(context, message, vm, work, stats).boxed().await
@@ -128,25 +136,15 @@ async fn dispatch(
         (Some(Work::RestoreFiles(work)), _) => {
             restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
         }
-        (Some(Work::TestRestore(work)), _) if work.read_only => {
-            restore::read_test::run(context, work, stats).boxed().await
-        }
         // An earlier attempt may have run with another configuration, and left files.
         (Some(_), Err(no_hypervisor)) => JobOutcome::failed(no_hypervisor, message.attempt <= 1),
-        (
-            Some(Work::Restore(work) | Work::ExtendedRestore(work) | Work::TestRestore(work)),
-            Ok(context),
-        ) => restore::run(&context, message, vm, work, stats).boxed().await,
-        (Some(Work::UndoRestore(work) | Work::DiscardRestore(work)), Ok(context)) => {
-            restore::undo(&context, &vm, work).boxed().await
-        }
         (Some(Work::Standby(work)), Ok(context)) => {
             restore::standby::run(&context, &vm, work, stats).boxed().await
         }
         (Some(Work::RestoreDisk(work)), Ok(context)) => {
             restore::single_disk::run(&context, message, work, stats).boxed().await
         }
-        (None, _) => JobOutcome::failed(
+        _ => JobOutcome::failed(
             JobError::Message(model::FieldError {
                 message: "JobLease",
                 field: "work",

@@ -8,8 +8,6 @@ use outrider_postgres::RecoveryPlan;
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::{FsError, free_space};
 use outrider_proto::ids::PointId;
-use outrider_proto::model::parse;
-use outrider_proto::rpc::RestoreWork;
 use outrider_repository::read_stream;
 use tokio::io::AsyncWrite;
 
@@ -17,6 +15,7 @@ use super::folder::{AUTO_CONF, PLAIN_CONF, SETTINGS};
 use super::{DataFolder, FolderError, PointReader, RecoveryTarget, packaged_programs};
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::request::DatabaseTest;
 use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
 use crate::stream::{StreamConfig, StreamError, command};
 
@@ -25,7 +24,7 @@ const RESERVED_BYTES: u64 = 1 << 30;
 
 struct PlanReader<'a> {
     reader: &'a RestoreReader,
-    work: &'a RestoreWork,
+    test: &'a DatabaseTest,
     plan: &'a RecoveryPlan,
     folder: &'a Path,
 }
@@ -43,49 +42,58 @@ impl From<FolderError> for JobError {
 pub(crate) async fn run(
     context: &JobContext,
     reader: &RestoreReader,
-    work: &RestoreWork,
+    test: &DatabaseTest,
 ) -> JobOutcome {
-    let parent = match work.target_folder.as_str() {
-        // PostgreSQL's user cannot enter the agent's folders.
-        "" if cfg!(unix) => Path::new("/var/tmp"),
-        "" => &context.scratch,
-        folder => Path::new(folder),
-    };
-    let folder = parent.join(format!("outrider-test-{}", context.lease.job()));
-    // An earlier attempt may have left it.
-    let _ = tokio::fs::remove_dir_all(&folder).await;
-    let result = match work.discard_only {
-        true => Ok(String::new()),
-        false => Box::pin(recover(context, reader, work, &folder)).await,
-    };
-    let host_clean = tokio::fs::remove_dir_all(&folder).await.is_ok() || !folder.exists();
+    // An earlier attempt may have left the folder.
+    let folder = test_folder(context, test.parent_folder.as_deref());
+    remove_folder(&folder).await;
+
+    let result = Box::pin(recover(context, reader, test, &folder)).await;
+
+    let host_clean = remove_folder(&folder).await;
     match result {
-        Ok(summary) => JobOutcome { data_safe: true, host_clean, summary, ..JobOutcome::default() },
+        Ok(summary) => JobOutcome { host_clean, ..JobOutcome::succeeded(summary) },
         Err(error) => JobOutcome::failed(error, host_clean),
     }
+}
+
+/// Removes what a test that was given up has left.
+pub(crate) async fn remove(context: &JobContext, parent_folder: Option<&Path>) -> JobOutcome {
+    let host_clean = remove_folder(&test_folder(context, parent_folder)).await;
+    JobOutcome { host_clean, ..JobOutcome::succeeded(String::new()) }
+}
+
+fn test_folder(context: &JobContext, parent_folder: Option<&Path>) -> PathBuf {
+    // PostgreSQL's user cannot enter the agent's folders.
+    let default_parent = if cfg!(unix) { Path::new("/var/tmp") } else { context.scratch.as_path() };
+    parent_folder.unwrap_or(default_parent).join(format!("outrider-test-{}", context.lease.job()))
+}
+
+/// Returns whether the folder is gone.
+async fn remove_folder(folder: &Path) -> bool {
+    tokio::fs::remove_dir_all(folder).await.is_ok() || !folder.exists()
 }
 
 async fn recover(
     context: &JobContext,
     reader: &RestoreReader,
-    work: &RestoreWork,
+    test: &DatabaseTest,
     path: &Path,
 ) -> Result<String, JobError> {
     context.phase("running");
-    let plan = serde_json::from_str::<RecoveryPlan>(&work.recovery_plan);
+    let plan = serde_json::from_str::<RecoveryPlan>(&test.recovery_plan);
     let plan = &plan.map_err(|_| failed("this agent is too old for the plan: upgrade it"))?;
     if let Some(why) = &plan.warning {
         return Err(failed(format!("it {why}; make a base backup, and test that")));
     }
-    let base = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
-    let name = fetch_manifest(reader, base).await?.vm_name;
+    let name = fetch_manifest(reader, test.base_manifest).await?.vm_name;
     let mut config = context.streams.configured.get(&name).cloned().unwrap_or_default();
     #[cfg(unix)]
     if uzers::get_effective_uid() == 0 {
         config.user.get_or_insert_with(|| "postgres".to_owned());
     }
     let mut folder = DataFolder::check(path)?;
-    let mut points = PlanReader { reader, work, plan, folder: path };
+    let mut points = PlanReader { reader, test, plan, folder: path };
     folder.fill(&mut points, plan, RecoveryTarget::default()).await?;
     if !folder.tablespaces.is_empty() {
         return Err(failed(
@@ -154,10 +162,10 @@ impl PointReader for PlanReader<'_> {
         name: &str,
         output: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> Result<(), JobError> {
-        let Self { reader, work, plan, folder } = *self;
+        let Self { reader, test, plan, folder } = *self;
         let part = plan.log.iter().position(|part| part.point == point);
-        let id = part.and_then(|at| work.log_manifest_ids.get(at)).unwrap_or(&work.manifest_id);
-        let manifest = fetch_manifest(reader, parse("RestoreWork", "manifest_id", id)?).await?;
+        let id = part.and_then(|at| test.log_manifests.get(at)).unwrap_or(&test.base_manifest);
+        let manifest = fetch_manifest(reader, *id).await?;
         let file = manifest.stream.and_then(|stream| stream.file(name));
         let file = file.ok_or_else(|| failed(format!("recovery point {point} lacks {name:?}")))?;
         if free_space(folder).is_ok_and(|free| free < file.size.saturating_add(RESERVED_BYTES)) {

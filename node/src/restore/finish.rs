@@ -1,5 +1,13 @@
-//! Removes what a restore leaves behind.
+//! The last phase: leaves nothing on the host but the restored VM.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `deletion` | decides which files are deleted: those of a replaced VM, and those that the job wrote |
+//! | `test_vm` | removes the VM of a test restore |
+//! | `failure` | cleans up after an attempt that has failed |
+//! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace returns |
 
 pub(crate) mod deletion;
+mod failure;
 pub(crate) mod test_vm;
 pub(crate) mod undo;

@@ -1,4 +1,9 @@
 //! What an attempt of a restore records for the next one.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `file` | the progress file in the VM's folder, which any host of the cluster can read |
+//! | `host_record` | keeps a restore from starting over when that file is out of reach, or already removed |
 
 pub(crate) mod file;
 pub(crate) mod host_record;

@@ -1,5 +1,98 @@
-//! Has the hypervisor make a VM of the restored files.
+//! The third phase: has the hypervisor make a VM of the restored files. A registered VM is kept,
+//! whatever fails later.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `new_vm` | describes the restored VM to the hypervisor (pure) |
+//! | `planned_vms` | finds what an interrupted registration has left |
+//! | `replace` | replaces a VM so that one of the two always exists |
 
 pub(crate) mod new_vm;
 pub(crate) mod planned_vms;
 pub(crate) mod replace;
+
+use outrider_hypervisor::DefinedVm;
+use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreEffects};
+
+use super::VmRestore;
+use crate::job::JobError;
+
+impl VmRestore<'_> {
+    /// Registers the restored VM, as a new one or in the place of an old one.
+    pub(super) async fn register(&mut self) -> Result<VmGuid, JobError> {
+        let context = self.context;
+        context.phase("defining the VM");
+        context.lease.wait_to_mutate().await?;
+        planned_vms::remove(&context.hypervisor, &context.lease, &self.target.folder).await?;
+
+        // The host is checked again, because writing the disks may have taken hours.
+        let new = self.new_vm();
+        let effects = context.hypervisor.restore_effects(&new).await?;
+        let stops_old_vm = self.target.replaces.is_some() && !self.progress.has_stopped_old_vm();
+        self.notes.extend(self.inputs().check_startable(&effects.missing, stops_old_vm)?);
+
+        let DefinedVm { vm, adjustments } = match self.target.replaces {
+            Some(old_vm) => self.replace(old_vm, new).await?,
+            None => {
+                let defined = context.hypervisor.define_vm(&context.lease, &new).await;
+                defined.inspect_err(|error| self.import_failed(error))?
+            }
+        };
+        self.report_differences(&effects, adjustments);
+
+        self.progress.made = Some(vm);
+        self.save_progress().await?;
+        Ok(vm)
+    }
+
+    /// Continues with a VM that an earlier attempt has registered.
+    pub(super) async fn resume_registered(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        if self.target.unfinished {
+            self.complete_registration(vm).await?;
+        }
+
+        // The export ended with the attempt that made it.
+        if self.depends_on_export() {
+            self.export().await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats the steps that follow the realization of a VM: access rights, saved state and
+    /// cluster role.
+    pub(crate) async fn complete_registration(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let context = self.context;
+        context.lease.wait_to_mutate().await?;
+
+        let mut new = self.new_vm();
+        if let Some(replaced) = &self.progress.replaced {
+            new = replaced.successor(new);
+        }
+        if let Some(planned_vms) = context.hypervisor.planned_vms() {
+            self.notes.extend(planned_vms.finish_vm(&context.lease, vm, &new).await?);
+        }
+
+        self.save_progress().await
+    }
+
+    /// Warns of each way in which the VM differs from its recovery point.
+    fn report_differences(&mut self, effects: &RestoreEffects, adjustments: Vec<String>) {
+        for MissingResource { kind, name, remedy, prevents_start, .. } in &effects.missing {
+            let is_reported = *prevents_start || adjustments.iter().any(|note| note.contains(name));
+            if !is_reported {
+                self.notes
+                    .push(format!("the host lacked the recovery point's {kind} {name}: {remedy}"));
+            }
+        }
+
+        // The disks of a test restore are removed, so their format does not matter.
+        if !self.request.is_test() {
+            for DiskConversion { disk, from, to } in &effects.conversions {
+                self.notes.push(format!("disk {disk} was the {from}, and is now a {to}"));
+            }
+        }
+
+        self.notes.extend(adjustments);
+    }
+}

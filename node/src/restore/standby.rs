@@ -29,7 +29,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Hypervisor, StandbyHost};
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::model::parse;
-use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{StandbyAction, StandbyWork};
 
 pub(super) use self::failover::failback_manifest;
 pub use self::local::{LocalStandbys, running_original};
@@ -40,6 +40,7 @@ use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::check::guardians;
 use crate::restore::check::inputs::RestoreInputs;
+use crate::restore::request::RestoreRequest;
 use crate::restore::{RestoreContext, RestoreReader};
 
 /// A host, and the right to change its VMs.
@@ -80,7 +81,8 @@ async fn check_failback(
     let Ok(id) = work.manifest_id.parse() else { return Ok(()) };
     // The failback itself does not need this point.
     let Ok(manifest) = super::fetch_manifest(reader, id).await else { return Ok(()) };
-    let (restore, facts) = (RestoreWork::default(), context.hypervisor.host_facts().await?);
+    let (restore, facts) =
+        (RestoreRequest::new(manifest.point, id), context.hypervisor.host_facts().await?);
     let inputs = RestoreInputs::of(context, reader, &manifest, &restore);
     guardians::provide(inputs, Some(&context.lease), &facts, false).await?.require().map(drop)
 }

@@ -1,5 +1,18 @@
-//! Writes the files of a restore.
+//! The second phase: writes the files of the restored VM. It skips what an earlier attempt has
+//! completed, and touches no existing VM.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `config` | writes one configuration file |
+//! | `disk_files` | which disk files are written, and which are children of which (pure) |
+//! | `disks` | writes all disks, and continues inside one after a crash |
+//! | `disk` | writes a tree of chunks to one file, and checks every chunk against its id |
+//! | `old_disk` | reads what did not change from the disk that is replaced |
+//! | `machine` | assembles the disks of a machine from its volumes |
+//! | `zero_lost` | restores lost data as zeros, on request |
+//! | `takeover` | lets another host continue while the disks are written |
 
+pub(crate) mod config;
 pub(crate) mod disk;
 pub(crate) mod disk_files;
 pub(crate) mod disks;
@@ -7,3 +20,132 @@ pub(crate) mod machine;
 pub(crate) mod old_disk;
 pub(crate) mod takeover;
 pub(crate) mod zero_lost;
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::TrialDepth;
+use outrider_hypervisor::requirements::{SECRET_PREFIX, required};
+use outrider_proto::manifest::ConfigFile;
+
+use self::config::{config_path, write_config_file};
+use super::request::Destination;
+use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, VmRestore, blocking};
+use crate::job::JobError;
+
+impl<'a> VmRestore<'a> {
+    /// Creates the VM's folder, and writes the progress file and the configuration files.
+    pub(super) async fn write_definition(&mut self) -> Result<(), JobError> {
+        let is_named_by_operator = matches!(self.request.destination, Destination::Folder(_));
+        self.target.claim(is_named_by_operator).await?;
+
+        // This comes first, so that everything else can be found and removed if the restore is given up.
+        self.progress.will_write(self.planned_files());
+        self.save_progress().await?;
+        self.create_subfolders().await?;
+
+        self.context.phase("writing the configuration");
+        for (config, subfolder) in self.config_sets() {
+            self.write_config(config, subfolder).await?;
+        }
+        Ok(())
+    }
+
+    /// Has the hypervisor try the definition without its disks.
+    pub(super) async fn try_definition(&self) -> Result<(), JobError> {
+        let hypervisor = &self.context.hypervisor;
+        let new = self.new_vm();
+        if !hypervisor.is_definition(&new.definition) {
+            return Err(JobError::HostUnsuitable(format!(
+                "recovery point {} holds no VM definition that {} can use: restore it on a host \
+                 with the hypervisor that it was made on, or write its disks to a folder with \
+                 `outrider export`",
+                self.manifest.point,
+                hypervisor.name()
+            )));
+        }
+
+        self.try_access_rights().await?;
+        hypervisor.precheck_vm(&new).await?;
+
+        let Some(planned_vms) = hypervisor.planned_vms() else { return Ok(()) };
+        let lease = &self.context.lease;
+        planned_vms.check_definition(lease, &new).await?;
+
+        // A test restore is meant to read the disks in any case.
+        let may_save_work = self.progress.disks.is_empty() && !self.request.is_test();
+        if may_save_work && planned_vms.validates_hardware(&new) {
+            planned_vms.validate_hardware(lease, &new, TrialDepth::Validate).await?;
+
+            // The trial may have changed or deleted the files.
+            self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
+        }
+        Ok(())
+    }
+
+    /// Before a VM is replaced, tries with its account whether the folder's ACL can be changed.
+    async fn try_access_rights(&self) -> Result<(), JobError> {
+        let old_vm = self.target.replaces.filter(|_| self.progress.stopped.is_none());
+        let Some((old_vm, host)) = old_vm.zip(self.context.hypervisor.standby_host()) else {
+            return Ok(());
+        };
+
+        let folder = self.target.folder.join(DEFINITION_FOLDER);
+        if let Err(error) = host.grant_access(old_vm, &folder).await {
+            let remedy = format!("give the host full control there, or use another --to ({error})");
+            let missing_right = required("right to open", self.target.folder.display(), &remedy);
+            return self.inputs().check_startable(&[missing_right], true).map(drop);
+        }
+        host.revoke_access(&folder).await.map_err(JobError::file("reset the ACL of", &folder))
+    }
+
+    /// All files that the restore writes, relative to the VM's folder.
+    fn planned_files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        for (config, subfolder) in self.config_sets() {
+            files.extend(config.iter().map(|file| config_path(file, subfolder)));
+        }
+
+        files.extend(disk_files::paths(&self.files, Path::new("")));
+        if self.request.is_instant() {
+            files.extend(self.export_files());
+        }
+        files
+    }
+
+    /// The configuration files of the VM and of each restored checkpoint, with their subfolder.
+    fn config_sets(&self) -> Vec<(&'a [ConfigFile], &'static str)> {
+        let manifest = self.manifest;
+        let mut sets = vec![(manifest.config.as_slice(), DEFINITION_FOLDER)];
+
+        if self.inputs().restores_checkpoints() {
+            for checkpoint in &manifest.tree.checkpoints {
+                sets.push((checkpoint.config.as_slice(), CHECKPOINTS_FOLDER));
+            }
+        }
+        sets
+    }
+
+    async fn create_subfolders(&self) -> Result<(), JobError> {
+        let mut subfolders = vec![DISKS_FOLDER, DEFINITION_FOLDER];
+        if self.inputs().restores_checkpoints() {
+            subfolders.push(CHECKPOINTS_FOLDER);
+        }
+
+        for subfolder in subfolders {
+            let folder = self.target.folder.join(subfolder);
+            let failed = JobError::file("make the folder", &folder);
+            let path = folder.clone();
+            blocking(move || std::fs::create_dir_all(path)).await?.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Secrets are handed to the hypervisor from memory, and never written to the folder.
+    async fn write_config(&self, config: &[ConfigFile], subfolder: &str) -> Result<(), JobError> {
+        for file in config.iter().filter(|file| !file.name.starts_with(SECRET_PREFIX)) {
+            let path = self.target.folder.join(config_path(file, subfolder));
+            write_config_file(self.reader, file, self.manifest.chunk_size, &path).await?;
+        }
+        Ok(())
+    }
+}

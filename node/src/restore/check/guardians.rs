@@ -48,7 +48,7 @@ pub(crate) async fn provide(
     facts: &HostFacts,
     replaces: bool,
 ) -> Result<TpmAccess, JobError> {
-    let RestoreInputs { hypervisor, host, manifest, work, .. } = inputs;
+    let RestoreInputs { hypervisor, host, manifest, request, .. } = inputs;
     let Some(security) = manifest.machine.security.as_ref().filter(|s| s.tpm) else {
         return Ok(TpmAccess::Open);
     };
@@ -81,7 +81,7 @@ pub(crate) async fn provide(
         for guardian in &security.guardians {
             let kept = manifest.guardian_keys.iter().find(|k| k.signing == guardian.signing);
             let Some(keys) = kept else { continue };
-            if work.discard {
+            if request.is_test() {
                 " (the recovery point holds them, but a test restore leaves no keys on a host)"
                     .clone_into(&mut remark);
                 continue;
@@ -118,7 +118,10 @@ pub(crate) async fn provide(
     let needs_local_keys =
         security.guardians.iter().any(|g| g.private_keys || g.name == LOCAL_GUARDIAN)
             || !manifest.guardian_keys.is_empty();
-    if replaces && needs_local_keys && (!work.keep_replaced || is_certain && inputs.starts_vm()) {
+    if replaces
+        && needs_local_keys
+        && (!request.keeps_replaced_files() || is_certain && request.starts_vm())
+    {
         return Err(JobError::HostUnsuitable(format!(
             "{problem}. Nothing was changed; to replace the existing VM without them, add \
              --keep-replaced and no option that starts the VM"

@@ -4,28 +4,28 @@
 use outrider_hypervisor::HostFacts;
 use outrider_hypervisor::facts::GuestKind;
 use outrider_proto::manifest::{Machine, Manifest, Switch};
-use outrider_proto::rpc::RestoreWork;
 
 use crate::job::JobError;
+use crate::restore::request::RestoreRequest;
 
 /// Fails if this host cannot run the VM; returns warnings for the operator.
 pub(crate) fn check(
     manifest: &Manifest,
-    work: &RestoreWork,
+    request: &RestoreRequest,
     facts: &HostFacts,
     host: &str,
 ) -> Result<Vec<String>, JobError> {
     let machine = &manifest.machine;
     version(manifest, facts, host)?;
-    saved_state(manifest, work, host)?;
-    let mut warnings = switches(machine, work, facts, host)?;
+    saved_state(manifest, request, host)?;
+    let mut warnings = switches(machine, request, facts, host)?;
     warnings.extend(shielded(machine, host));
     warnings.extend(outdated_guest(machine, facts, host));
-    if work.with_checkpoints && manifest.tree.checkpoints.is_empty() {
+    if request.source.with_checkpoints && manifest.tree.checkpoints.is_empty() {
         warnings
             .push("the recovery point holds no checkpoints: the VM is restored without any".into());
     }
-    if work.with_checkpoints {
+    if request.source.with_checkpoints {
         warnings.extend(saved_checkpoints(manifest, host));
     }
     Ok(warnings)
@@ -58,10 +58,10 @@ fn version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), Job
 }
 
 /// A saved state can be resumed only on the same kind of processor.
-fn saved_state(manifest: &Manifest, work: &RestoreWork, host: &str) -> Result<(), JobError> {
+fn saved_state(manifest: &Manifest, request: &RestoreRequest, host: &str) -> Result<(), JobError> {
     let machine = &manifest.machine;
     let at_home = machine.host.eq_ignore_ascii_case(host);
-    if !machine.saved_state || at_home || work.discard_saved_state {
+    if !machine.saved_state || at_home || request.discards_saved_state {
         return Ok(());
     }
     Err(JobError::HostUnsuitable(format!(
@@ -89,7 +89,7 @@ fn saved_checkpoints(manifest: &Manifest, host: &str) -> Option<String> {
 /// Every chosen switch must exist on this host.
 fn switches(
     machine: &Machine,
-    work: &RestoreWork,
+    request: &RestoreRequest,
     facts: &HostFacts,
     host: &str,
 ) -> Result<Vec<String>, JobError> {
@@ -98,13 +98,13 @@ fn switches(
         false => switch.name == text || switch.id.eq_ignore_ascii_case(text),
     };
     let mut warnings = Vec::new();
-    for choice in &work.switches {
-        let there = facts.switches.iter().any(|s| is_called(s, &choice.to));
+    for (from, to) in &request.networks.choices {
+        let there = facts.switches.iter().any(|s| is_called(s, to));
         if !there {
             let names: Vec<&str> = facts.switches.iter().map(|s| s.name.as_str()).collect();
             return Err(JobError::HostUnsuitable(format!(
                 "host {host} has no virtual switch {:?}; it has: {}",
-                choice.to,
+                to,
                 if names.is_empty() { "none".to_owned() } else { names.join(", ") }
             )));
         }
@@ -112,11 +112,11 @@ fn switches(
             .nics
             .iter()
             .filter_map(|n| n.switch.as_ref())
-            .any(|s| choice.from == "*" || is_called(s, &choice.from));
+            .any(|s| from == "*" || is_called(s, from));
         if !asked && !machine.nics.is_empty() {
             warnings.push(format!(
                 "no adapter of the recovery point was connected to the switch {:?}",
-                choice.from
+                from
             ));
         }
     }
@@ -151,10 +151,11 @@ fn shielded(machine: &Machine, host: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use outrider_proto::manifest::{Nic, Switch};
-    use outrider_proto::rpc::SwitchChoice;
+    use outrider_proto::rpc::{RestoreWork, SwitchChoice};
 
     use super::*;
     use crate::restore::check::location::tests::manifest;
+    use crate::restore::request::tests::request;
 
     fn host() -> HostFacts {
         HostFacts {
@@ -171,7 +172,9 @@ mod tests {
         work: &RestoreWork,
         facts: &HostFacts,
     ) -> Result<String, String> {
-        check(manifest, work, facts, "beta").map(|w| w.join("; ")).map_err(|e| e.to_string())
+        check(manifest, &request(work), facts, "beta")
+            .map(|w| w.join("; "))
+            .map_err(|e| e.to_string())
     }
 
     #[test]

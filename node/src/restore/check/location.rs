@@ -1,16 +1,19 @@
-//! Decides where a restored VM is placed, and finds what is in its way, before anything is written.
+//! Chooses the folder of a restored VM, or finds the one that an earlier attempt began.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::{Inventory, ReplicaRole, VmSummary};
+use outrider_hypervisor::paths::is_within;
+use outrider_hypervisor::{Inventory, VmSummary};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::rpc::RestoreWork;
 
+use super::conflict::vm_to_replace;
 use crate::job::JobError;
+use crate::restore::blocking;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::progress::file::{PARTIAL_PROGRESS_FILE, ProgressFile};
+use crate::restore::request::{Destination, RestoreRequest};
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
 const MAX_FOLDER_NUMBER: usize = 1000;
@@ -36,80 +39,106 @@ pub(crate) struct RestoreLocation {
 /// Chooses the place, or returns why there is none. Blocks.
 pub(crate) fn choose(
     manifest: &Manifest,
-    work: &RestoreWork,
+    request: &RestoreRequest,
     inventory: &Inventory,
     roots: &[(PathBuf, u64)],
     job: JobId,
 ) -> Result<RestoreLocation, JobError> {
-    let name = if work.target_name.is_empty() {
-        manifest.vm_name.clone()
-    } else {
-        work.target_name.clone()
-    };
-    let original = inventory.vms.iter().find(|vm| vm.guid == manifest.vm.guid);
-    let mut unfinished = false;
-    if let Some((folder, mut progress)) = begun(work, &name, roots, job)? {
-        let is_inside = |path: &Path| {
-            path.starts_with(&folder)
-                || cfg!(windows) && outrider_hypervisor::paths::is_within(path, &folder)
-        };
-        let ours = |vm: &&VmSummary| {
-            // A restored VM may also have read-only and shared disks of the original.
-            let inside = vm.disks.iter().filter(|d| is_inside(Path::new(&d.path))).count();
-            let shared =
-                vm.disks.iter().filter(|d| vm.name == name && d.uncapturable.is_some()).count();
-            inside > 0 && inside + shared >= vm.disks.len()
-        };
-        if progress.made.is_none()
-            && let Some(made) = inventory.vms.iter().find(ours)
-        {
-            // The VM was realized, but the attempt died before it recorded that.
-            progress.made = Some(made.guid);
-            unfinished = true;
-        }
-        let replaces = match (&progress.replaced, progress.made) {
-            (Some(replaced), _) => Some(replaced.vm),
-            // The restored VM itself exists.
-            (None, Some(_)) => None,
-            (None, None) => conflicting_vm(manifest, work, inventory, &name)?,
-        };
-        let progress = Some(progress);
-        return Ok(RestoreLocation { name, folder, replaces, progress, unfinished, claimed: true });
+    let name = request.vm_name(manifest).to_owned();
+    if let Some((folder, progress)) = begun(request, &name, roots, job)? {
+        return resume(manifest, request, inventory, folder, progress);
     }
-    let replaces = conflicting_vm(manifest, work, inventory, &name)?;
-    let folder = if work.target_folder.is_empty() {
-        // The point may be of another instance, such as a standby on another volume.
-        let replaced = inventory.vms.iter().find(|vm| Some(vm.guid) == replaces);
-        free_folder(&root_for(&work.volume, replaced.or(original), roots)?, &name)?
-    } else if work.discard {
-        free_folder(Path::new(&work.target_folder), &name)?
-    } else {
-        let folder = PathBuf::from(&work.target_folder);
-        if has_content(&folder)? {
-            return Err(not_empty(&folder));
+
+    // The point may be of another instance than the replaced VM, such as a standby on another volume.
+    let replaces = vm_to_replace(manifest, request, inventory)?;
+    let predecessor = replaces.unwrap_or(manifest.vm.guid);
+    let predecessor = inventory.vms.iter().find(|vm| vm.guid == predecessor);
+
+    let folder = match &request.destination {
+        Destination::Folder(folder) if has_content(folder)? => return Err(not_empty(folder)),
+        Destination::Folder(folder) => folder.clone(),
+        Destination::Below(parent) => free_folder(parent, &name)?,
+        Destination::Volume(volume) => {
+            free_folder(&root_for(&volume.to_string_lossy(), predecessor, roots)?, &name)?
         }
-        folder
+        Destination::AnyVolume => free_folder(&root_for("", predecessor, roots)?, &name)?,
     };
-    Ok(RestoreLocation { name, folder, replaces, progress: None, unfinished, claimed: false })
+    Ok(RestoreLocation {
+        name,
+        folder,
+        replaces,
+        progress: None,
+        unfinished: false,
+        claimed: false,
+    })
+}
+
+/// The place of a restore that an earlier attempt began in `folder`.
+fn resume(
+    manifest: &Manifest,
+    request: &RestoreRequest,
+    inventory: &Inventory,
+    folder: PathBuf,
+    mut progress: ProgressFile,
+) -> Result<RestoreLocation, JobError> {
+    let name = request.vm_name(manifest).to_owned();
+
+    // The attempt may have died after the VM was realized, and before it recorded that.
+    let mut unfinished = false;
+    if progress.made.is_none() {
+        let restored_vm = inventory.vms.iter().find(|vm| is_restored_vm(vm, &name, &folder));
+        progress.made = restored_vm.map(|vm| vm.guid);
+        unfinished = progress.made.is_some();
+    }
+
+    let replaces = match &progress.replaced {
+        Some(replaced) => Some(replaced.vm),
+        // The restored VM itself is not in the way.
+        None if progress.made.is_some() => None,
+        None => vm_to_replace(manifest, request, inventory)?,
+    };
+    Ok(RestoreLocation {
+        name,
+        folder,
+        replaces,
+        progress: Some(progress),
+        unfinished,
+        claimed: true,
+    })
+}
+
+/// Whether a VM was made of the disks in this folder.
+fn is_restored_vm(vm: &VmSummary, name: &str, folder: &Path) -> bool {
+    let is_inside =
+        |path: &Path| path.starts_with(folder) || cfg!(windows) && is_within(path, folder);
+    let own_disks = vm.disks.iter().filter(|disk| is_inside(Path::new(&disk.path))).count();
+
+    // A restored VM may also have read-only and shared disks of the original.
+    let shared_disks =
+        vm.disks.iter().filter(|disk| vm.name == name && disk.uncapturable.is_some()).count();
+    own_disks > 0 && own_disks + shared_disks >= vm.disks.len()
 }
 
 /// The folder that an earlier attempt of this job began, with its progress. Blocks.
 pub(crate) fn begun(
-    work: &RestoreWork,
+    request: &RestoreRequest,
     name: &str,
     roots: &[(PathBuf, u64)],
     job: JobId,
 ) -> Result<Option<(PathBuf, ProgressFile)>, JobError> {
-    let candidates: Vec<PathBuf> = match work.target_folder.as_str() {
-        "" => roots.iter().flat_map(|(root, _)| begun_in(root, name)).collect(),
-        parent if work.discard => begun_in(Path::new(parent), name),
-        named => vec![named.into()],
+    let candidates: Vec<PathBuf> = match &request.destination {
+        Destination::Folder(folder) => vec![folder.clone()],
+        Destination::Below(parent) => begun_in(parent, name),
+        Destination::Volume(_) | Destination::AnyVolume => {
+            roots.iter().flat_map(|(root, _)| begun_in(root, name)).collect()
+        }
     };
+
     for folder in candidates {
         if let Some(progress) = ProgressFile::find(&folder, job)? {
             return Ok(Some((folder, progress)));
         }
-        if work.discard {
+        if request.is_test() {
             // Fails for folders that are not empty, as intended. An attempt that died may have
             // removed everything else.
             let _ = std::fs::remove_dir(&folder);
@@ -120,77 +149,23 @@ pub(crate) fn begun(
 
 /// Checks that the places where a restore may have begun can be searched. On Windows, every path on
 /// an unavailable volume appears not to exist. Blocks.
-pub(crate) fn answer(work: &RestoreWork, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
-    let look =
-        |root: &Path| std::fs::metadata(root).map(drop).map_err(JobError::file("look into", root));
-    match work.target_folder.as_str() {
-        "" => roots.iter().try_for_each(|(root, _)| look(root)),
-        parent => look(Path::new(parent)),
+pub(crate) fn check_searchable(
+    request: &RestoreRequest,
+    roots: &[(PathBuf, u64)],
+) -> Result<(), JobError> {
+    match request.destination.named_folder() {
+        Some(parent) => check_exists(parent),
+        None => roots.iter().try_for_each(|(root, _)| check_exists(root)),
     }
+}
+
+fn check_exists(folder: &Path) -> Result<(), JobError> {
+    std::fs::metadata(folder).map(drop).map_err(JobError::file("look into", folder))
 }
 
 fn not_empty(folder: &Path) -> JobError {
     let folder = folder.display();
     JobError::TargetTaken(format!("the folder {folder} is not empty; name an empty or a new one"))
-}
-
-/// The VM that has to be replaced.
-fn conflicting_vm(
-    manifest: &Manifest,
-    work: &RestoreWork,
-    inventory: &Inventory,
-    name: &str,
-) -> Result<Option<VmGuid>, JobError> {
-    // A VM that keeps its GUID replaces only itself, even if another VM has the same name.
-    let itself = inventory.vms.iter().find(|vm| work.keep_guid && vm.guid == manifest.vm.guid);
-    let is_named = |vm: &&VmSummary| vm.guid.to_string().eq_ignore_ascii_case(&work.replace);
-    let mut namesakes = inventory.vms.iter().filter(|vm| vm.name == name);
-    let namesake = namesakes.clone().find(is_named).or_else(|| namesakes.next());
-    if let (true, None, Some(other)) = (work.keep_guid, itself, namesake) {
-        return Err(JobError::TargetTaken(format!(
-            "VM {:?} ({}) on this host has the name of the one that is to be restored ({}) and is another VM, which is not \
-             replaced: restore under another name, or without --keep-guid",
-            other.name, other.guid, manifest.vm.guid
-        )));
-    }
-    let alike = inventory.vms.iter().filter(|vm| vm.name == name);
-    let alike: Vec<String> = alike.map(|vm| vm.guid.to_string()).collect();
-    if itself.is_none() && work.overwrite && work.replace.is_empty() && alike.len() > 1 {
-        return Err(JobError::TargetTaken(format!(
-            "several VMs on this host are called {name:?} ({}): name the one that is to be replaced with --replace, or restore \
-             in the place of the original with --keep-guid",
-            alike.join(", ")
-        )));
-    }
-    match itself.or(namesake) {
-        Some(existing) if !work.overwrite => Err(JobError::TargetTaken(format!(
-            "VM {:?} ({}) exists on this host; restore under another name and a new GUID, or with --overwrite",
-            existing.name, existing.guid
-        ))),
-        Some(existing) if existing.replica != ReplicaRole::None => {
-            Err(JobError::TargetTaken(format!(
-                "VM {:?} ({}) is the receiving side of a replication on this host, which nothing else may write to: restore \
-                 under another name and a new GUID, or end the replication first (Remove-VMReplication)",
-                existing.name, existing.guid
-            )))
-        }
-        Some(other) if other.guid != manifest.vm.guid && !is_named(&other) => {
-            Err(JobError::TargetTaken(format!(
-                "VM {:?} ({}) on this host has the name of the one that is to be restored ({}) and is another VM: restore under another \
-                 name, or replace it with --replace {}",
-                other.name, other.guid, manifest.vm.guid, other.guid
-            )))
-        }
-        // The original, while the operator named another VM.
-        Some(other) if !work.replace.is_empty() && !is_named(&other) => {
-            Err(JobError::TargetTaken(format!(
-                "VM {:?} ({}) is in the way on this host, and --replace names another one ({}): restore under another name, or \
-                 replace this one with --overwrite alone",
-                other.name, other.guid, work.replace
-            )))
-        }
-        found => Ok(found.map(|vm| vm.guid)),
-    }
 }
 
 /// The volume that the plan of the restore names; otherwise the one with the original's disks;
@@ -205,10 +180,7 @@ pub(crate) fn root_for(
         return Ok(root.clone());
     }
     let of_original = original.and_then(|vm| vm.disks.first()).and_then(|disk| {
-        roots
-            .iter()
-            .map(|(root, _)| root)
-            .find(|root| outrider_hypervisor::paths::is_within(Path::new(&disk.path), root))
+        roots.iter().map(|(root, _)| root).find(|root| is_within(Path::new(&disk.path), root))
     });
     let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
     of_original.or_else(widest).cloned().ok_or_else(|| {
@@ -222,7 +194,8 @@ pub(crate) fn root_for(
 /// error: the original's folder may be there.
 pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> {
     // On Windows, every path on an unavailable volume appears not to exist.
-    std::fs::metadata(root).map_err(JobError::file("look into", root))?;
+    check_exists(root)?;
+
     for folder in folders(root, name).take(MAX_FOLDER_NUMBER) {
         match folder.symlink_metadata() {
             Ok(_) => {}
@@ -271,6 +244,11 @@ fn has_content(folder: &Path) -> Result<bool, JobError> {
 }
 
 impl RestoreLocation {
+    /// Whether an earlier attempt has begun to take the replaced VM out of service.
+    pub(crate) fn has_stopped_old_vm(&self) -> bool {
+        self.progress.as_ref().is_some_and(ProgressFile::has_stopped_old_vm)
+    }
+
     /// Creates the folder, unless an earlier attempt did. If another process has created it
     /// meanwhile, this fails.
     ///
@@ -279,7 +257,7 @@ impl RestoreLocation {
     pub(crate) async fn claim(&mut self, chosen_by_operator: bool) -> Result<(), JobError> {
         if !self.claimed {
             let folder = self.folder.clone();
-            crate::restore::blocking(move || make(&folder, chosen_by_operator)).await??;
+            blocking(move || make(&folder, chosen_by_operator)).await??;
             self.claimed = true;
         }
         Ok(())
@@ -298,7 +276,7 @@ impl RestoreLocation {
             return Ok(true);
         }
         let (folder, progress) = (self.folder.clone(), progress.clone());
-        crate::restore::blocking(move || own_files::remove(&folder, &progress)).await?
+        blocking(move || own_files::remove(&folder, &progress)).await?
     }
 }
 
@@ -325,9 +303,22 @@ pub(crate) mod tests {
     use super::*;
     use crate::backup::consistency::tests::state;
     use outrider_hypervisor::facts::DiskFileFormat;
-    use outrider_hypervisor::{PowerState, VmDisk};
+    use outrider_hypervisor::{PowerState, ReplicaRole, VmDisk};
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};
     use outrider_proto::manifest::{CheckpointTree, Machine};
+    use outrider_proto::rpc::RestoreWork;
+
+    use crate::restore::request::tests::request;
+
+    fn choose(
+        manifest: &Manifest,
+        work: &RestoreWork,
+        inventory: &Inventory,
+        roots: &[(PathBuf, u64)],
+        job: JobId,
+    ) -> Result<RestoreLocation, JobError> {
+        super::choose(manifest, &request(work), inventory, roots, job)
+    }
 
     /// The manifest of a VM without disks.
     pub(crate) fn manifest() -> Manifest {

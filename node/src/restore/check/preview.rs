@@ -16,6 +16,7 @@ use crate::restore::RestoreReader;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, trial};
 use crate::restore::finish::deletion;
+use crate::restore::request::RestoreRequest;
 
 /// A saved state is as large as the memory of its VM.
 const MAX_TRIAL_BYTES: u64 = 1 << 30;
@@ -29,20 +30,21 @@ pub(crate) async fn run(
     (host, scratch, state_dir): (&str, &Path, &Path),
     (lease, trial_lock): (&Lease, &tokio::sync::Mutex<()>),
     reader: &RestoreReader,
-    request: &RestorePreviewRequest,
+    question: &RestorePreviewRequest,
     preview: &mut RestorePreview,
 ) -> Result<(), JobError> {
-    let trial_deadline = tokio::time::Instant::now() + Duration::from_millis(request.trial_ms);
-    let work = required("RestorePreviewRequest", "work", request.work.as_ref())?;
-    let manifest = &inputs::manifest(hypervisor, reader, work).await?;
-    let inputs = RestoreInputs { hypervisor, host, state_dir, reader, manifest, work };
+    let trial_deadline = tokio::time::Instant::now() + Duration::from_millis(question.trial_ms);
+    let work = required("RestorePreviewRequest", "work", question.work.as_ref())?;
+    let request = &RestoreRequest::parse(work)?;
+    let manifest = &inputs::manifest(hypervisor, reader, request).await?;
+    let inputs = RestoreInputs { hypervisor, host, state_dir, reader, manifest, request };
     let facts = hypervisor.host_facts().await?;
     preview.remarks = inputs.check_options(&facts)?;
     let mut inventory = hypervisor.inventory().await?;
     inventory.vms.retain(|vm| {
-        !request.ignore_conflicts
+        !question.ignore_conflicts
             || vm.guid == manifest.vm.guid
-            || vm.guid.to_string() == work.replace
+            || Some(vm.guid) == request.named_replacement()
     });
     let target =
         inputs.locate(inventory, &hypervisor.storage_roots().await?, JobId::random()).await?;
@@ -62,7 +64,7 @@ pub(crate) async fn run(
         access => preview.remarks.extend(access.note()),
     }
     startable?;
-    if request.trial_ms == 0
+    if question.trial_ms == 0
         || !hypervisor.planned_vms().is_some_and(|it| it.validates_hardware(&new))
     {
         return Ok(());

@@ -8,8 +8,7 @@ use outrider_proto::standby::standby_name;
 
 use crate::job::JobError;
 use crate::restore::check::inputs::RestoreInputs;
-use crate::restore::register::new_vm::config_path;
-use crate::restore::steps::write_config_file;
+use crate::restore::write::config::{config_path, write_config_file};
 use crate::restore::{DEFINITION_FOLDER, blocking};
 
 const TRIAL_NAME: &str = "Outrider trial import";

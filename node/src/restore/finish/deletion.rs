@@ -45,7 +45,7 @@ pub(crate) async fn plan(
     inputs: RestoreInputs<'_>,
     vm: VmGuid,
 ) -> Result<(DeletionPlan, Vec<PlannedFile>), JobError> {
-    let RestoreInputs { hypervisor, manifest, work, .. } = inputs;
+    let RestoreInputs { hypervisor, manifest, request, .. } = inputs;
     let files = hypervisor.vm_files(vm).await?;
     let images: Vec<PathBuf> = files.disks.iter().map(|disk| disk.image.clone()).collect();
     let in_use = hypervisor.files_in_use(&images, Some(vm)).await.map_err(|e| e.to_string());
@@ -55,7 +55,7 @@ pub(crate) async fn plan(
         StateKind::Definition | StateKind::Checkpoint => true,
     };
     let deletes_definition =
-        !work.keep_replaced && files.state.iter().all(|(_, kind)| is_in_point(kind));
+        !request.keeps_replaced_files() && files.state.iter().all(|(_, kind)| is_in_point(kind));
     let mut plan = DeletionPlan { deletes_definition, ..DeletionPlan::default() };
     for disk in &files.disks {
         let path = disk.image.clone();
@@ -69,7 +69,7 @@ pub(crate) async fn plan(
             .map(|used| is_backing || used.contains(&disk.image))
             .map_err(String::as_str);
         let evidence = DiskEvidence { disk, image: image.as_ref(), backing: &backing, in_use };
-        let reason = match rules::source_of(&evidence, &sources, work) {
+        let reason = match rules::source_of(&evidence, &sources, request) {
             Ok(source) if sources::still_holds(inputs, vm, disk, source.disk).await => {
                 plan.delete.extend(image);
                 continue;

@@ -4,115 +4,129 @@
 //! is gone. So every attempt finds what an earlier one left, also after the agent was killed.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use outrider_hypervisor::{PowerState, VmSummary};
-use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 
+use super::deletion::own_files::remove_test_folder;
 use crate::job::{JobError, JobOutcome};
-use crate::pipeline::JobCounters;
 use crate::restore::check::location;
-use crate::restore::finish::deletion::own_files::remove_test_folder;
 use crate::restore::progress::file::ProgressFile;
 use crate::restore::register::planned_vms;
+use crate::restore::request::RestoreRequest;
 use crate::restore::{RestoreContext, blocking};
 
-/// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
-/// attempts left.
-pub(crate) async fn run(
+/// Checks that the places are there where the VM is made, and where it is looked for afterwards.
+pub(crate) async fn check_folders(
     context: &RestoreContext,
-    message: &rpc::JobLease,
-    vm: VmKey,
-    work: &rpc::RestoreWork,
-    stats: &Arc<JobCounters>,
+    request: &RestoreRequest,
+) -> Result<(), JobError> {
+    let roots = context.hypervisor.storage_roots().await?;
+    let request = request.clone();
+    blocking(move || location::check_searchable(&request, &roots)).await?
+}
+
+/// Removes the test VM, and adds to the outcome of its restore how that went.
+pub(crate) async fn remove_after(
+    context: &RestoreContext,
+    request: &RestoreRequest,
+    mut outcome: JobOutcome,
 ) -> JobOutcome {
-    if !work.discard_only
-        && let Err(error) = check_folders(context, work).await
-    {
-        // An earlier attempt may have made the VM while the place was still there.
-        return JobOutcome::failed(error, message.attempt <= 1);
-    }
-    let mut outcome = match work.discard_only {
-        true => JobOutcome { data_safe: true, ..JobOutcome::default() },
-        false => crate::restore::restore(context, message, vm, work, stats).await,
-    };
+    // The next attempt removes it.
     if outcome.error.as_ref().is_some_and(JobError::is_superseded) {
-        // The next attempt removes it.
         return outcome;
     }
-    outcome.restored_vm = None;
+
     context.phase("removing the test VM");
-    match remove(context, work).await {
-        Ok(kept) => {
-            outcome.host_clean = true;
-            outcome.warnings.extend(kept.iter().map(|file| {
-                format!(
+    let removal = remove(context, request).await;
+    outcome.restored_vm = None;
+    outcome.host_clean = removal.is_ok();
+
+    match removal {
+        Ok(kept_disks) => {
+            for disk in kept_disks {
+                outcome.warnings.push(format!(
                     "{} was kept: the test restore did not write this disk, or another VM uses it",
-                    file.display()
-                )
-            }));
+                    disk.display()
+                ));
+            }
         }
         Err(error) if error.is_superseded() => outcome.error = Some(error),
         Err(error) => {
-            tracing::warn!(vm = work.target_name, %error, "a test VM could not be removed yet");
-            outcome.host_clean = false;
+            tracing::warn!(vm = request.name, %error, "a test VM could not be removed yet");
             outcome.warnings.push(format!(
-                "the test VM {:?} could not be removed at once, which is repeated until it succeeds: {error}",
-                work.target_name
+                "the test VM {:?} could not be removed at once, which is repeated until it \
+                 succeeds: {error}",
+                request.name
             ));
         }
     }
     outcome
 }
 
-/// Checks that the places are there where the VM is made, and where it is looked for afterwards.
-async fn check_folders(context: &RestoreContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
-    let (wanted, roots) = (work.clone(), context.hypervisor.storage_roots().await?);
-    blocking(move || location::answer(&wanted, &roots)).await?
-}
-
 /// Removes the VM and all files that this job made on the host. Returns the disks that stay.
 async fn remove(
     context: &RestoreContext,
-    work: &rpc::RestoreWork,
+    request: &RestoreRequest,
 ) -> Result<Vec<PathBuf>, JobError> {
-    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
+    let hypervisor = &context.hypervisor;
+    let lease = &context.lease;
     lease.wait_to_mutate().await?;
-    check_folders(context, work).await?;
-    let roots = hypervisor.storage_roots().await?;
-    let (wanted, job) = (work.clone(), lease.job());
-    let begun = move || location::begun(&wanted, &wanted.target_name, &roots, job);
-    let begun = blocking(begun).await??;
-    if let Some((folder, progress)) = &begun {
-        planned_vms::remove(&context.hypervisor, &context.lease, folder).await?;
-        // From here on, another attempt must not go on with this VM: parts of it may be missing.
-        ProgressFile { writes: progress.writes.clone(), ..ProgressFile::new(job, progress.point) }
-            .keep(folder)
-            .await?;
-    }
-    let made = begun.as_ref().and_then(|(_, progress)| progress.made);
-    let is_test_vm = |vm: &&VmSummary| vm.name == work.target_name || Some(vm.guid) == made;
+
+    let Some((folder, progress)) = find_folder(context, request).await? else {
+        check_vm_is_gone(context, request).await?;
+        return Ok(Vec::new());
+    };
+    planned_vms::remove(hypervisor, lease, &folder).await?;
+
+    // From here on, another attempt must not go on with this VM: parts of it may be missing.
+    let mut restarted = ProgressFile::new(lease.job(), progress.point);
+    restarted.writes.clone_from(&progress.writes);
+    restarted.keep(&folder).await?;
+
+    let is_test_vm = |vm: &&VmSummary| vm.name == request.name || Some(vm.guid) == progress.made;
     for vm in hypervisor.inventory().await?.vms.iter().filter(is_test_vm) {
-        let Some((folder, _)) = &begun else {
-            return Err(JobError::TargetTaken(format!(
-                "VM {:?} exists, but its folder does not: check that its volume is available",
-                vm.name
-            )));
-        };
         tracing::info!(vm = %vm.guid, folder = %folder.display(), "removing a test VM");
         if vm.power != PowerState::Off {
             hypervisor.stop_vm(lease, vm.guid).await?;
         }
         hypervisor.discard_vm(lease, vm.guid).await?;
     }
-    let Some((folder, progress)) = begun else { return Ok(Vec::new()) };
+
+    // Somebody may have attached a disk of the test to another VM.
     let vms = hypervisor.inventory().await?.vms;
-    let others = vms.iter().filter(|vm| !is_test_vm(vm));
-    let attached: Vec<PathBuf> =
-        others.flat_map(|vm| &vm.disks).map(|disk| disk.path.clone().into()).collect();
+    let other_vms = vms.iter().filter(|vm| !is_test_vm(vm));
+    let attached_disks: Vec<PathBuf> =
+        other_vms.flat_map(|vm| &vm.disks).map(|disk| disk.path.clone().into()).collect();
+
     lease.may_mutate()?;
-    blocking(move || remove_test_folder(&folder, &progress, &attached)).await?
+    blocking(move || remove_test_folder(&folder, &progress, &attached_disks)).await?
+}
+
+async fn find_folder(
+    context: &RestoreContext,
+    request: &RestoreRequest,
+) -> Result<Option<(PathBuf, ProgressFile)>, JobError> {
+    check_folders(context, request).await?;
+
+    let roots = context.hypervisor.storage_roots().await?;
+    let request = request.clone();
+    let job = context.lease.job();
+    blocking(move || location::begun(&request, &request.name, &roots, job)).await?
+}
+
+/// Without its folder, nothing shows that a VM of the test's name belongs to this job.
+async fn check_vm_is_gone(
+    context: &RestoreContext,
+    request: &RestoreRequest,
+) -> Result<(), JobError> {
+    let inventory = context.hypervisor.inventory().await?;
+    if inventory.vms.iter().any(|vm| vm.name == request.name) {
+        return Err(JobError::TargetTaken(format!(
+            "VM {:?} exists, but its folder does not: check that its volume is available",
+            request.name
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -120,8 +134,10 @@ mod tests {
     use std::path::Path;
 
     use outrider_proto::ids::{JobId, PointId};
+    use outrider_proto::rpc;
 
     use super::*;
+    use crate::restore::request::tests::request;
 
     #[test]
     fn a_folder_is_removed_and_one_that_an_earlier_attempt_removed_in_part_is_found_again() {
@@ -133,7 +149,8 @@ mod tests {
             discard: true,
             ..rpc::RestoreWork::default()
         };
-        let begun = || location::begun(&work, &work.target_name, &roots, job).expect("readable");
+        let begun =
+            || location::begun(&request(&work), &work.target_name, &roots, job).expect("readable");
         assert_eq!(begun(), None);
         let folder = dir.path().join(&work.target_name);
         std::fs::create_dir_all(folder.join("Virtual Hard Disks")).expect("made");
@@ -160,11 +177,13 @@ mod tests {
 
         // The operator's folder gets a folder for the VM, and keeps everything else.
         let parent = dir.path().join("tests");
-        let elsewhere =
-            rpc::RestoreWork { target_folder: parent.display().to_string(), ..work.clone() };
-        location::answer(&elsewhere, &roots).expect_err("it does not exist");
+        let elsewhere = request(&rpc::RestoreWork {
+            target_folder: parent.display().to_string(),
+            ..work.clone()
+        });
+        location::check_searchable(&elsewhere, &roots).expect_err("it does not exist");
         std::fs::create_dir(&parent).expect("made");
-        location::answer(&elsewhere, &roots).expect("it exists");
+        location::check_searchable(&elsewhere, &roots).expect("it exists");
         let own = parent.join(&work.target_name);
         std::fs::create_dir(&own).expect("made");
         ProgressFile::new(job, PointId::random()).save(&own).expect("written");

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{Inventory, PowerState, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
-use outrider_proto::rpc::RestoreWork;
 
 use crate::job::{JobError, JobOutcome};
 use crate::restore::check::location;
@@ -19,17 +18,22 @@ use crate::restore::progress::file::{ProgressFile, ReplacedVm};
 use crate::restore::register::planned_vms;
 use crate::restore::register::replace::listed;
 use crate::restore::register::replace::original_vm;
+use crate::restore::request::RestoreRequest;
 use crate::restore::{RestoreContext, blocking};
 
-pub(crate) async fn run(context: &RestoreContext, vm: &VmKey, work: &RestoreWork) -> JobOutcome {
+pub(crate) async fn run(
+    context: &RestoreContext,
+    vm: &VmKey,
+    request: &RestoreRequest,
+) -> JobOutcome {
     context.phase("removing what the restore wrote");
     let mut notes = Vec::new();
-    let result = undo(context, work, &mut notes).await;
+    let result = undo(context, request, &mut notes).await;
     let key = |guid| VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary };
     let (made, error) = match result {
         Ok(made) => (made, None),
         Err(error) => {
-            tracing::warn!(vm = work.target_name, %error, "a restore could not be undone yet");
+            tracing::warn!(vm = request.name, %error, "a restore could not be undone yet");
             (None, Some(error))
         }
     };
@@ -46,16 +50,16 @@ pub(crate) async fn run(context: &RestoreContext, vm: &VmKey, work: &RestoreWork
 /// Returns the VM that the restore has made and that stays.
 async fn undo(
     context: &RestoreContext,
-    work: &RestoreWork,
+    request: &RestoreRequest,
     notes: &mut Vec<String>,
 ) -> Result<Option<VmGuid>, JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     lease.wait_to_mutate().await?;
     let roots = hypervisor.storage_roots().await?;
-    let (wanted, job) = (work.clone(), lease.job());
+    let (wanted, job) = (request.clone(), lease.job());
     let begun = move || {
-        reachable(&wanted.target_folder, &roots)?;
-        location::begun(&wanted, &wanted.target_name, &roots, job)
+        reachable(wanted.destination.named_folder(), &roots)?;
+        location::begun(&wanted, &wanted.name, &roots, job)
     };
     let Some((folder, mut progress)) = blocking(begun).await?? else { return Ok(None) };
     if progress.made.is_none() {
@@ -69,20 +73,18 @@ async fn undo(
             None => defined_in(&hypervisor.inventory().await?, &folder),
         },
     };
-    if let Some(vm) = made.filter(|_| work.instant && !progress.hydrated) {
-        discard(context, work, vm).await?;
-        notes.push(format!(
-            "VM {:?} ({vm}) was removed with all that it had written",
-            work.target_name
-        ));
+    if let Some(vm) = made.filter(|_| request.is_instant() && !progress.hydrated) {
+        discard(context, request, vm).await?;
+        notes
+            .push(format!("VM {:?} ({vm}) was removed with all that it had written", request.name));
         progress.made = None;
         progress.keep(&folder).await?;
     }
-    if let Some(instant) = hypervisor.instant_recovery().filter(|_| work.instant) {
+    if let Some(instant) = hypervisor.instant_recovery().filter(|_| request.is_instant()) {
         instant.end_export(lease).await?;
     }
-    if let Some(vm) = made.filter(|_| !work.instant || progress.hydrated) {
-        notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));
+    if let Some(vm) = made.filter(|_| !request.is_instant() || progress.hydrated) {
+        notes.push(stays(request, &folder, vm, progress.replaced.as_ref()));
         crate::restore::progress::host_record::end(context, &folder).await;
         return Ok(Some(vm));
     }
@@ -97,13 +99,15 @@ async fn undo(
 }
 
 /// Removes a VM that still reads from the recovery point. Its disks are incomplete.
-async fn discard(context: &RestoreContext, work: &RestoreWork, vm: VmGuid) -> Result<(), JobError> {
+async fn discard(
+    context: &RestoreContext,
+    request: &RestoreRequest,
+    vm: VmGuid,
+) -> Result<(), JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     let seen = hypervisor.inventory().await?;
     // A disk of the restore may have been attached to another VM.
-    if let Some(other) =
-        seen.vms.iter().find(|seen| seen.guid == vm && seen.name != work.target_name)
-    {
+    if let Some(other) = seen.vms.iter().find(|seen| seen.guid == vm && seen.name != request.name) {
         return Err(JobError::TargetTaken(format!(
             "VM {:?} ({vm}) uses a disk of this restore, which is incomplete: detach it there",
             other.name
@@ -115,14 +119,11 @@ async fn discard(context: &RestoreContext, work: &RestoreWork, vm: VmGuid) -> Re
 
 /// Checks that the volumes where the restore may have begun can be searched. On Windows, every path
 /// on an unavailable volume appears not to exist. Blocks.
-fn reachable(folder: &str, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
+fn reachable(folder: Option<&Path>, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
     let look = |place: &Path| {
         std::fs::metadata(place).map(drop).map_err(JobError::file("look into", place))
     };
-    if folder.is_empty() {
-        return roots.iter().try_for_each(|(root, _)| look(root));
-    }
-    let folder = Path::new(folder);
+    let Some(folder) = folder else { return roots.iter().try_for_each(|(root, _)| look(root)) };
     let volume = roots.iter().map(|(root, _)| root.as_path()).find(|root| is_within(folder, root));
     match volume.or_else(|| folder.ancestors().last()) {
         Some(volume) if !volume.as_os_str().is_empty() => look(volume),
@@ -137,10 +138,15 @@ fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
     inventory.vms.iter().find(is_in).map(|vm| vm.guid)
 }
 
-fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String {
+fn stays(
+    request: &RestoreRequest,
+    folder: &Path,
+    vm: VmGuid,
+    replaced: Option<&ReplacedVm>,
+) -> String {
     let mut note = format!(
         "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it to check, or remove it and then the folder",
-        work.target_name,
+        request.name,
         folder.display()
     );
     if let Some(replaced) = replaced {
@@ -196,13 +202,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let volume = dir.path().join("Volume1");
         let roots = [(volume.clone(), 1)];
-        let named = volume.join("web").display().to_string();
-        for folder in ["", &named] {
+        let named = volume.join("web");
+        for folder in [None, Some(named.as_path())] {
             reachable(folder, &roots).expect_err("the volume is away");
         }
-        reachable(&dir.path().join("elsewhere").display().to_string(), &roots).expect("no volume");
+        reachable(Some(&dir.path().join("elsewhere")), &roots).expect("no volume");
         std::fs::create_dir(&volume).expect("made");
-        for folder in ["", &named] {
+        for folder in [None, Some(named.as_path())] {
             reachable(folder, &roots).expect("the volume is back");
         }
     }

@@ -143,6 +143,11 @@ impl ProgressFile {
         }
     }
 
+    /// Whether the VM that is replaced has been turned off, or is about to be.
+    pub(crate) fn has_stopped_old_vm(&self) -> bool {
+        self.stopped.is_some() || self.replaced.is_some()
+    }
+
     /// Records files before they are written.
     pub(crate) fn will_write(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         let Some(writes) = &mut self.writes else { return };

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::error_code;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::RestoreWork;
 use serde::{Deserialize, Serialize};
 
 use crate::job::{JobContext, JobError, JobOutcome, record_file};
 use crate::restore::blocking;
 use crate::restore::progress::file::{PROGRESS_FILE, ProgressFile};
+use crate::restore::request::RestoreRequest;
 
 /// Folder in `state_dir`.
 const FOLDER: &str = "restores";
@@ -49,7 +49,7 @@ struct RecordedOutcome {
 /// Runs an attempt of a restore, unless an earlier one has ended it.
 pub(crate) async fn restore_once(
     context: &JobContext,
-    work: &RestoreWork,
+    request: &RestoreRequest,
     attempt: impl Future<Output = JobOutcome>,
 ) -> JobOutcome {
     let earlier = match load(context).await {
@@ -66,7 +66,7 @@ pub(crate) async fn restore_once(
     }
     let mut outcome = attempt.await;
     // A restore that fails for good is undone, which would discard what the VM has written.
-    if let Some(folder) = conclude(context, &outcome).await.filter(|_| work.instant)
+    if let Some(folder) = conclude(context, &outcome).await.filter(|_| request.is_instant())
         && let Some(error) = outcome.error.as_mut().filter(|error| !error.is_superseded())
         && !matches!(find_progress(context, &folder).await, Ok(None))
     {

@@ -1,47 +1,38 @@
 //! Describes the restored VM to the hypervisor. Pure.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use outrider_hypervisor::requirements::PointConfig;
-use outrider_hypervisor::{NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint};
+use outrider_hypervisor::{NewVm, OriginalVm, RestoredCheckpoint};
 use outrider_proto::ids::CheckpointId;
-use outrider_proto::manifest::ConfigFile;
 
 use crate::restore::check::inputs::RestoreInputs;
 use crate::restore::check::location::RestoreLocation;
+use crate::restore::request::PointContent;
+use crate::restore::write::config::config_path;
 use crate::restore::write::disk_files;
-use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, safe_name};
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER};
 
 impl RestoreInputs<'_> {
     /// The VM that the restore defines. Its files need not exist yet.
     pub(crate) fn new_vm(self, target: &RestoreLocation, config: PointConfig) -> NewVm {
-        let Self { manifest, work, .. } = self;
-        let (machine, files) = (&manifest.machine, self.disk_files());
-        let disks_of = |checkpoint: Option<CheckpointId>| -> Vec<(String, PathBuf)> {
-            let all = files.iter().zip(disk_files::paths(&files, &target.folder));
-            all.filter(|(file, _)| file.checkpoint == checkpoint)
-                .map(|(file, path)| (file.slot.clone(), path))
-                .collect()
-        };
-        let mut paths = manifest
-            .config
-            .iter()
-            .map(|file| target.folder.join(config_path(file, DEFINITION_FOLDER)));
+        let Self { manifest, request, .. } = self;
+        let machine = &manifest.machine;
         let with_4k_sectors = manifest.disks.iter().filter(|disk| disk.logical_sector == 4096);
-        let checkpoints = manifest.tree.checkpoints.iter().filter(|_| self.restores_checkpoints());
+
         // A VM that comes back as itself gets its cluster role back. One that is replaced passes on
         // the role that it has now.
-        let is_lost_role = work.keep_guid && target.replaces.is_none() && machine.group.is_some();
-        let of_failback =
-            machine.security.as_ref().filter(|_| !work.original_manifest_id.is_empty());
+        let has_lost_role =
+            request.keeps_guid() && target.replaces.is_none() && machine.group.is_some();
+
         NewVm {
-            definition: paths.rfind(|path| self.hypervisor.is_definition(path)).unwrap_or_default(),
+            definition: self.definition_file(target).unwrap_or_default(),
             config,
             disks_with_4k_sectors: with_4k_sectors.map(|disk| disk.slot.clone()).collect(),
             machine: machine.clone(),
             folder: target.folder.clone(),
             name: target.name.clone(),
-            keep_guid: work.keep_guid,
+            keep_guid: request.keeps_guid(),
             takes_over: false,
             test_network: None,
             original: Some(OriginalVm {
@@ -50,34 +41,60 @@ impl RestoreInputs<'_> {
             }),
             original_realm: manifest.vm.realm.clone(),
             replaces: target.replaces,
-            disks: disks_of(None),
+            disks: self.disks_of(None, target),
             from_own_files: false,
-            clustered: work.highly_available || is_lost_role,
-            exported: work.instant,
+            clustered: request.is_highly_available || has_lost_role,
+            exported: request.is_instant(),
             group: machine.group.clone(),
-            networks: NetworkMapping {
-                choices: work.switches.iter().map(|s| (s.from.clone(), s.to.clone())).collect(),
-                disconnect: work.disconnect,
-            },
-            key_protector: of_failback
-                .map(|it| it.key_protector.clone())
-                .filter(|it| !it.is_empty()),
-            discard_saved_state: work.discard_saved_state,
+            networks: request.networks.clone(),
+            key_protector: self.newer_key_protector(),
+            discard_saved_state: request.discards_saved_state,
             checkpoints: self
                 .restores_checkpoints()
                 .then(|| target.folder.join(CHECKPOINTS_FOLDER)),
-            restored_checkpoints: checkpoints
-                .map(|c| RestoredCheckpoint {
-                    id: c.id.0,
-                    name: c.name.clone(),
-                    disks: disks_of(Some(c.id)),
-                })
-                .collect(),
+            restored_checkpoints: self.restored_checkpoints(target),
         }
     }
-}
 
-/// Path of a configuration file, relative to the VM's folder.
-pub(crate) fn config_path(file: &ConfigFile, folder: &str) -> PathBuf {
-    Path::new(folder).join(safe_name(&file.name, "configuration"))
+    fn definition_file(self, target: &RestoreLocation) -> Option<PathBuf> {
+        let config = self.manifest.config.iter();
+        let mut paths = config.map(|file| target.folder.join(config_path(file, DEFINITION_FOLDER)));
+        paths.rfind(|path| self.hypervisor.is_definition(path))
+    }
+
+    /// The disk files of a checkpoint, or of the VM itself, by slot.
+    fn disks_of(
+        self,
+        checkpoint: Option<CheckpointId>,
+        target: &RestoreLocation,
+    ) -> Vec<(String, PathBuf)> {
+        let files = self.disk_files();
+        let paths = disk_files::paths(&files, &target.folder);
+
+        let own_files = files.iter().zip(paths).filter(|(file, _)| file.checkpoint == checkpoint);
+        own_files.map(|(file, path)| (file.slot.clone(), path)).collect()
+    }
+
+    fn restored_checkpoints(self, target: &RestoreLocation) -> Vec<RestoredCheckpoint> {
+        if !self.restores_checkpoints() {
+            return Vec::new();
+        }
+
+        let checkpoints = self.manifest.tree.checkpoints.iter();
+        checkpoints
+            .map(|checkpoint| RestoredCheckpoint {
+                id: checkpoint.id.0,
+                name: checkpoint.name.clone(),
+                disks: self.disks_of(Some(checkpoint.id), target),
+            })
+            .collect()
+    }
+
+    /// A failback combines the original's definition with the standby's TPM state, which only the
+    /// standby's key protector opens.
+    fn newer_key_protector(self) -> Option<Vec<u8>> {
+        let is_failback = matches!(self.request.source.content, PointContent::Failback { .. });
+        let protector = &self.manifest.machine.security.as_ref()?.key_protector;
+        (is_failback && !protector.is_empty()).then(|| protector.clone())
+    }
 }

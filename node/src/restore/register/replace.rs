@@ -150,7 +150,7 @@ impl VmRestore<'_> {
             name: aside.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             definition: definition.map(|(_, copy)| copy),
-            reattach: left_out(self.manifest, &self.work.excluded_disks, &aside.disks),
+            reattach: left_out(self.manifest, &self.request.excluded_disks, &aside.disks),
             disks: aside.disks.into_iter().map(|d| (d.slot, d.file)).collect(),
             group: aside.group,
             ran,

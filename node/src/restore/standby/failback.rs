@@ -11,7 +11,7 @@ use outrider_hypervisor::{DiskAtRest, PowerState};
 use outrider_proto::ids::{ChunkId, DiskId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::model::parse;
-use outrider_proto::rpc::{PlanItem, PresentDisk, RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{PlanItem, PresentDisk, StandbyAction, StandbyWork};
 use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,7 @@ use crate::job::{JobError, JobOutcome, record_file};
 use crate::pipeline::JobCounters;
 use crate::restore::check::guardians;
 use crate::restore::check::inputs::{self, RestoreInputs};
+use crate::restore::request::RestoreRequest;
 use crate::restore::without_vm::export;
 use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
 use crate::restore::{RestoreError, RestoreReader, blocking};
@@ -52,8 +53,7 @@ impl Host<'_> {
     ) -> Result<FailbackPlan, JobError> {
         let Self { hypervisor, state_dir, .. } = self;
         let (vm, support) = (parse("StandbyWork", "guid", &work.guid)?, support(hypervisor)?);
-        let (point_id, manifest_id) = (work.point_id.clone(), work.manifest_id.clone());
-        let restore = &RestoreWork { point_id, manifest_id, ..RestoreWork::default() };
+        let restore = &RestoreRequest::of_standby(work)?;
         let manifest = inputs::manifest(hypervisor, reader, restore).await?;
         let mut own = support.disks_at_rest(vm).await.map_err(|error| {
             JobError::HostUnsuitable(format!(
@@ -96,7 +96,7 @@ impl Host<'_> {
             state_dir,
             reader,
             manifest: &manifest,
-            work: restore,
+            request: restore,
         };
         let access =
             guardians::provide(inputs, lease, &hypervisor.host_facts().await?, false).await?;

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use outrider_hypervisor::PowerState;
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::{BootCheck, RestoreWork};
+use outrider_proto::rpc::BootCheck;
 use tokio::time::{Instant, sleep};
 
 use super::{Host, support};
 use crate::job::{JobError, record_file};
+use crate::restore::request;
 use crate::restore::start::boot;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -87,12 +88,11 @@ impl Host<'_> {
         boot_check: Option<BootCheck>,
     ) -> Result<String, JobError> {
         self.restore_autostart(vm).await?;
-        let work = RestoreWork { boot_check, ..RestoreWork::default() };
-        let Some(check) = boot::requested(&work) else {
+        let Some(check) = boot_check.as_ref().map(request::boot_check) else {
             self.hypervisor.start_vm(self.lease, vm).await?;
             return Ok(format!("VM {name:?} was started"));
         };
-        boot::check_supported(self.hypervisor.as_ref(), &work)?;
+        boot::check_supported(self.hypervisor.as_ref(), &check)?;
         let report =
             boot::boot_test(self.hypervisor.as_ref())?.boot_vm(self.lease, vm, &check).await?;
         let sentence = report.sentence(name);

@@ -11,7 +11,7 @@ use outrider_hypervisor::{NewDisk, TrialDepth, VmDisk};
 use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
-use outrider_proto::rpc::{RestoreWork, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{StandbyAction, StandbyWork};
 use outrider_proto::standby::standby_name;
 
 use super::Host;
@@ -21,9 +21,11 @@ use super::redo::RedoWriter;
 use crate::job::JobError;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, location, trial};
+use crate::restore::request::{Destination, RestoreRequest};
+use crate::restore::write::config::write_config_file;
 use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
 use crate::restore::write::old_disk::OldDisk;
-use crate::restore::{DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking, steps};
+use crate::restore::{DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking};
 
 pub(super) async fn new_record(
     host: Host<'_>,
@@ -119,12 +121,10 @@ impl OpenStandby<'_> {
             _ => self.unregister().await?,
         }
         let before = self.stamps().await.ok();
-        let restore = RestoreWork {
-            point_id: work.point_id.clone(),
-            manifest_id: work.manifest_id.clone(),
-            target_folder: self.record.folder.display().to_string(),
-            discard_saved_state: true,
-            ..RestoreWork::default()
+        let restore = RestoreRequest {
+            destination: Destination::Folder(self.record.folder.clone()),
+            discards_saved_state: true,
+            ..RestoreRequest::of_standby(work)?
         };
         let manifest = &inputs::manifest(&context.hypervisor, reader, &restore).await?;
         let (inputs, facts) = (
@@ -206,7 +206,7 @@ impl OpenStandby<'_> {
         };
         for_folders("create", create_dir_durable).await?;
         for file in &manifest.config {
-            steps::write_config_file(
+            write_config_file(
                 update.reader,
                 file,
                 manifest.chunk_size,

@@ -12,12 +12,12 @@ use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::record::Record;
-use outrider_proto::rpc::RestoreWork;
 use outrider_repository::{BackendError, ReadBackend};
 
 use crate::job::JobError;
 use crate::pipeline::JobCounters;
 use crate::restore::VmRestore;
+use crate::restore::request::RestoreRequest;
 use crate::restore::write::disk_files;
 use crate::restore::{blocking, remove_file};
 
@@ -33,15 +33,22 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn check_supported(
     hypervisor: &dyn Hypervisor,
     manifest: &Manifest,
-    work: &RestoreWork,
+    request: &RestoreRequest,
 ) -> Result<(), JobError> {
-    let resumes = manifest.machine.saved_state && !work.discard_saved_state;
-    match work.instant && !supported(hypervisor)?.resumes_saved_state() && resumes {
-        true => Err(JobError::HostUnsuitable(
-            "the VM was saved, and this hypervisor cannot resume it with other disks: add --discard-saved-state, or restore it without --instant".into(),
-        )),
-        false => Ok(()),
+    if !request.is_instant() {
+        return Ok(());
     }
+
+    let instant_recovery = supported(hypervisor)?;
+    let resumes = manifest.machine.saved_state && !request.discards_saved_state;
+    if resumes && !instant_recovery.resumes_saved_state() {
+        return Err(JobError::HostUnsuitable(
+            "the VM was saved, and this hypervisor cannot resume it with other disks: add \
+             --discard-saved-state, or restore it without --instant"
+                .into(),
+        ));
+    }
+    Ok(())
 }
 
 fn supported(hypervisor: &dyn Hypervisor) -> Result<&dyn InstantRecovery, JobError> {
@@ -62,14 +69,14 @@ impl VmRestore<'_> {
             outrider_files::disks(source, reader.sealer.clone(), self.manifest, CACHE_BYTES);
         let names: Vec<String> = self.files.iter().map(|file| file.name.clone()).collect();
         let lent: Vec<ExportedDisk> = self
-            .images()
+            .disk_paths()
             .into_iter()
             .zip(&self.files)
             .zip(disks)
             .map(|((image, file), source)| ExportedDisk {
                 image,
                 create: (!self.progress.disks.contains(&file.name))
-                    .then(|| (file.disk.clone(), self.work.keep_guid)),
+                    .then(|| (file.disk.clone(), self.request.keeps_guid())),
                 source: Arc::new(source),
             })
             .collect();
@@ -112,7 +119,7 @@ impl VmRestore<'_> {
             self.progress.keep(&self.target.folder).await?;
         }
         // It can join its cluster now.
-        self.finish(vm).await?;
+        self.complete_registration(vm).await?;
         self.finish_export().await?;
         match started {
             Ok(()) => self.note_if_off(vm).await,
@@ -231,10 +238,6 @@ impl VmRestore<'_> {
             "VM {:?} was removed from this host before its disks were complete",
             self.target.name
         ))
-    }
-
-    fn images(&self) -> Vec<PathBuf> {
-        disk_files::paths(&self.files, &self.target.folder)
     }
 }
 

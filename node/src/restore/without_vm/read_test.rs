@@ -2,12 +2,10 @@
 //! dropped. Nothing is written on the host.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
-use outrider_proto::model::parse;
-use outrider_proto::rpc::RestoreWork;
+use outrider_proto::ids::ChunkId;
 use outrider_repository::read_stream;
 
 use crate::job::{JobContext, JobError, JobOutcome};
@@ -17,27 +15,19 @@ use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
 
 pub(crate) async fn run(
     context: &JobContext,
-    work: &RestoreWork,
-    stats: &Arc<JobCounters>,
+    reader: &RestoreReader,
+    manifest: ChunkId,
 ) -> JobOutcome {
-    if !work.recovery_plan.is_empty() {
-        let reader = RestoreReader::of(context, stats);
-        return crate::postgres::test_restore::run(context, &reader, work).await;
-    }
-    let done = JobOutcome { data_safe: true, host_clean: true, ..JobOutcome::default() };
-    if work.discard_only {
-        return done;
-    }
     context.phase("running");
-    match read(&RestoreReader::of(context, stats), work).await {
-        Ok(()) => JobOutcome { summary: "all data was read and checked".into(), ..done },
+    match Box::pin(read(reader, manifest)).await {
+        Ok(()) => JobOutcome::succeeded("all data was read and checked".into()),
         Err(error) => JobOutcome::failed(error, true),
     }
 }
 
-async fn read(reader: &RestoreReader, work: &RestoreWork) -> Result<(), JobError> {
-    let id = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
-    let manifest = fetch_manifest(reader, id).await?;
+async fn read(reader: &RestoreReader, manifest: ChunkId) -> Result<(), JobError> {
+    let manifest = fetch_manifest(reader, manifest).await?;
+
     if let Some(stream) = &manifest.stream {
         JobCounters::set(&reader.stats.changed_bytes, stream.size);
         read_stream(&*reader.store, &reader.sealer, stream, &mut tokio::io::sink())
@@ -45,6 +35,7 @@ async fn read(reader: &RestoreReader, work: &RestoreWork) -> Result<(), JobError
             .map_err(RestoreError::from)?;
         JobCounters::set(&reader.stats.read_bytes, stream.size);
     }
+
     for volume in &manifest.disks {
         let begin = || Ok((Box::new(NullDisk) as Box<dyn NewDisk>, 0));
         let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };

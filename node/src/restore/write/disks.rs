@@ -13,7 +13,6 @@ use crate::job::JobError;
 use crate::restore::VmRestore;
 use crate::restore::progress::file::PartialDisk;
 use crate::restore::write::disk::{self, DurabilityMarks, WriteOptions};
-use crate::restore::write::disk_files;
 use crate::restore::write::disk_files::DiskFile;
 use crate::restore::write::machine::MachinePoint;
 use crate::restore::write::old_disk::OldDisk;
@@ -32,9 +31,9 @@ impl VmRestore<'_> {
         let left = files.iter().filter(|file| !self.progress.disks.contains(&file.name));
         let left = left.map(|file| (file.disk.clone(), below(&files, file)));
         let mut left: Vec<_> = left.collect();
-        if self.work.from_layout {
+        if self.request.source.is_machine() {
             left.extend(
-                MachinePoint::open(reader, self.work)
+                MachinePoint::open(reader, self.request)
                     .await?
                     .placed_volumes()
                     .map(|it| (it.clone(), None)),
@@ -45,7 +44,7 @@ impl VmRestore<'_> {
     }
 
     async fn write_each(&mut self, files: &[DiskFile], old: &[VmDisk]) -> Result<(), JobError> {
-        let paths = disk_files::paths(files, &self.target.folder);
+        let paths = self.disk_paths();
         for (file, path) in files.iter().zip(&paths) {
             self.context.lease.check()?;
             let (written, there) = (self.progress.disks.contains(&file.name), path.clone());
@@ -74,7 +73,7 @@ impl VmRestore<'_> {
     /// The disks of the VM that is replaced. A test restore shows that storage has everything, so it uses
     /// none of them.
     async fn old_disks(&self) -> Vec<VmDisk> {
-        let Some(old) = self.target.replaces.filter(|_| !self.work.discard) else {
+        let Some(old) = self.target.replaces.filter(|_| !self.request.is_test()) else {
             return Vec::new();
         };
         match self.context.hypervisor.inventory().await {
@@ -110,7 +109,7 @@ impl VmRestore<'_> {
         let from = begun.as_ref().map_or(0, |(_, leaf)| *leaf);
         let begin = {
             let (hypervisor, path) = (self.context.hypervisor.clone(), path.to_owned());
-            let (like, keep_disk_id) = (file.disk.clone(), self.work.keep_guid);
+            let (like, keep_disk_id) = (file.disk.clone(), self.request.keeps_guid());
             move || {
                 if let Some(begun) = begun {
                     return Ok(begun);
@@ -125,8 +124,8 @@ impl VmRestore<'_> {
                 Ok((disk?, 0))
             }
         };
-        if self.work.from_layout && file.disk.layers.is_empty() {
-            let machine = MachinePoint::open(self.reader, self.work).await?;
+        if self.request.source.is_machine() && file.disk.layers.is_empty() {
+            let machine = MachinePoint::open(self.reader, self.request).await?;
             return Ok(machine.assemble(self.reader, &file.slot, path, begin).boxed().await?);
         }
         let (durable, mut marks) = watch::channel(from);

@@ -16,13 +16,12 @@ use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::manifest::{
     CheckpointTree, ConfigFile, DiskManifest, Hardware, ImageFormat, Machine, Manifest, Nic, Switch,
 };
-use outrider_proto::model::parse;
-use outrider_proto::rpc::RestoreWork;
 use parking_lot::Mutex;
 
 use self::fallback_loader::SystemPartition;
 use crate::job::JobError;
 use crate::pipeline::PoolError;
+use crate::restore::request::RestoreRequest;
 use crate::restore::without_vm::export;
 use crate::restore::write::disk::{self, PartialFileGuard, WriteOptions};
 use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
@@ -41,9 +40,11 @@ pub struct MachinePoint {
 }
 
 impl MachinePoint {
-    pub(crate) async fn open(reader: &RestoreReader, work: &RestoreWork) -> Result<Self, JobError> {
-        let manifest =
-            fetch_manifest(reader, parse("RestoreWork", "manifest_id", &work.manifest_id)?).await?;
+    pub(crate) async fn open(
+        reader: &RestoreReader,
+        request: &RestoreRequest,
+    ) -> Result<Self, JobError> {
+        let manifest = fetch_manifest(reader, request.source.manifest).await?;
         let why = match Self::of(reader, &manifest).await {
             Ok(Some(machine)) => return Ok(machine),
             Ok(None) => {
@@ -52,7 +53,7 @@ impl MachinePoint {
             Err(error @ RestoreError::Layout(_)) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
-        let point = &work.point_id;
+        let point = request.source.point;
         let message = format!("no VM can be created from recovery point {point}: {why}");
         Err(JobError::HostUnsuitable(message))
     }
@@ -184,8 +185,8 @@ impl MachinePoint {
 
     /// The manifest of the new VM. Its disks without layers are those to [assemble](Self::assemble), and
     /// its reasons tell how it differs from the machine.
-    pub(crate) fn as_vm(&self, work: &RestoreWork) -> Result<Manifest, JobError> {
-        if work.keep_guid || work.overwrite || work.instant {
+    pub(crate) fn as_vm(&self, request: &RestoreRequest) -> Result<Manifest, JobError> {
+        if request.keeps_guid() || request.replacement.is_some() || request.is_instant() {
             return Err(JobError::HostUnsuitable(
                 "a machine is restored only as a new VM, and not instantly".into(),
             ));
@@ -199,7 +200,8 @@ impl MachinePoint {
             name,
             ..Nic::default()
         };
-        let mut nics: Vec<Nic> = work.switches.iter().map(|it| adapter(it.from.clone())).collect();
+        let mut nics: Vec<Nic> =
+            request.networks.choices.iter().map(|(from, _)| adapter(from.clone())).collect();
         if nics.is_empty() {
             nics.push(Nic::default());
             reasons.push(

@@ -32,7 +32,7 @@ impl VmRestore<'_> {
     /// With all disks written, an earlier attempt may have begun to define the VM here.
     fn can_move(&self) -> bool {
         let unwritten = self.files.iter().any(|file| !self.progress.disks.contains(&file.name));
-        self.on_shared_volume && unwritten && !self.work.discard
+        self.on_shared_volume && unwritten && !self.request.is_test()
     }
 
     /// Tries for as long as the lease lasts, because a failure would remove the disks.

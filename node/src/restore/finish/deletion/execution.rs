@@ -31,11 +31,7 @@ impl VmRestore<'_> {
             replaced.name,
             replaced.vm,
             if replaced.ran { "was running" } else { "was off" },
-            if self.inputs().starts_vm() {
-                "was started"
-            } else {
-                "was not started by the restore"
-            }
+            if self.request.starts_vm() { "was started" } else { "was not started by the restore" }
         ));
         if let Err(error) = self.record_successors(made).await {
             tracing::warn!(%error, "cannot record the restored disks; another rollback will keep them");

@@ -5,9 +5,9 @@
 
 use outrider_hypervisor::DiskFiles;
 use outrider_hypervisor::history::ImageFile;
-use outrider_proto::rpc::RestoreWork;
 
 use super::sources::DiskSource;
+use crate::restore::request::RestoreRequest;
 
 /// What is known about a disk.
 #[derive(Clone, Copy)]
@@ -78,14 +78,14 @@ impl KeepReason {
 pub(super) fn source_of<'s, 'm>(
     evidence: &DiskEvidence<'_>,
     sources: &'s [DiskSource<'m>],
-    work: &RestoreWork,
+    request: &RestoreRequest,
 ) -> Result<&'s DiskSource<'m>, KeepReason> {
     let disk = evidence.disk;
-    if work.keep_replaced {
+    if request.keeps_replaced_files() {
         return Err(KeepReason::Requested);
     }
     let image = evidence.image.ok_or(KeepReason::NotAFile)?;
-    if disk.id.is_some_and(|id| work.excluded_disks.contains(&id.to_string())) {
+    if disk.id.is_some_and(|id| request.excluded_disks.contains(&id.to_string())) {
         return Err(KeepReason::Excluded);
     }
     if disk.shared {
@@ -112,7 +112,10 @@ pub(super) fn source_of<'s, 'm>(
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::rpc::RestoreWork;
+
     use super::*;
+    use crate::restore::request::tests::request;
 
     fn file(path: &str, inode: u64, created_ns: u64) -> ImageFile {
         ImageFile { path: path.into(), inode, created_ns, ..ImageFile::default() }
@@ -130,7 +133,12 @@ mod tests {
             in_use: Ok(false),
         };
         let verdict = |evidence: DiskEvidence<'_>, files: &[ImageFile], work: &RestoreWork| {
-            source_of(&evidence, &[DiskSource { disk: &held, files: files.to_vec() }], work).err()
+            source_of(
+                &evidence,
+                &[DiskSource { disk: &held, files: files.to_vec() }],
+                &request(work),
+            )
+            .err()
         };
         let work = RestoreWork::default();
         for (what, now, may_go) in [

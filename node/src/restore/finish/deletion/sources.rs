@@ -15,7 +15,6 @@ use crate::pipeline::TreeReader;
 use crate::restore::VmRestore;
 use crate::restore::blocking;
 use crate::restore::check::inputs::RestoreInputs;
-use crate::restore::write::disk_files;
 use crate::restore::write::old_disk::{ChunkRequest, OldDisk};
 
 /// A comparison reads up to this many chunks from each of this many leaf pages.
@@ -56,9 +55,7 @@ impl VmRestore<'_> {
     /// Records the restored disks as the successors of the files that were backed up.
     pub(super) async fn record_successors(&self, vm: VmGuid) -> Result<(), JobError> {
         let mut pairs = Vec::new();
-        for (file, path) in
-            self.files.iter().zip(disk_files::paths(&self.files, &self.target.folder))
-        {
+        for (file, path) in self.files.iter().zip(self.disk_paths()) {
             pairs.extend(
                 recorded(self.manifest, file.disk.disk_id)
                     .into_iter()
