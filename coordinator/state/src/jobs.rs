@@ -26,7 +26,7 @@ use queue::JobQueue;
 use register::JobRegister;
 pub use restore::{
     BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
-    RestoreOptions, RestoreOrder,
+    RestoreOptions, RestoreOrder, RestorePurpose,
 };
 use serde::{Deserialize, Serialize};
 pub use work::{JobKind, Work};

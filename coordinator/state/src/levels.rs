@@ -361,8 +361,9 @@ pub fn level_of(change: &Change) -> u32 {
 fn of_restore(restore: &Restore) -> u32 {
     let waits_for_port =
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
-    let is_planned =
-        !restore.options.disk_places.is_empty() || !restore.options.continues.is_undecided();
+    let is_planned = restore.options.purpose.is_some()
+        || !restore.options.disk_places.is_empty()
+        || !restore.options.continues.is_undecided();
     match restore.kind {
         _ if is_planned => RESTORE_PLANS,
         _ if restore.options.zero_lost => ZERO_FILL,

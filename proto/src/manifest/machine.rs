@@ -75,6 +75,24 @@ impl Switch {
     }
 }
 
+impl Machine {
+    /// Whether a restore with these choices connects an adapter to the switch that it had. `None` if
+    /// the point does not list the adapters, which only Hyper-V's points do.
+    #[must_use]
+    pub fn keeps_a_switch(&self, choices: &[crate::rpc::SwitchChoice]) -> Option<bool> {
+        if self.version.is_empty() {
+            return None;
+        }
+
+        let mut switches = self.nics.iter().filter_map(|nic| nic.switch.as_ref());
+        Some(switches.any(|switch| {
+            let own_choice = choices.iter().find(|choice| switch.is_called(&choice.from));
+            let choice = own_choice.or_else(|| choices.iter().find(|choice| choice.from == "*"));
+            choice.is_none_or(|choice| switch.is_called(&choice.to))
+        }))
+    }
+}
+
 /// An image file in a DVD drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {

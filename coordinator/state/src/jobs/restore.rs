@@ -73,6 +73,21 @@ pub struct RestoreOptions {
     /// Empty: the host chooses the places by the same rule as the planner.
     pub disk_places: Vec<DiskPlace>,
     pub continues: Continuation,
+    /// `None` if no plan has decided it.
+    pub purpose: Option<RestorePurpose>,
+}
+
+/// What an operator wants to achieve with the restore of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestorePurpose {
+    /// The restored VM takes the place of this existing one.
+    Replace(VmKey),
+    /// The workload has lost its instance, or the host of its instance.
+    Recover,
+    /// The restored VM is a workload of its own.
+    Copy,
+    /// The restored VM is removed after the check.
+    Test,
 }
 
 /// Whose history a restored VM continues. The planner decides this, and the state obeys.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
-    RestoreOptions, RestoreOrder,
+    RestoreOptions, RestoreOrder, RestorePurpose,
 };
 use crate::jobs::JobEnd;
 use crate::jobs::takeover::TakeoverOffer;
@@ -64,6 +64,8 @@ pub(super) struct StoredRestore {
     disk_places: Vec<DiskPlace>,
     #[serde(default, skip_serializing_if = "Continuation::is_undecided")]
     continues: Continuation,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    purpose: Option<RestorePurpose>,
 }
 
 impl From<StoredRestore> for Restore {
@@ -93,6 +95,7 @@ impl From<StoredRestore> for Restore {
             original_manifest: stored.original_manifest,
             disk_places: stored.disk_places,
             continues: stored.continues,
+            purpose: stored.purpose,
         };
         Self {
             kind,
@@ -150,6 +153,7 @@ impl From<Restore> for StoredRestore {
             original_manifest: options.original_manifest,
             disk_places: options.disk_places,
             continues: options.continues,
+            purpose: options.purpose,
         }
     }
 }
