@@ -5,6 +5,7 @@ pub mod catalogue;
 pub mod comparisons;
 pub mod damage;
 pub mod imports;
+pub mod last_clean;
 pub mod order;
 pub mod test_restores;
 pub mod unusual_change;

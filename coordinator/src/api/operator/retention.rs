@@ -2,8 +2,8 @@
 
 mod clock;
 pub(super) mod effects;
+mod last_clean;
 mod lost_points;
-mod open_checks;
 mod unusual_change;
 mod verdicts;
 
@@ -143,7 +143,7 @@ impl OperatorService {
         let mut names: Vec<String> = points.iter().map(ToString::to_string).collect();
         names.sort();
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
-        self.wait_for_open_checks(&points).await?;
+        self.spare_clean_points(&points).await?;
         self.check(&change)?;
         self.check_clock().await?;
         self.approved(&what).await?;

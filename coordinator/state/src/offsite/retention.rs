@@ -6,7 +6,7 @@ use outrider_proto::ids::{PointId, VmKey};
 
 use super::{CopyPolicy, OffsiteCopy, Repository, Target};
 use crate::State;
-use crate::points::{Point, order};
+use crate::points::order;
 use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
 
 /// A target keeps the WAL files from this long before its oldest base backup, in case a clock was set.
@@ -29,11 +29,7 @@ impl State {
             }
         }
         let zone = target.settings.time_zone();
-        // Copies stay with the VM that was backed up when its points go to an heir.
-        let held = self.retention.holds.keys().chain(self.changes.unusual.keys());
-        let inherited: Vec<_> =
-            held.filter_map(|id| self.points.get(id)).filter(|p| p.taken_of.is_some()).collect();
-        let mut kept = BTreeSet::new();
+        let mut kept = BTreeSet::from_iter(self.last_clean_copies(repository).into_keys());
         for ((name, vm), mut history) in histories {
             if let Some(stream) = vm.base_backups() {
                 let superseded = self.superseded_copies(repository, vm);
@@ -54,16 +50,6 @@ impl State {
             }
             if self.unassessed_point(vm).is_some() {
                 kept.extend(history.iter().map(|(id, _)| *id));
-            }
-            // A held point may be the last clean one, and may have no copy itself.
-            let is_held = |p: &&Point| self.copy_hold(&p.id).is_some() || self.precedes_rise(p);
-            let passed_on = inherited.iter().copied().filter(|point| point.origin() == vm);
-            for held in self.points.of(vm).filter(is_held).chain(passed_on) {
-                let earlier = history.iter().filter(|(_, copy)| copy.taken_ms <= held.taken_ms);
-                let intact = earlier.clone().filter(|(id, _)| !repository.damaged.contains(id));
-                let newest = earlier.max_by_key(|(_, copy)| copy.taken_ms);
-                let newest_intact = intact.max_by_key(|(_, copy)| copy.taken_ms);
-                kept.extend(newest.into_iter().chain(newest_intact).map(|(id, _)| *id));
             }
             let rule = target
                 .policies

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{OffsiteCopy, OffsiteState, Repository, RetrievalEnd, Target};
 use crate::points::Point;
 use crate::points::imports::{IMPORT_HOLDER, job_of};
+use crate::points::last_clean::CleanReason;
 use crate::points::verification::{VerificationLevel, VerificationResult};
 use crate::retention::{Hold, moment};
 use crate::workloads::Lineage;
@@ -73,7 +74,7 @@ impl State {
     }
 
     /// The points that have a [`Self::copy_hold`].
-    fn held_points(&self) -> impl Iterator<Item = &PointId> {
+    pub(crate) fn held_points(&self) -> impl Iterator<Item = &PointId> {
         let locked = self.retention.locks.keys().filter(|id| self.copy_hold(id).is_some());
         locked.chain(self.retention.holds.keys()).chain(self.changes.unusual.keys())
     }
@@ -117,8 +118,8 @@ impl State {
              rely on it"
                 .clone_into(&mut verdict.suspicion);
         }
-        let earlier = self.point_before_unassessed(&point.vm);
-        if verdict.hold.is_empty() && earlier.is_some_and(|earlier| earlier.id == *id) {
+        let reason = self.last_clean_reason(point);
+        if verdict.hold.is_empty() && reason.is_some_and(CleanReason::binds_operators) {
             "held because it may be the last clean one".clone_into(&mut verdict.hold);
         }
         verdict
@@ -135,7 +136,7 @@ impl State {
             return Vec::new();
         }
         // A fabric that pulls applies its own retention, and does not know the held points.
-        let kept = target.settings.reader().map(|_| self.copies_before_holds(repository));
+        let kept = target.settings.reader().map(|_| self.last_clean_copies(repository));
         let kept = kept.unwrap_or_default();
         let lineages = self.missing_lineages(repository);
         let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
@@ -143,7 +144,7 @@ impl State {
             true => (repository
                 .notes
                 .keys()
-                .chain(&kept)
+                .chain(kept.keys())
                 .chain(target.retrievals.keys())
                 .chain(lineages.keys()))
             .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
@@ -156,7 +157,7 @@ impl State {
         let missing = |id: &PointId| {
             repository.copies.get(id).filter(|it| it.is_identified() && !it.deleted)?;
             let mut verdict = self.copy_verdict(target, repository, id);
-            if verdict.hold.is_empty() && kept.contains(id) {
+            if verdict.hold.is_empty() && kept.contains_key(id) {
                 "held because it may be the last clean copy".clone_into(&mut verdict.hold);
             }
             let noted = repository.notes.get(id).cloned().unwrap_or_default();
@@ -193,19 +194,6 @@ impl State {
             Some((newest.id, Box::new(lineage.clone())))
         });
         with_copy.collect()
-    }
-
-    /// For each point that is held or precedes a rise of changes, the last copy that is no newer.
-    fn copies_before_holds(&self, repository: &Repository) -> BTreeSet<PointId> {
-        let copies = repository.copies.iter().map(|(id, copy)| ((&copy.vm, copy.taken_ms), *id));
-        let copies: BTreeMap<_, _> = copies.collect();
-        let rises = self.changes.histories.values().filter_map(|it| Some(&it.rise.as_ref()?.after));
-        let compared = self.changes.pending.values().filter_map(|it| it.1.compare_with.as_ref());
-        let held = self.held_points().chain(rises).chain(compared);
-        held.filter_map(|id| self.points.get(id))
-            .flat_map(|point| [&point.vm, point.origin()].map(|vm| (vm, 0)..=(vm, point.taken_ms)))
-            .filter_map(|earlier| Some(*copies.range(earlier).next_back()?.1))
-            .collect()
     }
 
     /// The suspicion that a point has brought from a target, unless a test restore has ended it.

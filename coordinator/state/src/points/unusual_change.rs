@@ -261,25 +261,6 @@ impl State {
         Some(Hold { by: HOLDER.to_owned(), why: why.to_owned(), at_ms, former_copy: None })
     }
 
-    /// Whether a rise that may still become unusual has begun after the point.
-    pub(crate) fn precedes_rise(&self, point: &Point) -> bool {
-        let rise = self.changes.histories.get(&point.vm).and_then(|history| history.rise);
-        rise.is_some_and(|rise| rise.after == point.id)
-    }
-
-    /// Whether the point that an unusual change holds is damaged, and this is the last intact one
-    /// before it.
-    pub(crate) fn stands_in_for_held(&self, point: &Point) -> bool {
-        let Some((held, _)) = self.unusual_change_of(&point.vm) else { return false };
-        if self.members.level < levels::OPEN_ASSESSMENTS || self.missing(&held.id) == 0 {
-            return false;
-        }
-
-        let history = self.history(&point.vm);
-        let mut earlier_points = history.iter().rev().skip_while(|other| other.id != held.id);
-        earlier_points.find(|other| self.is_good(other)).is_some_and(|last| last.id == point.id)
-    }
-
     /// Keeps the holds of a state that is merged into this one, or that this one replaces.
     pub(crate) fn adopt_unusual_changes(&mut self, other: VmChanges) {
         for (vm, pending) in other.pending {

@@ -103,7 +103,7 @@ impl State {
         if self.unassessed_point(&point.vm).is_some() {
             return Some(PointProtection::AwaitsAssessment);
         }
-        if self.precedes_rise(point) || self.stands_in_for_held(point) {
+        if self.last_clean_reason(point).is_some() {
             return Some(PointProtection::BeforeRise);
         }
         self.is_base(point).then_some(PointProtection::Base).or_else(|| self.awaits_copy(id, now))

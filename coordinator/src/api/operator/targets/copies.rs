@@ -36,7 +36,7 @@ impl OperatorService {
         }
         for id in &points {
             let is_intact = target.copies_of(*id).any(|(_, it, _)| !it.damaged.contains(id));
-            let hold = self.read(|state| state.with_failing_check(id, state.verdict(id)).hold);
+            let hold = self.read(|state| state.verdict(id).hold);
             if is_intact && !hold.is_empty() {
                 let message = format!(
                     "recovery point {id} is {hold}; its copies stay until that ends, see \
@@ -45,6 +45,8 @@ impl OperatorService {
                 return Err(status(&error_code::TARGET_REFUSED, message));
             }
         }
+        self.spare_clean_copies(id, &points).await?;
+
         let what = format!("delete {points:?} on target {id}");
         let points = self.read_copy(|state| with_unneeded_log(state, &target, points))?;
         let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };

@@ -1,0 +1,125 @@
+//! The one rule that keeps a VM's last clean data. Retention, the notes on targets, `point delete`
+//! and `target delete-points` all ask it.
+//!
+//! A *boundary* is a point after which a guest's files were encrypted, or may have been. The fabric
+//! and each repository keep the last point that they have up to each boundary. If that one cannot be
+//! relied on, they also keep the last one that can.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{PointId, VmKey};
+
+use super::Point;
+use crate::offsite::{OffsiteCopy, Repository};
+use crate::{State, levels};
+
+/// Why a point or a copy may be the last clean one; the weakest reason first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CleanReason {
+    /// An operator has held or locked a point, perhaps for that reason.
+    Held,
+    /// The VM has changed more than usual, but not enough for an alarm.
+    Rise,
+    /// A later backup is still being checked.
+    OpenCheck,
+    UnusualChange,
+}
+
+impl CleanReason {
+    /// Whether it also stops an operator's deletion. `vm clear-change` ends exactly these reasons.
+    pub fn binds_operators(self) -> bool {
+        self >= Self::OpenCheck
+    }
+}
+
+impl State {
+    /// Why a point may be the last clean one of its VM.
+    pub fn last_clean_reason(&self, point: &Point) -> Option<CleanReason> {
+        let has_stand_ins = self.members.level >= levels::OPEN_ASSESSMENTS;
+        let is_kept_for = |boundary: &Point| {
+            boundary.id == point.id || has_stand_ins && self.last_intact(boundary).id == point.id
+        };
+
+        let boundaries = self.boundaries(&point.vm).into_iter();
+        boundaries.filter(|(boundary, _)| is_kept_for(boundary)).map(|(_, reason)| reason).max()
+    }
+
+    /// The point to restore for a boundary: itself, or the last intact one before it if it is damaged.
+    pub fn last_intact<'s>(&'s self, boundary: &'s Point) -> &'s Point {
+        if self.missing(&boundary.id) == 0 {
+            return boundary;
+        }
+
+        let history = self.history(&boundary.vm).into_iter().rev();
+        let mut earlier_points = history.skip_while(|point| point.id != boundary.id);
+        earlier_points.find(|point| self.is_good(point)).unwrap_or(boundary)
+    }
+
+    /// The copies in a repository that may be the last clean ones there. A boundary may have no copy
+    /// itself.
+    pub fn last_clean_copies(&self, repository: &Repository) -> BTreeMap<PointId, CleanReason> {
+        let mut histories: BTreeMap<&VmKey, Vec<(PointId, &OffsiteCopy)>> = BTreeMap::new();
+        for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
+            histories.entry(&copy.vm).or_default().push((*id, copy));
+        }
+        for history in histories.values_mut() {
+            history.sort_by_key(|(_, copy)| copy.taken_ms);
+        }
+
+        let mut kept_copies = BTreeMap::new();
+        for (boundary, reason) in self.all_boundaries() {
+            // Copies may stay with the VM that was backed up when its points go to an heir.
+            for vm in [&boundary.vm, boundary.origin()] {
+                let Some(history) = histories.get(vm) else { continue };
+                let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
+                let earlier_copies = &history[..end];
+                let reliable = earlier_copies.iter().rfind(|(id, _)| {
+                    !repository.damaged.contains(id) && !self.verdict(id).is_suspect()
+                });
+
+                for (id, _) in earlier_copies.last().into_iter().chain(reliable) {
+                    let strongest = kept_copies.entry(*id).or_insert(reason);
+                    *strongest = reason.max(*strongest);
+                }
+            }
+        }
+        kept_copies
+    }
+
+    /// The boundaries of all VMs. Held points count, because a target may lack their copies.
+    fn all_boundaries(&self) -> Vec<(&Point, CleanReason)> {
+        let held_points = self.held_points().filter_map(|id| self.points.get(id));
+        let mut boundaries = Vec::from_iter(held_points.map(|point| (point, CleanReason::Held)));
+
+        let rising = self.changes.histories.iter().filter(|(_, history)| history.rise.is_some());
+        let changed = self.unusual_changes().map(|(held, _)| &held.vm);
+        for vm in rising.map(|(vm, _)| vm).chain(self.changes.pending.keys()).chain(changed) {
+            boundaries.extend(self.boundaries(vm));
+        }
+        boundaries
+    }
+
+    /// The boundaries that the checks of a VM's backups have found.
+    fn boundaries(&self, vm: &VmKey) -> Vec<(&Point, CleanReason)> {
+        let mut boundaries = Vec::new();
+        for (held, _) in self.unusual_changes().filter(|(held, _)| held.vm == *vm) {
+            boundaries.push((held.id, CleanReason::UnusualChange));
+        }
+        if let Some(rise) = self.changes.histories.get(vm).and_then(|history| history.rise) {
+            boundaries.push((rise.after, CleanReason::Rise));
+        }
+
+        // Each unchecked backup may be the first encrypted one, so the point before each counts.
+        if let Some((first, assessment)) = self.changes.pending.get(vm) {
+            let queued = self.changes.queued.get(vm).into_iter().flatten();
+            let mut compared = Vec::from_iter(assessment.compare_with);
+            compared.push(*first);
+            compared.extend(queued);
+            compared.pop();
+            boundaries.extend(compared.into_iter().map(|id| (id, CleanReason::OpenCheck)));
+        }
+
+        let boundaries = boundaries.into_iter();
+        boundaries.filter_map(|(id, reason)| Some((self.points.get(&id)?, reason))).collect()
+    }
+}
