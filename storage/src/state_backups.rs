@@ -7,6 +7,7 @@
 //! Key records arrive the same way. They have a folder of their own, from which nothing is removed.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use outrider_proto::state_backup::{
 };
 use parking_lot::Mutex;
 
-use crate::set_aside::set_aside;
+use crate::set_aside::{aside_paths, set_aside};
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
@@ -45,13 +46,8 @@ pub enum StateBackupError {
     /// The node has another key record under this name.
     #[error("this node holds another key record of that name, and never replaces one")]
     KeyExists,
-    /// A folder has a read error. The node does not start without it, because its content is what
-    /// keeps out a coordinator with an old or empty state.
-    #[error(
-        "cannot list {}. Check its disk. If the coordinators still have their state, rename that \
-         folder and start this node: they store its content again",
-        path.display()
-    )]
+    /// A folder can be neither listed nor replaced.
+    #[error("cannot list {}: check its permissions and its disk", path.display())]
     Unlistable {
         /// The folder.
         path: PathBuf,
@@ -74,6 +70,8 @@ pub struct StateBackups {
     generation: Arc<Generation>,
     /// Keys of all durable records.
     keys: Mutex<BTreeSet<Vec<u8>>>,
+    /// Whether a folder that cannot be listed may hold further records.
+    has_unlisted_records: bool,
     /// Locked while a record is written.
     writing: Mutex<()>,
 }
@@ -85,25 +83,32 @@ impl StateBackups {
     /// [`StateBackupError::Fs`], [`StateBackupError::Unlistable`].
     pub fn open(data_dir: &Path, generation: Arc<Generation>) -> Result<Self, StateBackupError> {
         let dir = data_dir.join(FOLDER);
+        let key_dir = data_dir.join(KEY_FOLDER);
+        let has_all_backups = restore_folder(&dir)?;
+        let has_all_keys = restore_folder(&key_dir)?;
+
         fs::create_dir_durable(&dir)?;
         let mut keys = BTreeSet::new();
         for path in list(&dir)? {
-            match key_of(&path).filter(|key| StateBackupName::parse(key).is_some()) {
-                Some(key) => {
-                    keys.insert(key);
-                }
-                // Removes files that a crash left incomplete.
-                None => std::fs::remove_file(&path).map_err(FsError::io("remove", &path))?,
+            if let Some(key) = key_of(&path).filter(|key| StateBackupName::parse(key).is_some()) {
+                keys.insert(key);
+            } else if let Err(error) = std::fs::remove_file(&path) {
+                tracing::warn!(%error, path = %path.display(), "an incomplete file stays");
             }
         }
-        // The folder is created with its first record, so that a node starts on a full disk.
-        let key_dir = data_dir.join(KEY_FOLDER);
-        if key_dir.try_exists().map_err(FsError::io("look for", &key_dir))? {
-            for path in list(&key_dir)? {
-                keys.extend(key_of(&path).filter(|key| is_key_record(key)));
-            }
+        // This folder is created with its first record, so that a node starts on a full disk.
+        for path in list(&key_dir)? {
+            keys.extend(key_of(&path).filter(|key| is_key_record(key)));
         }
-        Ok(Self { dir, key_dir, generation, keys: Mutex::new(keys), writing: Mutex::default() })
+
+        Ok(Self {
+            dir,
+            key_dir,
+            generation,
+            keys: Mutex::new(keys),
+            has_unlisted_records: !has_all_backups || !has_all_keys,
+            writing: Mutex::default(),
+        })
     }
 
     /// The highest generation of the fabric that this node has seen.
@@ -118,10 +123,12 @@ impl StateBackups {
         heads(&self.lock()).count() as u64
     }
 
-    /// Whether the node holds neither a state backup nor a key record.
+    /// Whether the node is known to hold neither a state backup nor a key record.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.count() == 0 && !self.lock().iter().any(|key| is_key_record(key))
+        !self.has_unlisted_records
+            && self.count() == 0
+            && !self.lock().iter().any(|key| is_key_record(key))
     }
 
     /// Keys that start with `prefix`, in order.
@@ -181,7 +188,7 @@ impl StateBackups {
         let id_of = |bytes: Vec<u8>| Record::decode(bytes.into()).ok().map(|record| record.id());
         let existing = match std::fs::read(&path) {
             Ok(bytes) => id_of(bytes),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "replacing an unreadable key file");
                 set_aside(&path)?;
@@ -213,7 +220,7 @@ impl StateBackups {
         for key in old {
             let path = self.path(&key);
             match std::fs::remove_file(&path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
                     tracing::warn!(%error, path = %path.display(), "an old backup of the coordinators' state was not removed");
                     return;
                 }
@@ -238,10 +245,55 @@ impl StateBackups {
     }
 }
 
+/// Sets a folder aside if it cannot be listed; the leader then stores its content again. Takes back
+/// what the folders that were set aside list now, because after the loss of the coordinators nothing
+/// else may have it. Returns whether all of them could be listed.
+fn restore_folder(dir: &Path) -> Result<bool, StateBackupError> {
+    match list(dir) {
+        Err(StateBackupError::Unlistable { source, .. })
+            if source.kind() != ErrorKind::PermissionDenied =>
+        {
+            tracing::error!(
+                error = %source,
+                path = %dir.display(),
+                "setting aside a folder that cannot be listed; check the disk"
+            );
+            set_aside(dir)?;
+        }
+        listed => drop(listed?),
+    }
+
+    let mut is_complete = true;
+    for aside in aside_paths(dir).take_while(|aside| aside.exists()) {
+        if let Err(error) = take_back(&aside, dir) {
+            tracing::warn!(%error, path = %aside.display(), "this folder stays aside");
+            is_complete = false;
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Moves the records that `dir` lacks. The empty folder stays, because it keeps its number in use.
+fn take_back(aside: &Path, dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(aside)? {
+        let entry = entry?;
+        let home = dir.join(entry.file_name());
+        if key_of(&home).is_some() && !home.try_exists()? {
+            fs::create_dir_durable(dir).map_err(std::io::Error::other)?;
+            fs::rename(&entry.path(), &home).map_err(std::io::Error::other)?;
+        }
+    }
+    Ok(())
+}
+
+/// The files of a folder; none if it does not exist.
 fn list(dir: &Path) -> Result<Vec<PathBuf>, StateBackupError> {
     let unlistable = |source| StateBackupError::Unlistable { path: dir.to_owned(), source };
-    let entries = std::fs::read_dir(dir).map_err(unlistable)?;
-    entries.map(|entry| Ok(entry.map_err(unlistable)?.path())).collect()
+    match std::fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry.map_err(unlistable)?.path())).collect(),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(unlistable(error)),
+    }
 }
 
 fn heads(keys: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = StateBackupName> {
@@ -386,13 +438,39 @@ mod tests {
         assert_eq!(open(dir.path()).keys(KEY_RECORDS), [key]);
     }
 
-    #[test]
-    fn a_folder_that_cannot_be_listed_is_not_taken_for_an_empty_one() {
-        let dir = tempfile::tempdir().expect("a folder");
-        std::fs::write(dir.path().join(KEY_FOLDER), b"not a folder").expect("written");
+    #[tokio::test]
+    async fn a_folder_that_cannot_be_listed_is_not_taken_for_an_empty_one() {
+        for folder in [FOLDER, KEY_FOLDER] {
+            let dir = tempfile::tempdir().expect("a folder");
+            std::fs::write(dir.path().join(folder), b"not a folder").expect("written");
 
-        let generation = Arc::new(Generation::open(dir.path()).expect("a generation"));
-        let error = StateBackups::open(dir.path(), generation).expect_err("its keys are unknown");
-        assert!(error.to_string().contains("rename that folder"), "{error}");
+            // The second start finds it aside.
+            assert!(!open(dir.path()).is_empty(), "{folder}");
+            let copies = open(dir.path());
+            assert!(!copies.is_empty(), "{folder}");
+
+            let key = key_record_name(DomainId::random(), b"wrapped");
+            copies.put(key.clone(), sealed(&key, b"wrapped")).await.expect("stored");
+            copy(&copies, name(0, 1)).await.expect("stored");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_records_of_a_folder_that_was_set_aside_return_when_it_can_be_listed() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let copies = open(dir.path());
+        let key = key_record_name(DomainId::random(), b"wrapped");
+        let record = sealed(&key, b"wrapped");
+        copies.put(key.clone(), record.clone()).await.expect("stored");
+        copy(&copies, name(0, 1)).await.expect("stored");
+        drop(copies);
+
+        for folder in [FOLDER, KEY_FOLDER] {
+            set_aside(&dir.path().join(folder)).expect("renamed");
+        }
+
+        let copies = open(dir.path());
+        assert_eq!((copies.count(), files(dir.path())), (1, 3));
+        assert_eq!(copies.get(key).await, Some(record));
     }
 }

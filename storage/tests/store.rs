@@ -252,6 +252,32 @@ async fn a_full_disk_is_a_refusal_and_costs_nothing() {
 }
 
 #[tokio::test]
+async fn a_bad_last_block_ends_its_segment_and_not_the_writes_of_the_node() {
+    for index in [IndexKind::Disk, IndexKind::Memory] {
+        let dir = tempfile::tempdir().expect("a folder");
+        let disk = CrashDisk::default();
+        let store = Store::open_on(dir.path(), config(index), Arc::new(disk.clone()));
+        let store = store.expect("opened");
+        let mut ids = put(&store, 0..2).await;
+        store.sync().await.expect("synced");
+        ids.extend(put(&store, 2..3).await);
+
+        let bad_segment = newest(dir.path(), "open");
+        disk.bad_tails.lock().push(bad_segment.clone());
+        ids.extend(put(&store, 3..6).await);
+        store.sync().await.expect("synced");
+        assert!(all_there(&store, &ids) && !bad_segment.exists());
+
+        store.close();
+        disk.crash(&dir.path().join("segments"));
+        let store = Store::open(dir.path(), config(index)).expect("opened");
+        for id in ids {
+            assert!(store.get(id).await.expect("asked").is_some(), "{index:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_node_stores_no_more_than_its_quota() {
     let dir = tempfile::tempdir().expect("a folder");
     let config = StoreConfig { quota: 20_000, ..config(IndexKind::Memory) };

@@ -60,6 +60,15 @@ pub struct OpenSegment {
     pub file: Box<dyn DiskFile>,
 }
 
+impl OpenSegment {
+    /// Writes behind the last record. A partial write must not remain between two records.
+    fn write_at_end(&mut self, parts: &[&[u8]]) -> Result<(), AppendError> {
+        let Err(error) = self.file.write_at(self.len, parts) else { return Ok(()) };
+        self.file.set_len(self.len)?;
+        Err(AppendError::of_write(error))
+    }
+}
+
 /// Why a record was not appended.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
@@ -158,29 +167,45 @@ impl SegmentSet {
         if full {
             self.seal(kind)?;
         }
-        if !self.open.contains_key(&kind) {
-            let created = self.create(kind)?;
-            self.open.insert(kind, created);
-        }
-        let open = self.open.get_mut(&kind).expect("created above");
+
         let padding = &ZEROS[..usize::try_from(grown).unwrap_or(entry_len) - entry_len];
-        let written = open.file.write_at(open.len, &[&head, record.bytes(), padding]);
-        if let Err(error) = written {
-            // A partial write must not remain between two records.
-            open.file.set_len(open.len)?;
-            return Err(AppendError::of_write(error));
-        }
+        let open = self.write_entry(kind, &[&head, record.bytes(), padding])?;
         let len = u32::try_from(entry_len).unwrap_or(u32::MAX);
         let location = Location { segment: open.number, offset: open.len, len };
         let (id, offset, pg) = (record.id(), open.len, provenance.pg);
         open.lines.push(FooterLine { id, offset, len, pg });
-        self.anchors.insert(open.number, Anchor::new(offset, &head));
         open.len += grown;
         open.dirty = true;
         if kind == SegmentKind::Data && open.len % WRITE_BACK < grown {
             open.file.write_back();
         }
+        self.anchors.insert(location.segment, Anchor::new(offset, &head));
         Ok(location)
+    }
+
+    /// Writes behind the last record of a kind, and returns the segment that has taken the bytes.
+    ///
+    /// The system has to read a block in order to add to it, so a bad last sector fails every write
+    /// to its segment. Such a segment is sealed, and a new one is tried.
+    fn write_entry(
+        &mut self,
+        kind: SegmentKind,
+        parts: &[&[u8]],
+    ) -> Result<&mut OpenSegment, AppendError> {
+        match self.open.get_mut(&kind).map(|open| open.write_at_end(parts)) {
+            Some(Ok(())) => return Ok(self.open.get_mut(&kind).expect("written above")),
+            Some(Err(AppendError::Failed(error))) if !is_out_of_space(&error) => {
+                tracing::error!(%error, "a segment takes no more data; check the disk");
+                self.seal(kind)?;
+            }
+            Some(Err(error)) => return Err(error),
+            None => {}
+        }
+
+        let created = self.create(kind)?;
+        let open = self.open.entry(kind).or_insert(created);
+        open.write_at_end(parts)?;
+        Ok(open)
     }
 
     /// Makes all appended records durable, and then the watermark that covers them.
@@ -318,10 +343,14 @@ pub(super) fn holds_chunks(kind: SegmentKind) -> bool {
 /// [`AppendError`].
 pub fn seal(place: &SegmentPlace, open: &mut OpenSegment) -> Result<(), AppendError> {
     let footer = Footer::new(open.lines.clone(), open.len).encode();
-    if let Err(error) = open.file.write_at(open.len, &[&footer]) {
-        open.file.set_len(open.len)?;
-        return Err(AppendError::of_write(error));
+    match open.write_at_end(&[&footer]) {
+        // A scan finds the records without it.
+        Err(AppendError::Failed(error)) if !is_out_of_space(&error) => {
+            tracing::error!(%error, segment = %open.number, "sealing a segment without its footer");
+        }
+        written => written?,
     }
+
     open.file.sync()?;
     let name = |sealed| segment::path(&place.dir, open.number, sealed);
     Ok(place.disk.rename(&name(false), &name(true))?)

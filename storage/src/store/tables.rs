@@ -90,3 +90,34 @@ pub(super) fn remove(dir: &Path) -> Result<(), FsError> {
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::FabricId;
+
+    use super::*;
+
+    #[test]
+    fn tables_that_can_be_neither_opened_nor_removed_are_set_aside_each_time() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let index = dir.path().join("index");
+        let folders = [index.clone(), dir.path().join(FOLDER)];
+        let config =
+            StoreConfig { index: IndexKind::Disk, ..StoreConfig::new(FabricId::random(), "s1") };
+
+        // A file cannot be listed either, not even by root.
+        for folder in &folders {
+            std::fs::write(folder, "first").expect("written");
+            remove(folder).expect("set aside");
+            std::fs::write(folder, "second").expect("written");
+        }
+        let _tables = open(dir.path(), &index, &config).expect("they are replaced");
+
+        for folder in &folders {
+            let kept = |extension: &str| std::fs::read_to_string(folder.with_extension(extension));
+            assert!(folder.is_dir());
+            assert_eq!(kept("unreadable-1").expect("kept"), "first");
+            assert_eq!(kept("unreadable-2").expect("kept"), "second");
+        }
+    }
+}

@@ -16,6 +16,8 @@ pub(super) struct CrashDisk {
     pub(super) files: Arc<Mutex<HashMap<PathBuf, OnDisk>>>,
     pub(super) syncs: Arc<AtomicU64>,
     pub(super) full: Arc<AtomicBool>,
+    /// Files whose last block is bad, so that they can be neither extended nor cut.
+    pub(super) bad_tails: Arc<Mutex<Vec<PathBuf>>>,
     /// The error that every sync returns.
     pub(super) fail_sync: Arc<Mutex<Option<io::ErrorKind>>>,
 }
@@ -76,8 +78,18 @@ impl Disk for CrashDisk {
     }
 }
 
+impl CrashFile {
+    fn read_tail(&self) -> io::Result<()> {
+        if self.disk.bad_tails.lock().contains(&self.path) {
+            return Err(io::Error::other("Input/output error"));
+        }
+        Ok(())
+    }
+}
+
 impl DiskFile for CrashFile {
     fn write_at(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        self.read_tail()?;
         let mut files = self.disk.files.lock();
         let len = parts.iter().map(|p| p.len()).sum();
         files.entry(self.path.clone()).or_default().dirty.push((offset, len));
@@ -109,6 +121,7 @@ impl DiskFile for CrashFile {
         Ok(())
     }
     fn set_len(&mut self, len: u64) -> io::Result<()> {
+        self.read_tail()?;
         self.inner.set_len(len)
     }
 }
