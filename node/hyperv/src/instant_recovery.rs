@@ -411,3 +411,39 @@ fn blocking<T: Send + 'static>(
 pub(crate) fn export_error(reason: impl ToString) -> HypervisorError {
     HypervisorError::Export { reason: reason.to_string() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_vm_is_exported_if_its_record_is_there_or_its_volume_does_not_answer() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let settings = |root: &Path| {
+            Object::default().with("ConfigurationDataRoot", root.display().to_string())
+        };
+        let disk = |format| VmDisk {
+            disk_id: None,
+            size: 0,
+            slot: String::new(),
+            path: String::new(),
+            format,
+            uncapturable: None,
+        };
+        let images = [disk(DiskFileFormat::Vhdx)];
+        let mixed = [disk(DiskFileFormat::Vhdx), disk(DiskFileFormat::Device)];
+        assert!(
+            !is_exported(&settings(dir.path()), &mixed).await,
+            "a pass-through disk of its own"
+        );
+
+        let record = dir.path().join(RECORD_FILE);
+        std::fs::write(&record, "{}").expect("written");
+        assert!(is_exported(&settings(dir.path()), &mixed).await);
+        assert!(is_exported(&settings(dir.path()), &[]).await, "its disks are being exchanged");
+        assert!(!is_exported(&settings(dir.path()), &images).await, "it has its images back");
+
+        // A file in the place of the folder fails the question. Windows answers it with a no.
+        assert_eq!(is_exported(&settings(&record), &mixed).await, cfg!(unix));
+    }
+}

@@ -101,3 +101,76 @@ impl HyperV {
         self.provider.change(lease, call).await.map(drop)
     }
 }
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use outrider_hypervisor::config::JobTimes;
+    use outrider_lab::{
+        CheckpointOnMigration, CreateVm, CsvConfig, Delays, Fault, FaultKind, LabConfig,
+        LabControl, TruthConfig,
+    };
+    use outrider_process::runtime::clock::{Clock, SystemClock};
+    use outrider_proto::ids::{JobId, LeaseEpoch};
+    use outrider_wmi::lab::{LabFiles, LabWmi};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    /// The return code for an invalid parameter.
+    const REFUSED: u32 = 32773;
+
+    async fn start_lab(root: &Path) -> SocketAddr {
+        let config = LabConfig {
+            listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+            address_file: None,
+            tidy: false,
+            realm: "cluster".into(),
+            hosts: vec!["alpha".into()],
+            csvs: vec![CsvConfig { name: "Volume1".into(), path: root.join("Volume1") }],
+            seed: 1,
+            delays: Delays { job_ms: 1, migration_ms: 1, merge_ms: 1, job_retention_ms: 300_000 },
+            checkpoint_on_migration: CheckpointOnMigration::Travels,
+            truth: TruthConfig { dir: root.join("truth"), keep: 1, disabled: false },
+        };
+        let (sender, ready) = tokio::sync::oneshot::channel();
+        tokio::spawn(outrider_lab::run(config, CancellationToken::new(), Some(sender)));
+        ready.await.expect("the lab listens")
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_folder_of_an_export_goes_only_after_the_merges_were_resumed() {
+        let root = tempfile::tempdir().expect("a folder");
+        let address = start_lab(root.path()).await;
+        let lab = LabControl::connect(address).await.expect("the lab answers");
+        let created = lab.create_vm(CreateVm::new("db", "alpha", "Volume1", Vec::new())).await;
+        let vm = VmGuid(created.expect("a VM").id);
+
+        let wmi = Arc::new(LabWmi::connect(address, "alpha").await.expect("the host answers"));
+        let host = HyperV::new(wmi, Arc::new(LabFiles::new(address, "alpha")), JobTimes::default());
+        let clock = Arc::new(SystemClock::new());
+        let hour = Duration::from_secs(3600);
+        let lease = Lease::granted(JobId::random(), LeaseEpoch(1), hour, false, clock.clone());
+        lease.renew(clock.monotonic());
+        let settings = host.active_settings(vm).await.expect("asked").expect("the VM is there");
+        let exports = exports_of(&settings);
+
+        std::fs::create_dir_all(exports.join("1.partial")).expect("made");
+        let method = "ModifyDiskMergeSettings".to_owned();
+        let refusal = Fault::new(FaultKind::MethodReturns { method, code: REFUSED }).times(1);
+        lab.set_fault(refusal).await.expect("a known fault");
+        host.remove_exported_definition(&lease, vm).await.expect("the cleanup goes on");
+        assert!(exports.exists(), "only this folder shows that the merges may be paused");
+
+        host.remove_exported_definition(&lease, vm).await.expect("removed");
+        assert!(!exports.exists());
+
+        // A link to itself gives no answer to the question whether the folder exists.
+        std::os::unix::fs::symlink(&exports, &exports).expect("linked");
+        host.remove_exported_definition(&lease, vm).await.expect("removed");
+        assert!(!exports.is_symlink(), "it was taken for absent");
+    }
+}
