@@ -4,6 +4,7 @@ pub(crate) mod local;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args as ClapArgs, ValueEnum};
 use outrider_node::restore::ImageKind;
@@ -14,7 +15,9 @@ use serde::Serialize;
 use super::connect::Connection;
 use super::which::PointSelector;
 use super::without_coordinators::OfflineAccess;
-use crate::export::local::{ExportScope, export_and_report_loss, report_lost};
+use crate::export::local::{
+    ExportScope, STORAGE_TIMEOUT, announce_outage, export_and_report_loss, report_lost,
+};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
@@ -38,6 +41,9 @@ pub(super) struct Args {
     /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
     #[arg(long)]
     zero_lost: bool,
+    /// How long to wait for storage nodes that do not answer; 10 minutes unless given
+    #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
+    storage_timeout: Option<Duration>,
     #[command(flatten)]
     offline: OfflineAccess,
     #[command(flatten)]
@@ -105,6 +111,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         },
     };
     let (point, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let point = point.waiting(args.storage_timeout.unwrap_or(STORAGE_TIMEOUT), announce_outage);
     let export = export_and_report_loss(operator.as_ref(), point, what, args.zero_lost, &args.to);
     Ok(Box::pin(export).await?.print(json))
 }

@@ -24,7 +24,7 @@ use super::job;
 use super::wait::{AwaitedWork, WaitArgs};
 use super::which::PointArgs;
 use super::without_coordinators::OfflineAccess;
-use crate::export::local::{ExportScope, export_from};
+use crate::export::local::{ExportScope, STORAGE_TIMEOUT, announce_outage, export_from};
 use crate::warnings::announce;
 
 /// Restores VMs: their disks are rebuilt sparse, the VMs are defined and, if asked, started.
@@ -238,7 +238,7 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
     let Some(fabric) = args.offline.open_for(CopyScope::of(&point, &vm)).await? else {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
-    let reading = fabric.read(&point, &vm).await?;
+    let reading = fabric.read(&point, &vm).await?.waiting(STORAGE_TIMEOUT, announce_outage);
     Ok(Box::pin(export_from(reading, what, args.zero_lost, to)).await?.print(json))
 }
 

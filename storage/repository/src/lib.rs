@@ -5,6 +5,7 @@
 //! | `backend` | [`ReadBackend`] and [`WriteBackend`]: all that a place for records has to offer |
 //! | `cluster` | the storage nodes of a fabric as a backend |
 //! | `point` | [`OpenPoint`]: one recovery point with its keys |
+//! | `waiting` | reads that outlast an outage of storage nodes |
 //! | `stream` | [`read_stream`]: the bytes of a point that holds a stream |
 //! | `lost`, `salvage` | [`get_chunks`] finds a patched chunk whole; [`Salvage`] reads lost data as zeros |
 //! | `copy` | [`copy_point`]: copies a point's records, unchanged, from one backend to another |
@@ -20,6 +21,7 @@ mod lost;
 mod point;
 mod salvage;
 mod stream;
+mod waiting;
 
 pub use backend::{BackendError, BarrierError, ReadBackend, WriteBackend, get_one};
 pub use cluster::AccessError;

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_process::identity::Identity;
@@ -18,6 +19,7 @@ use outrider_storage_client::{JobAccess, Limits, StoreClient};
 
 use crate::backend::{BackendError, ReadBackend, get_one};
 use crate::cluster::{self, AccessError, CLOSE_TIMEOUT};
+use crate::waiting::WaitingBackend;
 
 /// Maximum size of the records on their way from storage nodes, bytes.
 const MAX_IN_FLIGHT: usize = 32 << 20;
@@ -106,6 +108,18 @@ impl OpenPoint {
             lease_epoch: LeaseEpoch(0),
         });
         Self::new(point, Arc::new(store.with_keys(sealer.clone())), sealer)
+    }
+
+    /// Lets each read wait up to `timeout` for storage nodes that do not answer, and `announce` it.
+    /// Other backends have retries of their own, and stay as they are.
+    #[must_use]
+    pub fn waiting(mut self, timeout: Duration, announce: fn(&BackendError)) -> Self {
+        if self.client.is_some() {
+            let waiting = WaitingBackend::new(self.backend.inner.clone(), timeout, announce);
+            let bytes = self.fetched_bytes().into();
+            self.backend = Arc::new(MeteredBackend { inner: Arc::new(waiting), bytes });
+        }
+        self
     }
 
     /// The backend with the point's records.

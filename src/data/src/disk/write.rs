@@ -8,7 +8,10 @@ use outrider_terminal::{CommandError, CommandResult, Exit, output};
 use serde::Serialize;
 
 use crate::connect::Connection;
-use crate::export::local::{keep_disk, reader, report_lost, salvage, whole_disks, with_progress};
+use crate::export::local::{
+    STORAGE_TIMEOUT, announce_outage, keep_disk, reader, report_lost, salvage, whole_disks,
+    with_progress,
+};
 use crate::which::PointSelector;
 use crate::without_coordinators::OfflineAccess;
 
@@ -51,6 +54,7 @@ struct WriteOutput<'a> {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (point, _) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let point = point.waiting(STORAGE_TIMEOUT, announce_outage);
     let written = Box::pin(write(&args, &point, json)).await;
     point.close().await;
     written.map_err(|error| error.during(format!("cannot restore to {}", args.to.display())))

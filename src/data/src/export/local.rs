@@ -14,7 +14,7 @@ use outrider_node::restore::{self, ImageKind, LAYOUT_FILE, MachinePoint, Restore
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
 use outrider_proto::{error_code, rpc};
-use outrider_repository::{LostRange, OpenPoint, Salvage};
+use outrider_repository::{BackendError, LostRange, OpenPoint, Salvage};
 use outrider_terminal::{CommandError, output};
 use uuid::Uuid;
 
@@ -24,6 +24,9 @@ use super::ExportOutput;
 const MAX_IN_FLIGHT: usize = 32 << 20;
 /// How often the progress is drawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a read waits for storage nodes. It is the default of restores on hosts, too.
+pub(crate) const STORAGE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The part of a recovery point to export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +117,11 @@ pub(crate) async fn export_from(
         error.during(format!("cannot export recovery point {point} to {}", to.display()))
     })?;
     Ok(ExportOutput { point_id: point.to_string(), files, lost_ranges })
+}
+
+/// Tells the operator why nothing moves.
+pub(crate) fn announce_outage(outage: &BackendError) {
+    eprintln!("waiting: {}", output::plain(&outage.to_string()));
 }
 
 fn is_loss(error: &CommandError) -> bool {
