@@ -9,6 +9,7 @@ mod hyperv_points;
 mod in_place;
 mod kills;
 mod migration;
+mod orphans;
 mod restore;
 mod standby;
 mod switches;

@@ -23,6 +23,15 @@ pub struct VmSurvey {
     pub points: Vec<ReferencePoint>,
     pub chains: Vec<DiskChain>,
     pub merging: bool,
+    /// Why the VM may have more than this.
+    pub unknown: Option<String>,
+}
+
+impl VmSurvey {
+    /// Tells an operator that the host could not inspect the VM, if that is so.
+    pub fn gap(&self) -> Option<String> {
+        Some(format!("VM {:?} may have more than was found: {}", self.name, self.unknown.as_ref()?))
+    }
 }
 
 /// Type of a checkpoint, by who creates such checkpoints.

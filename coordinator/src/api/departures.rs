@@ -35,7 +35,8 @@ pub(super) async fn describe_orphans(leader: &Leader, host: &str) -> Vec<String>
     let waits = found.into_iter().filter_map(|vm| {
         let known = leader.member().replica().read(|state| RecordedArtifacts::of(state, &vm.vm));
         let (unexplained, _) = orphans(&vm, &known);
-        let first = unexplained.into_iter().find(|orphan| orphan.owner == OrphanOwner::Outrider)?;
+        let first = unexplained.into_iter().find(|orphan| orphan.owner == OrphanOwner::Outrider);
+        let Some(first) = first else { return vm.gap() };
         Some(format!(
             "VM {:?}: {} {:?} of Outrider is there, and is being removed",
             vm.name,

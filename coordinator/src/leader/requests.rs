@@ -23,8 +23,11 @@ const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) enum SurveyError {
     #[error("its agent is not connected; start it, and check its network")]
     NotConnected,
+    #[error("its agent lost the connection before it answered; check its network")]
+    Disconnected,
     #[error(
-        "its agent did not answer within {}: its release is older than this command, or its hypervisor hangs",
+        "its agent has not answered yet, after {}: ask again later. Its hypervisor may be slow or \
+         hang, or its release is older than this command",
         humantime::format_duration(SURVEY_TIMEOUT)
     )]
     Timeout,
@@ -32,6 +35,21 @@ pub(crate) enum SurveyError {
     Refused(String),
     #[error("its agent is of a release that cannot start VMs: upgrade it")]
     Unsupported,
+}
+
+impl SurveyError {
+    /// What became of the start of a VM. An agent that is silent may have started it.
+    pub(crate) fn of_start(&self, vm: &str, host: &str) -> String {
+        match self {
+            Self::Timeout | Self::Disconnected => format!(
+                "it is unknown whether VM {vm:?} has started on host {host}: {self}. `outrider vm \
+                 list` shows its state"
+            ),
+            Self::NotConnected | Self::Refused(_) | Self::Unsupported => {
+                format!("VM {vm:?} was not started on host {host}: {self}")
+            }
+        }
+    }
 }
 
 /// Why the test of a target has no result.
@@ -136,16 +154,18 @@ impl Leader {
         start: Option<VmGuid>,
     ) -> Result<rpc::Survey, SurveyError> {
         let (caller, answer) = oneshot::channel();
+        let mut was_asked = false;
         self.decide(None, |term, cx| {
             let request = term.controllers.survey(host, start, cx).zip(term.agents.get_mut(host));
             let Some(((number, request), agent)) = request else { return Vec::new() };
             agent.surveys.retain(|_, caller| !caller.is_closed());
             agent.surveys.insert(number, caller);
+            was_asked = true;
             vec![request]
         });
         match tokio::time::timeout(SURVEY_TIMEOUT, answer).await {
             Err(_) => Err(SurveyError::Timeout),
-            // There was no session, or it has ended.
+            Ok(Err(_)) if was_asked => Err(SurveyError::Disconnected),
             Ok(Err(_)) => Err(SurveyError::NotConnected),
             Ok(Ok(survey)) if !survey.error.is_empty() => Err(SurveyError::Refused(survey.error)),
             Ok(Ok(survey)) => Ok(survey),
@@ -202,5 +222,18 @@ impl AgentConnection {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_without_an_answer_is_not_reported_as_failed() {
+        for silence in [SurveyError::Timeout, SurveyError::Disconnected] {
+            assert!(silence.of_start("db", "hv1").starts_with("it is unknown"), "{silence}");
+        }
+        assert!(SurveyError::NotConnected.of_start("db", "hv1").contains("was not started"));
     }
 }

@@ -23,6 +23,8 @@ pub struct VmArtifacts {
     pub chains: Vec<ChainArtifact>,
     /// Whether the hypervisor is merging a checkpoint right now.
     pub merging: bool,
+    /// Why the VM may have more artifacts than these.
+    pub unknown: Option<String>,
 }
 
 impl VmArtifacts {
@@ -37,16 +39,18 @@ impl VmArtifacts {
             points: Vec::new(),
             chains: Vec::new(),
             merging: false,
+            unknown: None,
         }
     }
 
-    /// Whether the VM has no artifacts.
+    /// Whether the VM is known to have no artifacts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.checkpoints.is_empty()
             && self.points.is_empty()
             && self.chains.is_empty()
             && !self.merging
+            && self.unknown.is_none()
     }
 }
 

@@ -140,6 +140,9 @@ pub(crate) async fn left_behind(config: &Path) -> Vec<String> {
                 for checkpoint in vm.checkpoints.iter().filter(|c| c.ours) {
                     left.push(format!("checkpoint {:?} of VM {:?}", checkpoint.name, vm.name));
                 }
+                if let Some(why) = &vm.unknown {
+                    left.push(format!("cannot determine what is left of VM {:?}: {why}", vm.name));
+                }
                 let points = vm.points.iter().filter(|p| p.ours != Some(false)).count();
                 if points > 0 {
                     left.push(format!(

@@ -93,6 +93,7 @@ impl MessageEncoder {
                 })
                 .collect(),
             merging: vm.merging,
+            unknown: vm.unknown.unwrap_or_default(),
         }
     }
 

@@ -256,10 +256,10 @@ fn show(reply: &rpc::ListOrphansReply) {
                 looked.host, looked.explained
             );
         } else {
-            eprintln!("{} was not looked at: {}", looked.host, looked.failure);
+            eprintln!("{} was not looked at in full: {}", looked.host, looked.failure);
         }
     }
-    if reply.orphans.is_empty() {
+    if reply.orphans.is_empty() && reply.looked.iter().all(|host| host.failure.is_empty()) {
         eprintln!("nothing unexplained was found");
     }
 }

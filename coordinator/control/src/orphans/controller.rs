@@ -18,6 +18,8 @@ use crate::time::Now;
 
 /// Time limit for an answer. A host may have hundreds of VMs and a hypervisor under load.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The wait for a host that answers too late doubles at most this often.
+const MAX_DOUBLINGS: u32 = 4;
 /// Interval between two surveys of a host that is being drained.
 const DRAIN_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -33,7 +35,8 @@ struct LastRequest {
     number: u64,
     /// When it was sent. `None` if the agent was never asked.
     at: Option<Duration>,
-    unanswered: bool,
+    /// The number of requests in a row that had no answer before the next was sent.
+    unanswered: u32,
     /// The VMs that it searches for.
     sought: Vec<VmGuid>,
 }
@@ -74,7 +77,8 @@ impl OrphanController {
             sought: sought.iter().map(ToString::to_string).collect(),
             start: start.map(|vm| vm.to_string()).unwrap_or_default(),
         };
-        *last = LastRequest { number, at: Some(now.monotonic), unanswered: true, sought };
+        let unanswered = last.unanswered.saturating_add(1);
+        *last = LastRequest { number, at: Some(now.monotonic), unanswered, sought };
         (number, Action::to_agent(&id.name, What::Survey(request)))
     }
 
@@ -85,7 +89,9 @@ impl OrphanController {
         cx: &Context<'_>,
     ) -> Vec<Action> {
         let (last, host) = (self.requests.entry(&agent.id), &agent.id.name);
-        last.unanswered &= survey.number != last.number;
+        if survey.number == last.number {
+            last.unanswered = 0;
+        }
         let search = survey.search.take().filter(|_| survey.number == last.number);
         // Queued with the agents' other reports, so that a VM that appears meanwhile is not declared
         // absent.
@@ -107,7 +113,10 @@ impl LastRequest {
     /// Only the answer to the last survey counts as a search, because only its time is known. So a
     /// host that needs longer than the interval gets the time to answer.
     fn is_due(&self, now: Now, interval: Duration) -> bool {
-        let pause = if self.unanswered { interval.max(SURVEY_TIMEOUT) } else { interval };
+        let pause = match self.unanswered {
+            0 => interval,
+            count => interval.max(SURVEY_TIMEOUT * 2_u32.pow(MAX_DOUBLINGS.min(count - 1))),
+        };
         self.at.is_none_or(|at| now.since(at) >= pause)
     }
 

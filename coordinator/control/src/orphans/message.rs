@@ -33,5 +33,6 @@ pub fn from_message(m: rpc::VmTraces) -> Result<VmSurvey, FieldError> {
         points: m.reference_points.into_iter().map(point).collect(),
         chains: m.chains.into_iter().map(chain).collect(),
         merging: m.merging,
+        unknown: Some(m.unknown).filter(|why| !why.is_empty()),
     })
 }

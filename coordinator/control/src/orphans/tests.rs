@@ -15,6 +15,7 @@ pub(super) fn found() -> VmSurvey {
         points: vec![],
         chains: vec![],
         merging: false,
+        unknown: None,
     }
 }
 
@@ -175,4 +176,18 @@ fn a_chain_whose_parent_is_missing_is_reported_whatever_checkpoints_there_are() 
     let (orphans, _) = orphans(&found, &RecordedArtifacts::default());
     let chain = orphans.iter().find(|o| o.what == OrphanKind::Chain).expect("an answer");
     assert!(chain.why.contains("no such file"), "{chain:?}");
+}
+
+#[test]
+fn a_vm_that_its_host_could_not_inspect_is_not_taken_for_a_clean_one() {
+    let survey = |unknown: &str| {
+        let traces = outrider_proto::rpc::VmTraces {
+            vm: Some((&found().vm).into()),
+            unknown: unknown.to_owned(),
+            ..Default::default()
+        };
+        from_message(traces).expect("valid")
+    };
+    assert_eq!(survey("").gap(), None);
+    assert!(survey("it is migrating").gap().is_some_and(|gap| gap.contains("it is migrating")));
 }

@@ -9,6 +9,7 @@ use outrider_hypervisor::orphans::{
     CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_hypervisor::{ReplicaRole, VmOperation};
+use outrider_process::causes::with_causes;
 use outrider_proto::ids::VmGuid;
 use outrider_qemu::OwnBitmap;
 use tokio::time::Instant;
@@ -256,10 +257,18 @@ impl Host {
                     ours,
                 });
             }
-            // A domain that cannot be inspected right now is listed without its bitmaps.
-            if self.may_be_tracked(&status) && status.state != DomainState::InTransit {
+            if self.may_be_tracked(&status) {
+                let chains = match status.state {
+                    DomainState::InTransit => Err("it is migrating".to_owned()),
+                    _ => self.chains(&status.domain).await.map_err(|error| with_causes(&error)),
+                };
+                let chains = chains.unwrap_or_else(|why| {
+                    found.unknown = Some(format!("its dirty bitmaps cannot be listed: {why}"));
+                    Vec::new()
+                });
+
                 let mut removable = Vec::new();
-                for Chain { top, .. } in self.chains(&status.domain).await.unwrap_or_default() {
+                for Chain { top, .. } in chains {
                     if top.node.is_some() || users.write_protection(vm, &top.path).await.is_none() {
                         removable.extend(top.bitmaps);
                     }

@@ -178,6 +178,7 @@ impl Scene {
             points: Vec::new(),
             chains: vec![DiskChain { slot: "0".into(), files, broken: String::new() }],
             merging,
+            unknown: None,
         };
         if let Some(vms) = self.watch.surveyed("hv1", vec![found], &self.w.state, self.w.now) {
             self.w.apply(Change::Stuck { host: "hv1".into(), vms });

@@ -28,12 +28,7 @@ impl OperatorService {
         }
         self.note("start VM", &name).await?;
         let started = self.leader.start_vm(&host, vm.guid).await;
-        let failed = |error| {
-            Status::failed_precondition(format!(
-                "VM {name:?} was not started on host {host}: {error}"
-            ))
-        };
-        started.map_err(failed)?;
+        started.map_err(|error| Status::failed_precondition(error.of_start(&name, &host)))?;
         Ok(rpc::StartVmReply { name, host })
     }
 

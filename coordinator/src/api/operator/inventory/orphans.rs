@@ -24,6 +24,7 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
         match found {
             Err(error) => looked.failure = error.to_string(),
             Ok(vms) => {
+                looked.failure = Vec::from_iter(vms.iter().filter_map(VmSurvey::gap)).join("; ");
                 for vm in vms {
                     let known = leader
                         .member()
