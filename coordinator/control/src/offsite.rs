@@ -76,6 +76,8 @@ struct TargetWorker {
     failures: BTreeMap<JobKind, JobFailure>,
     /// For points that are still damaged after a repair, the pause after the next one.
     repair_pauses: BTreeMap<PointId, Duration>,
+    /// The newest notes of copies that the last survey could not read, until they are written again.
+    damaged_notes: notes::DamagedNotes,
     /// When a job last reported objects as newly damaged.
     damage_found: Option<Duration>,
     /// The damaged copies that the last maintenance was to rebuild.
@@ -142,6 +144,8 @@ struct JobFailure {
     message: String,
     is_transient: bool,
     is_stalled: bool,
+    /// The fabric could not deliver the data, so the target is not at fault.
+    is_of_source: bool,
     /// When the first of `count` attempts in a row failed.
     since: Duration,
     count: u32,
@@ -284,6 +288,7 @@ impl TargetWorker {
             is_check_due: false,
             met_requests: BTreeSet::new(),
             proven: BTreeSet::new(),
+            damaged_notes: BTreeMap::new(),
             jobs: BTreeMap::new(),
             pauses: BTreeMap::new(),
             copies_resume: Duration::ZERO,

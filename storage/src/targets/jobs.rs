@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use outrider_offsite::{
-    CopyProgress, KnownCopies, PointSource, Repository, StoredPoint, Survey, TargetConfig,
+    CopyProgress, KnownCopies, OffsiteError, PointSource, Repository, StoredPoint, Survey,
+    TargetConfig,
 };
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
@@ -62,7 +63,10 @@ impl TargetWorker {
                 if let Ok(stored) = &copied {
                     reporter.copies(std::slice::from_ref(stored)).await;
                 }
-                Ok(outcome_of_copies(&repository, copied.map(drop)))
+                let is_source_failure =
+                    matches!(copied, Err(TargetJobError::Target(OffsiteError::Source(_))));
+                let outcome = outcome_of_copies(&repository, copied.map(drop));
+                Ok(TargetJobOutcome { is_source_failure, ..outcome })
             }
             Work::Maintain(work) => self.maintain(access, &work, reporter).await,
             Work::Verify(work) => {

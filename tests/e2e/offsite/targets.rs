@@ -490,3 +490,27 @@ async fn maintenance_deletes_nothing_while_a_share_omits_the_root_of_a_kept_copy
     collected(&fabric).await;
     assert_comes_back(&fabric, "nas", &kept).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_maintenance_fails_while_the_only_copy_of_a_point_lacks_a_pack() {
+    let fabric = Fabric::start(quick("1s")).await;
+    let point = backed_up(&fabric, 4 * MIB).await;
+    let nas = fabric.dir().join("nas");
+    target(&fabric, "add nas", &[text(&nas)]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    done(&fabric, &["point", "delete", "--last", &point.point_id]);
+    collected(&fabric).await;
+
+    let first_entry = |folder: &Path| {
+        std::fs::read_dir(folder).expect("listed").flatten().next().expect("an entry").path()
+    };
+    let pack = first_entry(&first_entry(&nas).join("packs"));
+    let shelter = fabric.dir().join("pack");
+    std::fs::rename(&pack, &shelter).expect("hidden");
+    let maintain = words("maintain nas --wait --timeout 2m", &[]);
+    refused(&fabric, &maintain, "incomplete or missing");
+
+    std::fs::rename(&shelter, &pack).expect("shown");
+    done(&fabric, &maintain);
+}

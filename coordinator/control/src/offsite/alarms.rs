@@ -26,10 +26,14 @@ impl OffsiteController {
         for (id, target) in &cx.state.offsite.targets {
             let (name, activity) =
                 (&target.settings.name, self.activity(*id, sessions, is_settled, cx));
-            let failure = activity
-                .failure
-                .filter(|_| activity.is_failing)
-                .or_else(|| recorded_failure(target));
+            let mut failure = activity.failure.filter(|_| activity.is_failing);
+            let unreadable = failure.take_if(|_| activity.is_source_failure).map(|why| {
+                let next = "the target is not at fault: see `outrider status` for damaged points \
+                            and for storage nodes that are down. The copy is repeated by itself";
+                (AlarmCode::CopyLate, format!("target {name:?} lacks a copy: {why}"), next.into())
+            });
+
+            let failure = failure.or_else(|| recorded_failure(target));
             let failing = failure.map(|why| {
                 let next = format!("correct that, then run `outrider target test {}`", quote(name));
                 (AlarmCode::TargetFailing, format!("on target {name:?}, {why}"), next)
@@ -39,7 +43,9 @@ impl OffsiteController {
                 target.policies.iter().filter_map(|(p, policy)| backlog(name, p, policy, now_ms));
             let stored = target.repositories.iter().flat_map(|r| integrity(target, r, now_ms));
             let first = alarms.len();
-            for (code, what, next) in failing.into_iter().chain(behind).chain(stored) {
+            for (code, what, next) in
+                failing.into_iter().chain(unreadable).chain(behind).chain(stored)
+            {
                 // Notifications know an alarm by its code and object.
                 if alarms[first..].iter().all(|alarm: &Alarm| alarm.code != code) {
                     alarms.push(Alarm::new(code, format!("target/{name}"), what, next));

@@ -134,9 +134,11 @@ pub(super) fn reconcile(
         updates(&job.repository, &newly_damaged, CopyUpdate::Damaged),
         updates(&job.repository, &noted, CopyUpdate::Noted),
         // It fails a verification, although no copy has lost data.
-        Vec::from_iter(notes::has_damage(known, &job.notes).then(|| TargetChange::Update {
-            repository: job.repository.clone(),
-            update: CopyUpdate::Damaged(Vec::new()),
+        Vec::from_iter((!notes::damaged(known, &job.notes).is_empty()).then(|| {
+            TargetChange::Update {
+                repository: job.repository.clone(),
+                update: CopyUpdate::Damaged(Vec::new()),
+            }
         })),
         Vec::from_iter(known.is_outdated.then(|| TargetChange::Update {
             repository: job.repository.clone(),

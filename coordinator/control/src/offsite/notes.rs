@@ -10,6 +10,9 @@ use outrider_state::offsite::{NotedVerdict, PointVerdict, Repository, Target};
 use super::MAX_BATCH;
 use crate::FabricKeys;
 
+/// What the notes said that can no longer be read.
+pub(super) type DamagedNotes = BTreeMap<PointId, NotedVerdict>;
+
 /// The next notes that a repository has to get.
 pub fn missing(
     state: &State,
@@ -46,13 +49,32 @@ pub fn differences(
     all.into_iter().filter(|(id, note)| known.notes.get(id) != Some(note)).collect()
 }
 
-/// Whether the newest note on some copy is there, but can no longer be read.
-pub(super) fn has_damage(known: &Repository, notes: &[rpc::CopyNote]) -> bool {
-    notes.iter().filter(|note| note.revision == 0).any(|damaged| {
-        let expected = damaged.point_id.parse::<PointId>().ok().and_then(|id| known.notes.get(&id));
+/// The copies whose newest note is there, but can no longer be read.
+pub(super) fn damaged(known: &Repository, notes: &[rpc::CopyNote]) -> DamagedNotes {
+    let lost_note = |damaged: &rpc::CopyNote| {
+        let id = damaged.point_id.parse::<PointId>().ok()?;
+        let expected = known.notes.get(&id)?;
         let mut own = notes.iter().filter(|note| note.point_id == damaged.point_id);
-        expected.is_some_and(|expected| own.all(|note| note.revision < expected.revision))
-    })
+        own.all(|note| note.revision < expected.revision).then(|| (id, expected.clone()))
+    };
+    notes.iter().filter(|note| note.revision == 0).filter_map(lost_note).collect()
+}
+
+/// The notes that take the place of damaged ones. Even an empty verdict needs one: without any
+/// intact note, a reader of the target has to warn that the point may be suspect.
+pub(super) fn replacements(
+    state: &State,
+    repository: &Repository,
+    damaged: &DamagedNotes,
+    keys: &dyn FabricKeys,
+    now_ms: u64,
+) -> Vec<rpc::CopyNote> {
+    let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
+    let replacement = |(id, lost): (&PointId, &NotedVerdict)| {
+        let revision = lost.revision.saturating_add(1).max(now_ms);
+        keys.seal_note(state, *id, &NotedVerdict { revision, ..lost.clone() })
+    };
+    damaged.iter().filter(|(id, _)| is_kept(id)).take(MAX_BATCH).filter_map(replacement).collect()
 }
 
 /// What is new in the notes of another fabric. A note that is lost releases no hold.

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
 use outrider_proto::target::Usage;
 use outrider_state::offsite::{CopyUpdate, RetrievalEnd, Target, TargetChange};
 
 use super::disks::is_requested;
 use super::listing::{reconcile, record_stored};
-use super::{JobFailure, JobKind, OffsiteController, Presence, RunningJob, TargetWorker};
+use super::{JobFailure, JobKind, OffsiteController, Presence, RunningJob, TargetWorker, notes};
 use crate::action::Action;
 use crate::context::Context;
 
@@ -94,7 +95,12 @@ impl TargetWorker {
                 };
                 vec![TargetChange::Retrieved { point, usage, end }]
             }
-            (JobKind::Copy(_) | JobKind::Notes, _) => record_stored(target, job, cx),
+            (JobKind::Copy(_) | JobKind::Notes, _) => {
+                for id in job.notes.iter().flat_map(|note| note.point_id.parse::<PointId>()) {
+                    self.damaged_notes.remove(&id);
+                }
+                record_stored(target, job, cx)
+            }
             (JobKind::Maintenance, Some(known)) if !failed => {
                 let mut changes = reconcile(target, known, job, outcome, cx).0;
                 let maintained = TargetChange::Maintained {
@@ -157,6 +163,11 @@ impl TargetWorker {
         cx: &Context<'_>,
     ) {
         let has_succeeded = outcome.failure.is_empty();
+        if let Some(known) = target.repositories.get(&job.repository)
+            && !target.settings.pulls()
+        {
+            self.damaged_notes.extend(notes::damaged(known, &job.notes));
+        }
         if job.meets_request && self.is_connected() && (has_succeeded || outcome.findings.is_some())
         {
             self.presence = Presence::Ready;
@@ -206,7 +217,10 @@ impl TargetWorker {
             }
             self.pauses.remove(&JobKind::Connect);
         }
-        self.proven.clear();
+        let is_of_source = outcome.is_source_failure;
+        if !is_of_source {
+            self.proven.clear();
+        }
         // A target that refuses the settings must not end the wait for the maintenance that makes room.
         let (message, is_transient) = (
             outcome.failure.clone(),
@@ -215,7 +229,10 @@ impl TargetWorker {
         tracing::warn!(name = self.settings.name, job = ?kind, reason = message, "a job on a target failed; will retry");
         let earlier = self.failures.get(&kind);
         let (since, count) = earlier.map_or((cx.now.monotonic, 0), |e| (e.since, e.count + 1));
-        self.failures.insert(kind, JobFailure { message, is_transient, is_stalled, since, count });
+        self.failures.insert(
+            kind,
+            JobFailure { message, is_transient, is_stalled, is_of_source, since, count },
+        );
         let limits = &cx.settings.limits;
         // While a folder hangs, an attempt fails at once and costs nothing.
         let doublings = count.min(if is_stalled { 2 } else { 16 });

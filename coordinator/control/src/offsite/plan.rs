@@ -181,7 +181,11 @@ impl Planner<'_> {
     fn write_notes(&mut self, repository: &Repository) {
         let cx = self.cx;
         let Some(keys) = cx.keys.filter(|_| self.may_start(JobKind::Notes)) else { return };
-        let notes = notes::missing(cx.state, (self.target, repository), keys, cx.now.unix_ms);
+        let mut notes = notes::missing(cx.state, (self.target, repository), keys, cx.now.unix_ms);
+        if notes.is_empty() {
+            let damaged = &self.worker.damaged_notes;
+            notes = notes::replacements(cx.state, repository, damaged, keys, cx.now.unix_ms);
+        }
         if notes.is_empty() {
             self.worker.failures.remove(&JobKind::Notes);
             self.worker.pauses.insert(JobKind::Notes, cx.now.monotonic + NOTES_INTERVAL);

@@ -37,6 +37,8 @@ pub struct TargetActivity {
     pub failure: Option<String>,
     /// Whether that needs an operator.
     pub is_failing: bool,
+    /// Whether the cause is in the fabric, and not in the target.
+    pub is_source_failure: bool,
 }
 
 impl OffsiteController {
@@ -79,12 +81,23 @@ impl OffsiteController {
                 .filter(|(_, job)| !matches!(job.kind, JobKind::Connect | JobKind::Check));
             activity.jobs.extend(jobs.map(|(id, job)| job.view(*id, target, cx)));
             if !activity.is_failing
-                && let Some((failure, is_serious)) = worker.worst_failure(cx)
+                && let Some((failure, is_serious)) = worker.worst_failure(false, cx)
             {
                 activity.failure = Some(failure_text(target, &worker.repository, &failure));
                 activity.is_failing = is_serious;
             }
         }
+
+        let source_failures = workers.clone().filter_map(|worker| worker.worst_failure(true, cx));
+        if !activity.is_failing
+            && let Some((failure, is_serious)) = source_failures.max_by_key(|failure| failure.1)
+        {
+            activity.failure =
+                Some(format!("a copy cannot read its point in the fabric: {}", failure.message));
+            activity.is_failing = is_serious;
+            activity.is_source_failure = true;
+        }
+
         // Whoever waits for a maintenance or a verification is not stopped by failing copies, as on
         // a full target. Their alarm follows from the recorded failure.
         let is_hindered = |kind| workers.clone().any(|it| it.failures.contains_key(&kind));
@@ -101,7 +114,7 @@ impl OffsiteController {
     pub(crate) fn record_failures(&self, cx: &Context<'_>) -> Vec<Action> {
         let change = |((id, identity), worker): (&(TargetId, String), &TargetWorker)| {
             let recorded = &cx.state.offsite.targets.get(id)?.repositories.get(identity)?.failure;
-            let failure = match (recorded, worker.worst_failure(cx)) {
+            let failure = match (recorded, worker.worst_failure(false, cx)) {
                 (None, Some((failure, true))) => Some(failure),
                 (Some(recorded), None) if worker.has_overcome(recorded) => None,
                 _ => return None,
@@ -143,14 +156,16 @@ impl TargetWorker {
             || target.settings.pulls() && !target.policies.is_empty() && is_due(JobKind::Pull)
     }
 
-    /// Also returns whether it needs an operator.
-    fn worst_failure(&self, cx: &Context<'_>) -> Option<(TargetFailure, bool)> {
+    /// The worst failure of the source of copies, or of the target. Also returns whether it needs
+    /// an operator.
+    fn worst_failure(&self, is_of_source: bool, cx: &Context<'_>) -> Option<(TargetFailure, bool)> {
         let is_serious = |failure: &JobFailure| {
             !failure.is_transient
                 || failure.is_stalled
                 || cx.now.since(failure.since) >= MAX_TRANSIENT_FAILURE
         };
-        let (kind, worst) = self.failures.iter().max_by_key(|(_, failure)| is_serious(failure))?;
+        let failures = self.failures.iter().filter(|(_, own)| own.is_of_source == is_of_source);
+        let (kind, worst) = failures.max_by_key(|(_, failure)| is_serious(failure))?;
         let failure = TargetFailure { job: kind.name().to_owned(), message: worst.message.clone() };
         Some((failure, is_serious(worst)))
     }

@@ -499,6 +499,48 @@ fn a_note_that_cannot_be_read_is_damage_until_it_is_replaced() {
     known.notes.entry(id).or_default().revision = 5;
     let note =
         |revision| rpc::CopyNote { point_id: id.to_string(), revision, ..Default::default() };
-    assert!(notes::has_damage(&known, &[note(4), note(0)]));
-    assert!(!notes::has_damage(&known, &[note(5), note(0)]));
+    assert!(notes::damaged(&known, &[note(4), note(0)]).contains_key(&id));
+    assert!(notes::damaged(&known, &[note(5), note(0)]).is_empty());
+}
+
+#[test]
+fn a_copy_that_cannot_read_its_source_does_not_blame_the_target() {
+    let mut s = Scene::new();
+    s.back_up();
+    let [copy] = s.round();
+    s.end(&copy, &[], rpc::TargetJobOutcome { is_source_failure: true, ..failure(false) });
+    let [] = s.round();
+    let [] = s.round();
+
+    assert!(!s.has_alarm(AlarmCode::TargetFailing) && s.repository().failure.is_none());
+    assert!(s.leader.alarms(AlarmCode::CopyLate)[0].what.contains("in the fabric"));
+    let id = s.target;
+    assert!(s.leader.decide(|c, cx| c.target_activity(id, cx)).is_failing, "a wait for it ends");
+}
+
+#[test]
+fn a_damaged_note_is_written_again_even_if_its_verdict_is_empty() {
+    let mut s = Scene::new();
+    let [point] = s.copied();
+    let released = outrider_state::offsite::NotedVerdict { revision: 5, ..Default::default() };
+    let update = outrider_state::offsite::CopyUpdate::Noted(vec![(point, released)]);
+    s.apply(TargetChange::Update { repository: String::new(), update });
+    let send_notes = |s: &mut Scene, job: &StartedJob, notes| {
+        let report = rpc::TargetJobReport { job_id: job.id.clone(), notes, ..Default::default() };
+        s.leader.storage_sends(&job.node, storage_up::What::TargetJob(Box::new(report)));
+    };
+
+    let (survey, _) = s.maintain();
+    let damaged = rpc::CopyNote { point_id: point.to_string(), ..Default::default() };
+    send_notes(&mut s, &survey, vec![damaged]);
+    s.end(&survey, &[point], Default::default());
+
+    let [rewrite] = s.round();
+    let Work::Connect(work) = &rewrite.work else { panic!("{:?}", rewrite.work) };
+    assert!(work.notes.len() == 1 && work.notes[0].revision > 5, "{work:?}");
+
+    send_notes(&mut s, &rewrite, work.notes.clone());
+    s.end(&rewrite, &[], Default::default());
+    let [] = s.round();
+    assert_eq!(s.repository().notes[&point].revision, work.notes[0].revision);
 }

@@ -45,11 +45,9 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
         let is_unchecked = target.is_starting && target.state != "paused"
             || target.state == "failing" && target.node.is_empty()
             || target.kind == "folder" && target.repositories.iter().any(|it| !it.connected);
-        let is_repairing =
-            has_damage(target) && (target.state == "working" || !target.failure.is_empty());
         !is_busy
             && !is_unchecked
-            && !is_repairing
+            && !is_repairing(target)
             && has_verdicts(target)
             && target.policies.iter().all(|policy| policy.due_points == 0)
     };
@@ -83,6 +81,16 @@ fn has_damage(target: &rpc::Target) -> bool {
     target.repositories.iter().any(|it| it.damaged_points > 0)
 }
 
+fn is_repairing(target: &rpc::Target) -> bool {
+    has_damage(target) && (target.state == "working" || !target.failure.is_empty())
+}
+
+/// Why the last maintenance has deleted no data in a place that can be reached.
+fn deletion_obstacle(target: &rpc::Target) -> Option<&String> {
+    let connected = target.repositories.iter().filter(|place| place.connected);
+    connected.map(|place| &place.deletion_obstacle).find(|obstacle| !obstacle.is_empty())
+}
+
 /// Whether all that can be reached has the current suspicions and holds.
 fn has_verdicts(target: &rpc::Target) -> bool {
     target.repositories.iter().all(|it| !it.connected || it.due_verdicts == 0)
@@ -91,16 +99,33 @@ fn has_verdicts(target: &rpc::Target) -> bool {
 pub(super) async fn maintain(args: RunArgs, json: bool) -> CommandResult {
     let request = rpc::RunTargetRequest { maintain: true, ..Default::default() };
     let waits = args.wait.wait;
-    let target =
-        start(args, "the maintenance", request, |target| !target.maintenance_requested).await?;
+    let is_done = |target: &rpc::Target| {
+        !target.maintenance_requested
+            && (deletion_obstacle(target).is_some() || !is_repairing(target))
+    };
+    let target = start(args, "the maintenance", request, is_done).await?;
 
-    let is_hindered =
-        |place: &&rpc::TargetRepository| place.connected && !place.deletion_obstacle.is_empty();
-    if waits && let Some(hindered) = target.repositories.iter().find(is_hindered) {
+    let name = quote(&target.name);
+    if waits && let Some(obstacle) = deletion_obstacle(&target) {
         let what = format!("the maintenance of target {:?} has deleted no data", target.name);
-        let hint = format!("`outrider target points {}` lists the copies.", quote(&target.name));
-        return Err(CommandError::new(what).because(hindered.deletion_obstacle.clone()).hint(hint));
+        let hint = format!("`outrider target points {name}` lists the copies.");
+        return Err(CommandError::new(what).because(obstacle.clone()).hint(hint));
     }
+
+    let connected = target.repositories.iter().filter(|place| place.connected);
+    let damaged: u64 = connected.map(|place| place.damaged_points).sum();
+    if waits && damaged > 0 {
+        let what = format!(
+            "the maintenance has ended, but {damaged} recovery points on target {:?} are \
+             incomplete or missing",
+            target.name
+        );
+        let hint = format!(
+            "`outrider target points {name}` lists them, and `outrider status` says what to do."
+        );
+        return Err(CommandError::new(what).hint(hint));
+    }
+
     print(&target, json);
     Ok(ExitCode::SUCCESS)
 }
@@ -137,9 +162,17 @@ pub(super) async fn verify(
         return Ok(ExitCode::SUCCESS);
     }
     let name = quote(&target.name);
-    eprintln!(
-        "recovery points are damaged: those whose data the fabric or the target still has are repaired; `outrider target points {name}` lists them"
-    );
+    if has_damage(&target) {
+        eprintln!(
+            "recovery points are damaged: those whose data the fabric or the target still has are repaired; `outrider target points {name}` lists them"
+        );
+    } else {
+        eprintln!(
+            "no copy lacks data now, but damage was found: in a copy that has been repaired, or in \
+             a note on a hold or suspicion, which is written again. Check the target's disks, and \
+             verify again"
+        );
+    }
     Ok(ExitCode::FAILURE)
 }
 
