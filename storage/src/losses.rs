@@ -25,7 +25,7 @@ const MAX_IDS: usize = 1 << 20;
 pub(crate) enum LossState {
     /// Another replica may have it.
     Damaged,
-    /// No replica has it.
+    /// No replica that answers has it.
     Lost,
 }
 

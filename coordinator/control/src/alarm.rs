@@ -136,6 +136,10 @@ codes! {
     ObjectiveMissed = "objective-missed",
     /// A part of a recovery point is lost on all storage nodes.
     PointDamaged = "point-damaged",
+    /// A part of a recovery point is unreadable, and a storage node that may have it does not answer.
+    PointUnreadable = "point-unreadable",
+    /// The coordinators have lost a recovery point, and cannot list it again.
+    PointUnlisted = "point-unlisted",
     /// A comparison with the source found a change that change tracking missed.
     TrackingMismatch = "tracking-mismatch",
     /// A VM has written far more incompressible data than its history explains.

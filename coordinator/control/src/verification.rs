@@ -191,9 +191,11 @@ impl Verification {
         }
         let reports =
             sessions.storage_nodes().filter_map(|node| node.status.as_ref()?.harm.as_ref());
-        let mut damaged = reports.flat_map(|report| &report.points).map(|point| &point.point_id);
+        let is_asked =
+            |found: &&rpc::DamagedPoint| point.as_ref().is_none_or(|own| *own == found.point_id);
+        let damaged = Vec::from_iter(reports.flat_map(|report| &report.points).filter(is_asked));
         let read = || nodes.iter().filter_map(|node| node.progress.as_ref());
-        let (end, message) = if damaged.any(|id| point.as_ref().is_none_or(|own| own == id)) {
+        let (end, message) = if damaged.iter().any(|found| !found.is_unconfirmed) {
             (
                 JobEnd::Failed,
                 "recovery points are damaged; `outrider status` says what to do".to_owned(),
@@ -206,6 +208,12 @@ impl Verification {
                 format!(
                     "storage node {node} is {state}, and was not read; verify again when it takes part"
                 ),
+            )
+        } else if !damaged.is_empty() {
+            (
+                JobEnd::Failed,
+                "it is unknown whether some recovery points are intact; see `outrider status`"
+                    .to_owned(),
             )
         } else {
             (
@@ -220,23 +228,51 @@ impl Verification {
 
 /// Records in the state what storage nodes report about damaged recovery points.
 pub(crate) fn record_damage(sessions: &SessionController, state: &State) -> Vec<Action> {
-    let news = sessions.storage_nodes().filter_map(|session| {
-        let damage = session.status.as_ref()?.harm.as_ref().filter(|d| !d.awaits_catalogue)?;
-        let points =
-            damage.points.iter().filter_map(|p| Some((p.point_id.parse().ok()?, p.missing)));
-        let (points, node): (BTreeMap<PointId, u64>, _) = (points.collect(), &session.id.name);
-        if *state.damage.of(node).unwrap_or(&BTreeMap::new()) == points {
-            return None;
+    let mut changes = Vec::new();
+    for session in sessions.storage_nodes() {
+        let report = session.status.as_ref().and_then(|status| status.harm.as_ref());
+        if let Some(report) = report.filter(|report| !report.awaits_catalogue) {
+            changes.extend(damage_changes(&session.id.name, report, state));
         }
+    }
+    changes.into_iter().map(|change| Action::ProposeIfSupported(Box::new(change))).collect()
+}
+
+/// Makes the state agree with a node's report, in an order that never shows unconfirmed damage as
+/// certain.
+fn damage_changes(node: &str, report: &rpc::Harm, state: &State) -> Vec<Change> {
+    let mut points = BTreeMap::new();
+    let mut unconfirmed = BTreeSet::new();
+    for point in &report.points {
+        let Ok(id) = point.point_id.parse::<PointId>() else { continue };
+        points.insert(id, point.missing);
+        if point.is_unconfirmed {
+            unconfirmed.insert(id);
+        }
+    }
+
+    let no_points = BTreeMap::new();
+    let recorded = state.damage.of(node).unwrap_or(&no_points);
+    let recorded_unconfirmed = state.damage.unconfirmed_of(node);
+    // A point that is intact again keeps this mark until the state has dropped its damage.
+    let is_leaving = |id: &&PointId| recorded.contains_key(*id) && !points.contains_key(*id);
+    unconfirmed.extend(recorded_unconfirmed.iter().filter(is_leaving).copied());
+
+    let mut changes = Vec::new();
+    if *recorded_unconfirmed != unconfirmed && state.members.level >= levels::UNCONFIRMED_DAMAGE {
+        let points = unconfirmed.into_iter().collect();
+        changes.push(Change::UnconfirmedDamage { node: node.to_owned(), points });
+    }
+    if *recorded != points {
         tracing::warn!(
             storage = node,
             damaged_points = points.len(),
             "the list of damaged recovery points changed"
         );
-        let change = Change::Damage { node: node.clone(), points: points.into_iter().collect() };
-        Some(Action::ProposeIfSupported(Box::new(change)))
-    });
-    news.collect()
+        changes
+            .push(Change::Damage { node: node.to_owned(), points: points.into_iter().collect() });
+    }
+    changes
 }
 
 /// Has the storage nodes read back a sample of the job's recovery point, if it builds on an earlier

@@ -24,9 +24,13 @@ use crate::points::replica_count::{CountError, count};
 /// Why a root record is not accepted as a recovery point.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotAPoint {
-    /// Some data is missing, as far as the storage nodes know.
-    #[error("chunk {} of it is on none of the storage nodes that answer: start the others", .0.short())]
-    Lacking(ChunkId),
+    /// No storage node has delivered one of its records.
+    #[error("{gap}")]
+    Incomplete {
+        gap: DataGap,
+        /// The point, if its manifest could be read.
+        point: Option<Box<Point>>,
+    },
     /// The bytes of the root record cannot be parsed.
     #[error("its root record is malformed")]
     Root(#[from] DecodeError),
@@ -47,19 +51,32 @@ pub(crate) enum NotAPoint {
     Storage(#[source] ClientError),
 }
 
+/// A record of a point that was not found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DataGap {
+    #[error("chunk {} of it is missing or unreadable on all storage nodes", .0.short())]
+    Lost(ChunkId),
+    #[error("chunk {} of it can only be on a storage node that does not answer: {silent}", id.short())]
+    Unknown { id: ChunkId, silent: String },
+}
+
 impl NotAPoint {
     /// Whether a retry may succeed.
     pub(crate) fn may_change(&self) -> bool {
-        matches!(self, Self::Lacking(_) | Self::Storage(_))
+        matches!(self, Self::Incomplete { .. } | Self::Storage(_))
     }
 }
 
 impl From<ClientError> for NotAPoint {
     fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::Missing { id, .. } => Self::Lacking(id),
-            other => Self::Storage(other),
-        }
+        let gap = match error {
+            ClientError::Missing { id, last: None, .. } => DataGap::Lost(id),
+            ClientError::Missing { id, last: Some(failure), .. } => {
+                DataGap::Unknown { id, silent: failure.node().to_owned() }
+            }
+            other => return Self::Storage(other),
+        };
+        Self::Incomplete { gap, point: None }
     }
 }
 
@@ -107,10 +124,15 @@ pub(crate) async fn from_root(
     let manifest = store.get(&[root.manifest]).await?.remove(0);
     let reason = "taken in from its root record on the storage nodes: the coordinators had lost it";
     let point = from_records(keys, record, &manifest, reason.to_owned())?;
-    match count(store, root.manifest, None).await?.missing {
-        Some(id) => Err(NotAPoint::Lacking(id)),
-        None => Ok(point),
-    }
+
+    let count = count(store, root.manifest, None).await?;
+    let Some(id) = count.missing else { return Ok(point) };
+    let gap = if count.unreachable.is_empty() {
+        DataGap::Lost(id)
+    } else {
+        DataGap::Unknown { id, silent: Vec::from_iter(count.unreachable).join(", ") }
+    };
+    Err(NotAPoint::Incomplete { gap, point: Some(Box::new(point)) })
 }
 
 /// The point that a root record and its manifest describe, with the `reason` why it is listed.
@@ -178,5 +200,26 @@ fn point(root: Root, manifest: Manifest) -> Point {
         taken_of: None,
         group: None,
         domain: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::PgId;
+    use outrider_storage_client::TransportError;
+
+    use super::*;
+
+    #[test]
+    fn a_chunk_is_not_lost_while_a_node_that_may_have_it_is_silent() {
+        let missing = |last| {
+            NotAPoint::from(ClientError::Missing { id: ChunkId([1; 32]), pg: PgId(0), last })
+        };
+        assert!(matches!(missing(None), NotAPoint::Incomplete { gap: DataGap::Lost(_), .. }));
+
+        let silence = TransportError::Lost { node: "s2".into(), why: "timed out".into() };
+        let unknown = missing(Some(silence));
+        assert!(unknown.to_string().ends_with("does not answer: s2"), "{unknown}");
+        assert!(unknown.may_change());
     }
 }

@@ -26,7 +26,7 @@ use outrider_storage_client::{
 use tokio::sync::watch;
 
 use super::bare;
-use super::points::{NotAPoint, RootKeys, from_root};
+use super::points::{DataGap, NotAPoint, RootKeys, from_root};
 use crate::identity::keys::{KeyRing, KeysError};
 use crate::state_backups::nodes::{ReadError, RootDifferences, StorageConnections, nameless};
 use crate::state_backups::seal::StateBackupSealer;
@@ -102,6 +102,9 @@ pub struct Search<'a> {
 pub struct DiscoveredFabric {
     pub(crate) fabric: FabricId,
     pub(crate) state: State,
+    /// Points that the state does not list, because a part of them was not found. Their rest can be
+    /// read.
+    incomplete: Vec<(Point, DataGap)>,
     /// How to read recovery points.
     access: RecoveryAccess,
     /// The same for the points of other histories, which lie under other layouts.
@@ -260,9 +263,15 @@ impl Search<'_> {
         let mut roots = BTreeMap::new();
         let listed = |id: &PointId| histories.iter().any(|one| one.state.points.contains_key(id));
         let search = nodes.unknown_roots(listed).await;
-        let has_searched = search.is_ok();
+        let has_searched = search.as_ref().is_ok_and(|found| found.unread.is_empty());
         match search {
-            Ok(RootDifferences { unknown, removed, .. }) => {
+            Ok(RootDifferences { unknown, removed, unread, .. }) => {
+                for id in unread {
+                    remarks.push(format!(
+                        "the root record of recovery point {id} cannot be read: check the disks of \
+                         the storage nodes"
+                    ));
+                }
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));
                 roots = unknown;
             }
@@ -283,7 +292,8 @@ impl Search<'_> {
                         newer.push((point.vm_name.clone(), point.taken_ms));
                         state.take_in(point);
                     }
-                    Err(why) => drop(left_out.insert(id, with_causes(&why))),
+                    // The reason of the history that prevails counts.
+                    Err(why) => _ = left_out.entry(id).or_insert(why),
                 }
             }
         }
@@ -293,8 +303,21 @@ impl Search<'_> {
             layout.nodes.iter().filter(|it| !nodes.listed_roots.contains(&it.name)).count();
         let has_all_points = has_searched
             && (silent == 0 || silent < layout.min_durable.into() && left_out.is_empty());
+        let mut incomplete = Vec::new();
         for (id, why) in left_out {
-            remarks.push(format!("root record {id} is not taken for a recovery point: {why}"));
+            let mut remark = format!(
+                "root record {id} is not taken for a recovery point: {}",
+                with_causes(&why)
+            );
+            if let NotAPoint::Incomplete { gap, point: Some(point) } = why {
+                remark = format!(
+                    "{remark}; `outrider export --offline --point {id}` reads this point of VM \
+                     {:?}, with --zero-lost if a part is lost",
+                    point.vm_name
+                );
+                incomplete.push((*point, gap));
+            }
+            remarks.push(remark);
         }
         let History { name, ca_pem, mut state, .. } = histories.remove(0);
         let access = accesses.remove(0);
@@ -315,6 +338,7 @@ impl Search<'_> {
             fabric,
             points: state.points.len(),
             state,
+            incomplete,
             access,
             others,
             ca_pem,
@@ -332,6 +356,13 @@ impl Search<'_> {
 }
 
 impl DiscoveredFabric {
+    /// The only incomplete point whose id begins like this.
+    pub(crate) fn incomplete_point(&self, prefix: &str) -> Option<&(Point, DataGap)> {
+        let mut matching =
+            self.incomplete.iter().filter(|(point, _)| point.id.to_string().starts_with(prefix));
+        matching.next().filter(|_| !prefix.is_empty() && matching.next().is_none())
+    }
+
     /// How to read a recovery point.
     pub(crate) fn access(&self, point: &PointId) -> &RecoveryAccess {
         let other = self.others.iter().find(|(points, _)| points.contains(point));

@@ -186,7 +186,9 @@ impl UnlistedPointFinder {
                 holders,
                 removed,
                 removal_records,
+                unread,
             }) => {
+                whole &= unread.is_empty();
                 // The nodes that enforce a lock have kept the point.
                 let locked = |id: &PointId| replica.read(|s| s.retention.locks.contains_key(id));
                 let (kept, unfinished): (Vec<_>, _) =
@@ -251,7 +253,9 @@ impl UnlistedPointFinder {
                     }
                 }
                 Err(why) => {
-                    tracing::info!(point_id = %id, why = with_causes(&why), "a root record is not a recovery point");
+                    let reason = with_causes(&why);
+                    tracing::info!(point_id = %id, why = reason, "a root record is not a recovery point");
+                    self.leader.tell(|c, _| c.note_unlistable(id, reason));
                     if why.may_change() {
                         whole = false;
                     } else {

@@ -69,6 +69,9 @@ pub(crate) struct RootDifferences {
     pub(crate) removed: Vec<PointId>,
     /// All points of which any node has a removal record.
     pub(crate) removal_records: BTreeSet<PointId>,
+    /// Points that are missing from the catalogue, and whose root record a node has listed but no
+    /// node has delivered.
+    pub(crate) unread: BTreeSet<PointId>,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +86,11 @@ impl RootListing {
     /// Points that only some nodes have removed are neither unknown nor removed: their removal is
     /// still running.
     fn judged(self, known: impl Fn(&PointId) -> bool) -> RootDifferences {
+        let mut unread: BTreeSet<PointId> = self.held.values().flatten().copied().collect();
+        unread.retain(|id| {
+            !known(id) && !self.records.contains_key(id) && !self.removed.contains(id)
+        });
+
         let records = self.records.into_iter().map(|(id, (_, record))| (id, record));
         let (partly_removed, unknown) = records.partition(|(id, _)| self.removed.contains(id));
         let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
@@ -94,7 +102,7 @@ impl RootListing {
         let removed = self.removed.iter().filter(|id| !holders.contains_key(id) && known(id));
         let removed = removed.copied().collect();
         let removal_records = self.removed;
-        RootDifferences { unknown, partly_removed, holders, removed, removal_records }
+        RootDifferences { unknown, partly_removed, holders, removed, removal_records, unread }
     }
 }
 
@@ -371,5 +379,21 @@ async fn roots_of(
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_record_that_is_listed_but_not_delivered_is_not_taken_for_none() {
+        let [known, unread, removed] = [(); 3].map(|()| PointId::random());
+        let listing = RootListing {
+            records: BTreeMap::new(),
+            removed: [removed].into(),
+            held: [("s1".to_owned(), vec![known, unread, removed])].into(),
+        };
+        assert_eq!(listing.judged(|id| *id == known).unread, [unread].into());
     }
 }

@@ -391,6 +391,11 @@ pub enum Change {
         node: String,
         points: Vec<(PointId, u64)>,
     },
+    /// The points in a node's report whose missing data may be on a node that does not answer.
+    UnconfirmedDamage {
+        node: String,
+        points: Vec<PointId>,
+    },
     /// A receiver accepted a notification about alarms.
     AlertSent(Box<SentNotification>),
     /// Changes the receivers of notifications, or the acknowledgements of alarms.

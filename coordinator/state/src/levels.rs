@@ -42,6 +42,8 @@ pub const LAYOUT: u32 = 4;
 pub const DISKS: u32 = 10;
 /// Since this level, the state records damaged recovery points.
 pub const DAMAGE: u32 = 4;
+/// Since this level, the state records which damage some storage node has not confirmed.
+pub const UNCONFIRMED_DAMAGE: u32 = 12;
 /// Since this level, the state records sent notifications about alarms.
 pub const ALERTS: u32 = 5;
 /// Since this level, test restores prove that VMs can be restored.
@@ -328,6 +330,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Layout(_) => LAYOUT,
         Change::StorageDisk { .. } => DISKS,
         Change::Damage { .. } => DAMAGE,
+        Change::UnconfirmedDamage { .. } => UNCONFIRMED_DAMAGE,
         Change::AlertSent(_) => ALERTS,
         Change::Alerts(change) => match &**change {
             AlertChange::SetReceiver { receiver, .. }

@@ -359,6 +359,7 @@ impl State {
             Change::KnowMembers { ids } => self.know_members(ids),
             Change::Retention(change) => self.change_retention(*change, now),
             Change::Damage { node, points } => self.note_damage(node, points),
+            Change::UnconfirmedDamage { node, points } => self.note_unconfirmed(node, points),
             Change::Users(change) => self.change_users(*change, now),
             Change::Audited(act) => self.act(*act, now),
             Change::AlertSent(sent) => self.alert_sent(*sent),

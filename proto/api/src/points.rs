@@ -75,6 +75,8 @@ view! {
         /// What is lost on all storage nodes; empty if it is intact.
         damage: String,
         remedy: String,
+        /// The damage is not certain: a storage node that does not answer may have the data.
+        damage_unconfirmed: bool,
         /// Why it may be forged or lack writes; empty if it is trusted.
         suspicion: String,
         /// It is still being checked for unusual change, or waits for that.

@@ -155,7 +155,12 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 /// The kind of the point, with the remarks that matter most.
 fn remarks(kind: &str, p: &rpc::Point) -> String {
-    let mut text = if p.damage.is_empty() { kind.to_owned() } else { format!("DAMAGED, {kind}") };
+    let mut text = kind.to_owned();
+    if p.damage_unconfirmed {
+        text.insert_str(0, "UNREADABLE, ");
+    } else if !p.damage.is_empty() {
+        text.insert_str(0, "DAMAGED, ");
+    }
     if !p.suspicion.is_empty() {
         text.insert_str(0, "SUSPECT, ");
     }
@@ -244,7 +249,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     println!("replicas    {}", reachable::text(&copies));
     println!("off-site    {}", super::targets::point_copies(p));
     if !p.damage.is_empty() {
-        println!("damaged     {}", p.damage);
+        println!("{:<11} {}", crate::warnings::damage_label(p), p.damage);
         println!("to do       {}", p.remedy);
     }
     if !p.suspicion.is_empty() {

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use crate::connect::Connection;
 use crate::wait::AwaitedWork;
+use crate::warnings::damage_label;
 use crate::which::newest_point;
 
 /// Polling interval while the verification runs.
@@ -110,8 +111,11 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
     println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
     for point in &reply.damaged {
         println!(
-            "\nrecovery point {} of VM {:?} is damaged: {}",
-            point.point_id, point.vm_name, point.damage
+            "\nrecovery point {} of VM {:?} is {}: {}",
+            point.point_id,
+            point.vm_name,
+            damage_label(point),
+            point.damage
         );
         println!("    {}", point.remedy);
     }

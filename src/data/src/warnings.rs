@@ -11,7 +11,8 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
     }
     if let Some(point) = point.filter(|point| !point.damage.is_empty()) {
         let rpc::Point { point_id, damage, remedy, .. } = point;
-        eprintln!("warning: recovery point {point_id} is damaged: {damage}; {remedy}");
+        let label = damage_label(point);
+        eprintln!("warning: recovery point {point_id} is {label}: {damage}; {remedy}");
     }
     if let Some(point) = point.filter(|point| !point.suspicion.is_empty()) {
         eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
@@ -19,6 +20,11 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
     if let Some(point) = point.filter(|point| !point.change_warning.is_empty()) {
         eprintln!("warning: {}", outrider_terminal::output::plain(&point.change_warning));
     }
+}
+
+/// What to call a point that lacks data. It is damaged only if all storage nodes have answered.
+pub(crate) fn damage_label(point: &rpc::Point) -> &'static str {
+    if point.damage_unconfirmed { "unreadable" } else { "damaged" }
 }
 
 /// Says which recovery point a restore takes, and what is wrong with it.

@@ -253,6 +253,7 @@ fn results(job: &rpc::Job) -> String {
         return "-".to_owned();
     }
     let safe = match (job.data_safe, job.point_damage.is_empty()) {
+        (_, false) if job.damage_unconfirmed => "data UNREADABLE",
         (_, false) => "data DAMAGED",
         (true, _) => "data safe",
         (false, _) => "no data",

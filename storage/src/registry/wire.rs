@@ -66,6 +66,7 @@ pub(super) fn damage(damage: &DamageReport, revision: u64) -> Option<rpc::Harm> 
     let points = damage.points.iter().map(|(point, missing)| rpc::DamagedPoint {
         point_id: point.to_string(),
         missing: *missing,
+        is_unconfirmed: damage.unconfirmed.contains(point),
     });
     damage.known.then(|| rpc::Harm {
         points: points.collect(),

@@ -1,7 +1,7 @@
 //! Repairs unreadable records with copies from other replicas. If there is no copy, it finds the
 //! recovery points that need the record and reports them.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use outrider_format::entry::Provenance;
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::{ChunkId, JobId, PgId, PointId};
 use outrider_proto::layout::Layout;
+use outrider_proto::record::Record;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +29,8 @@ const FETCH_BATCH: usize = 32;
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Pause between attempts to reach a replica that may have a copy.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A replica that is unreachable for longer counts as having no copy, until it is available again.
+/// After this time without an answer, the next backups store a record again, and its points are
+/// reported as unconfirmed.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 /// Recovery points are added and removed, so the search for points that need lost records is
 /// repeated at this interval.
@@ -52,12 +54,23 @@ pub struct DamageReport {
     /// Recovery points that cannot be fully restored, each with the number of positions at which a
     /// record is missing.
     pub points: BTreeMap<PointId, u64>,
+    /// Those of them whose missing records may all be on a node that does not answer.
+    pub unconfirmed: BTreeSet<PointId>,
     /// Number of records that no replica has.
     pub lost: u64,
     /// Number of records that are being requested from other replicas.
     pub repairing: u64,
     /// Lost records and the pages above them. The other storage nodes also answer `no` for these.
     pub doubted: HashSet<ChunkId>,
+}
+
+/// The questions to other nodes that are still open.
+#[derive(Debug)]
+struct OpenQuestions {
+    /// Since when damaged records have waited for an answer.
+    since: Option<Instant>,
+    /// Records that are treated as lost, although a node has not answered. They are asked for again.
+    unanswered: BTreeSet<ChunkId>,
 }
 
 /// The task that repairs records.
@@ -78,10 +91,12 @@ impl Repairer {
     /// Repairs records until cancelled.
     pub(crate) async fn run(mut self, token: CancellationToken) {
         let store = Arc::clone(&self.store);
-        let mut waits_since = None;
+        // The list of lost records does not say which of them every node has denied.
+        let unanswered = store.losses().of(LossState::Lost);
+        let mut questions = OpenQuestions { since: None, unanswered };
         loop {
             let work = async {
-                let next = match self.repair(&mut waits_since).await {
+                let next = match self.repair(&mut questions).await {
                     Ok(next) => next,
                     Err(error) => {
                         tracing::warn!(%error, "repair failed; will retry");
@@ -107,7 +122,7 @@ impl Repairer {
 
     /// Repairs damaged records where possible and reports the others. Returns the time until the
     /// next check.
-    async fn repair(&self, waits_since: &mut Option<Instant>) -> Result<Duration, StoreError> {
+    async fn repair(&self, questions: &mut OpenQuestions) -> Result<Duration, StoreError> {
         let layout = self.layout.borrow().clone();
         if layout.pgs.is_empty() {
             return Ok(SEARCH_INTERVAL);
@@ -115,40 +130,37 @@ impl Repairer {
         let losses = self.store.losses();
         self.forget_readable().await?;
         self.store.retry_roots().await?;
+        self.ask_again(&layout, &mut questions.unanswered).await?;
+
         let revision = losses.revision();
         let damaged: Vec<ChunkId> = losses.of(LossState::Damaged).into_iter().collect();
         self.damage.send_if_modified(|damage| {
             std::mem::replace(&mut damage.repairing, damaged.len() as u64) != damaged.len() as u64
         });
-        let may_wait = waits_since.is_none_or(|since| since.elapsed() < REPLICA_TIMEOUT);
+        let may_wait = questions.since.is_none_or(|since| since.elapsed() < REPLICA_TIMEOUT);
         let (mut repaired, mut waits) = (0, 0);
         for ids in damaged.chunks(FETCH_BATCH) {
             let copies = replicas::fetch(&self.peers, &layout, &self.name, ids).await;
             let (mut found, mut lost) = (Vec::new(), Vec::new());
             for (id, copy) in ids.iter().zip(copies) {
                 match copy {
-                    ReplicaRead::Found(record) => {
-                        let pg = layout.pg_of(id).unwrap_or(PgId(0));
-                        found.push(Append { provenance: self.provenance(&layout, pg), record });
-                    }
+                    ReplicaRead::Found(record) => found.push(record),
                     ReplicaRead::Unknown { .. } if may_wait => waits += 1,
-                    ReplicaRead::Unknown { .. } | ReplicaRead::Nowhere => lost.push(*id),
+                    ReplicaRead::Unknown { .. } => {
+                        questions.unanswered.insert(*id);
+                        lost.push(*id);
+                    }
+                    ReplicaRead::Nowhere => lost.push(*id),
                 }
             }
             repaired += found.len();
-            let bytes: u64 = found.iter().map(|a| a.record.bytes().len() as u64).sum();
-            if !found.is_empty() {
-                self.store.append(found).await?;
-                self.store.sync().await?;
-            }
+            self.store_copies(&layout, found).await?;
             if losses.give_up(&lost) > 0 {
                 tracing::error!(
                     records = lost.len(),
-                    "no replica has a good copy of damaged records: the next backup of each VM that needs them reads them from its disks and sends them again"
+                    "no replica that answers has a good copy of damaged records: the next backup of each VM that needs them reads them from its disks and sends them again"
                 );
             }
-            tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / self.rate.max(1) as f64))
-                .await;
         }
         if repaired > 0 {
             self.metrics.repaired.inc_by(repaired as u64);
@@ -157,14 +169,63 @@ impl Repairer {
                 "damaged records were repaired from the replicas on other storage nodes"
             );
         }
-        *waits_since = (waits > 0).then(|| waits_since.unwrap_or_else(Instant::now));
-        let next = self.report_damage(&layout, waits, revision).await?;
+        questions.since = (waits > 0).then(|| questions.since.unwrap_or_else(Instant::now));
+        let next = self.report_damage(&layout, waits, revision, &questions.unanswered).await?;
         let store = Arc::clone(&self.store);
         let saved = blocking::spawn(move || store.losses().save()).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "cannot save the list of lost records; a restart forgets it");
         }
         Ok(if waits > 0 { RETRY_PAUSE } else { next })
+    }
+
+    /// Asks for the `unanswered` records, and leaves those for which a node is still silent.
+    async fn ask_again(
+        &self,
+        layout: &Layout,
+        unanswered: &mut BTreeSet<ChunkId>,
+    ) -> Result<(), StoreError> {
+        *unanswered = &*unanswered & &self.store.losses().of(LossState::Lost);
+
+        let open_ids = Vec::from_iter(unanswered.iter().copied());
+        for ids in open_ids.chunks(FETCH_BATCH) {
+            let copies = replicas::fetch(&self.peers, layout, &self.name, ids).await;
+            let is_unknown = |copy: &ReplicaRead| matches!(copy, ReplicaRead::Unknown { .. });
+            if copies.iter().all(is_unknown) {
+                // Each further batch would wait for the same node.
+                break;
+            }
+
+            let mut found = Vec::new();
+            for (id, copy) in ids.iter().zip(copies) {
+                match copy {
+                    ReplicaRead::Found(record) => found.push(record),
+                    ReplicaRead::Nowhere => _ = unanswered.remove(id),
+                    ReplicaRead::Unknown { .. } => {}
+                }
+            }
+            self.metrics.repaired.inc_by(found.len() as u64);
+            self.store_copies(layout, found).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the copies from other nodes durable, and keeps to the rate.
+    async fn store_copies(&self, layout: &Layout, records: Vec<Record>) -> Result<(), StoreError> {
+        if records.is_empty() {
+            return Ok(());
+        }
+
+        let bytes: usize = records.iter().map(|record| record.bytes().len()).sum();
+        let append = |record: Record| {
+            let pg = layout.pg_of(&record.id()).unwrap_or(PgId(0));
+            Append { provenance: self.provenance(layout, pg), record }
+        };
+        self.store.append(records.into_iter().map(append).collect()).await?;
+        self.store.sync().await?;
+
+        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / self.rate.max(1) as f64)).await;
+        Ok(())
     }
 
     /// Forgets records that can be read here again. A backup may have stored one after the lookup
@@ -191,6 +252,7 @@ impl Repairer {
         layout: &Layout,
         repairing: u64,
         revision: u64,
+        unanswered: &BTreeSet<ChunkId>,
     ) -> Result<Duration, StoreError> {
         let losses = self.store.losses();
         let (lost, forgettable) = (losses.of(LossState::Lost), losses.forgettable());
@@ -200,7 +262,8 @@ impl Repairer {
         let trace = if lost.is_empty() {
             TraceResult::default()
         } else {
-            LossTrace::new(&self.store, &self.peers, layout, &self.name, lost.clone()).all().await?
+            let trace = LossTrace::new(&self.store, &self.peers, layout, &self.name, lost.clone());
+            trace.with_unanswered(unanswered.clone()).all().await?
         };
         let is_complete = trace.complete && knows_all_points && lost_roots == losses.lost_roots();
         if is_complete && !*self.incomplete.borrow() {
@@ -211,13 +274,15 @@ impl Repairer {
         }
         let doubted = trace.above.iter().chain(&trace.met).copied().collect();
         let interval = if trace.met.is_empty() { SEARCH_INTERVAL } else { DAMAGE_INTERVAL };
+        let unconfirmed = trace.points.iter().filter(|(_, missing)| missing.confirmed == 0);
         let damage = DamageReport {
             known: true,
             catalogued,
             lost_roots,
             revision,
-            lost: trace.met.len() as u64,
-            points: trace.points,
+            lost: trace.confirmed_records as u64,
+            points: trace.points.iter().map(|(id, missing)| (*id, missing.total)).collect(),
+            unconfirmed: unconfirmed.map(|(id, _)| *id).collect(),
             repairing,
             doubted,
         };

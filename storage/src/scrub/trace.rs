@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
+use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,16 +33,38 @@ const MAX_CONCURRENT_READS: usize = 8;
 /// Receives the progress of a trace as (records, bytes).
 pub(crate) type ProgressCallback<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
+/// The positions in a tree at which a record is missing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct MissingPlaces {
+    pub(crate) total: u64,
+    /// Those for which every storage node has answered.
+    pub(crate) confirmed: u64,
+}
+
+impl MissingPlaces {
+    fn one(is_confirmed: bool) -> Self {
+        Self { total: 1, confirmed: is_confirmed.into() }
+    }
+}
+
+impl AddAssign for MissingPlaces {
+    fn add_assign(&mut self, other: Self) {
+        self.total += other.total;
+        self.confirmed += other.confirmed;
+    }
+}
+
 /// The result of a trace.
 #[derive(Debug, Default)]
 pub(crate) struct TraceResult {
-    /// Points that cannot be fully restored, with the number of positions at which a record is
-    /// missing.
-    pub(crate) points: BTreeMap<PointId, u64>,
+    /// Points that cannot be fully restored now.
+    pub(crate) points: BTreeMap<PointId, MissingPlaces>,
     /// Pages above lost records.
     pub(crate) above: HashSet<ChunkId>,
     /// Lost records that are still referred to.
     pub(crate) met: BTreeSet<ChunkId>,
+    /// How many of them every storage node has denied.
+    pub(crate) confirmed_records: usize,
     /// Lost bases and patches whose chunks are also stored whole.
     pub(crate) replaced: BTreeSet<ChunkId>,
     /// Whether the root records of all points could be read, and each page that a node may have.
@@ -67,10 +90,12 @@ pub(crate) struct LossTrace<'a> {
     name: &'a str,
     losses: &'a Losses,
     lost: BTreeSet<ChunkId>,
+    /// Missing records that a node may have which did not answer.
+    unanswered: BTreeSet<ChunkId>,
     mode: TraceMode<'a>,
     /// Pages below which nothing is missing. Half of each id is enough to distinguish them.
     intact: HashSet<[u8; 16]>,
-    broken: HashMap<ChunkId, u64>,
+    broken: HashMap<ChunkId, MissingPlaces>,
     met: BTreeSet<ChunkId>,
     replaced: BTreeSet<ChunkId>,
     read: (u64, u64),
@@ -94,6 +119,7 @@ impl<'a> LossTrace<'a> {
             name,
             losses: store.losses(),
             lost,
+            unanswered: BTreeSet::new(),
             mode: TraceMode::Lost,
             intact: HashSet::new(),
             broken: HashMap::new(),
@@ -108,6 +134,12 @@ impl<'a> LossTrace<'a> {
     /// per second. `on_progress` receives the number of records and bytes so far.
     pub(crate) fn with_contents(mut self, on_progress: ProgressCallback<'a>, rate: u64) -> Self {
         self.mode = TraceMode::Contents(on_progress, rate);
+        self
+    }
+
+    /// Names the lost records for which some node has not answered.
+    pub(crate) fn with_unanswered(mut self, ids: BTreeSet<ChunkId>) -> Self {
+        self.unanswered = ids;
         self
     }
 
@@ -137,7 +169,7 @@ impl<'a> LossTrace<'a> {
                     continue;
                 };
                 let missing = self.tree(root.manifest).await?;
-                if missing > 0 {
+                if missing.total > 0 {
                     points.insert(PointId::from_bytes(key), missing);
                 }
             }
@@ -146,12 +178,13 @@ impl<'a> LossTrace<'a> {
             // Its root record or its removal record may have arrived since.
             if self.store.lacks_root(point, manifest).await? {
                 let missing = self.tree(manifest).await?;
-                points.extend((missing > 0).then_some((point, missing)));
+                points.extend((missing.total > 0).then_some((point, missing)));
             }
         }
         Ok(TraceResult {
             points,
             above: self.broken.into_keys().collect(),
+            confirmed_records: self.met.difference(&self.unanswered).count(),
             met: self.met,
             replaced: self.replaced,
             complete: complete && !self.has_unreached_pages,
@@ -162,7 +195,7 @@ impl<'a> LossTrace<'a> {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub(crate) async fn tree(&mut self, manifest: ChunkId) -> Result<u64, StoreError> {
+    pub(crate) async fn tree(&mut self, manifest: ChunkId) -> Result<MissingPlaces, StoreError> {
         self.below(vec![Link { level: 1, id: manifest }]).await
     }
 
@@ -193,9 +226,9 @@ impl<'a> LossTrace<'a> {
         Ok(())
     }
 
-    fn below(&mut self, links: Vec<Link>) -> BoxFuture<'_, Result<u64, StoreError>> {
+    fn below(&mut self, links: Vec<Link>) -> BoxFuture<'_, Result<MissingPlaces, StoreError>> {
         async move {
-            let mut missing = 0;
+            let mut missing = MissingPlaces::default();
             for part in links.chunks(FANOUT) {
                 let unknown = |link: &&Link| {
                     link.level > 0
@@ -212,12 +245,9 @@ impl<'a> LossTrace<'a> {
                     };
                     let count = match links {
                         Some(links) => self.below(links).await?,
-                        None => {
-                            self.met.insert(*id);
-                            1
-                        }
+                        None => self.meet(*id),
                     };
-                    if count == 0 {
+                    if count.total == 0 {
                         self.intact.insert(*half(id));
                     } else {
                         self.broken.insert(*id, count);
@@ -225,8 +255,9 @@ impl<'a> LossTrace<'a> {
                 }
                 let data = part.iter().filter(|link| link.level == 0).map(|link| link.id);
                 missing += self.data(data.collect()).await?;
-                let broken = part.iter().filter_map(|link| self.broken.get(&link.id));
-                missing += broken.sum::<u64>();
+                for below in part.iter().filter_map(|link| self.broken.get(&link.id)) {
+                    missing += *below;
+                }
             }
             Ok(missing)
         }
@@ -253,7 +284,7 @@ impl<'a> LossTrace<'a> {
     }
 
     /// Counts how many of these data records are lost.
-    async fn data(&mut self, ids: Vec<ChunkId>) -> Result<u64, StoreError> {
+    async fn data(&mut self, ids: Vec<ChunkId>) -> Result<MissingPlaces, StoreError> {
         if matches!(self.mode, TraceMode::Absent) {
             for id in ids.iter().filter(|id| self.keeps(id)) {
                 if self.store.place(id)?.is_none() {
@@ -280,10 +311,20 @@ impl<'a> LossTrace<'a> {
                 on_progress(self.read.0, self.read.1);
             }
         }
-        let lost: Vec<ChunkId> = ids.into_iter().filter(|id| self.lost.contains(id)).collect();
-        let count = lost.len() as u64;
-        self.met.extend(lost);
-        Ok(count)
+
+        let mut missing = MissingPlaces::default();
+        for id in ids {
+            if self.lost.contains(&id) {
+                missing += self.meet(id);
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Records that a tree refers to a missing record.
+    fn meet(&mut self, id: ChunkId) -> MissingPlaces {
+        self.met.insert(id);
+        MissingPlaces::one(!self.unanswered.contains(&id))
     }
 
     /// Reads pages from this node, then from the others.
@@ -304,6 +345,10 @@ impl<'a> LossTrace<'a> {
                 ReplicaRead::Nowhere => {}
                 ReplicaRead::Unknown { node, source } => {
                     self.has_unreached_pages = true;
+                    // A page that all nodes have denied stays lost when one of them stops.
+                    if !self.lost.contains(&ids[at]) {
+                        self.unanswered.insert(ids[at]);
+                    }
                     tracing::debug!(node, error = %source, page = %ids[at].short(), "a page cannot be read now");
                 }
             }

@@ -106,6 +106,14 @@ async fn an_older_copy_serves_for_a_damaged_one_and_a_point_that_lacks_chunks_is
     fabric.coordinators[0].restart();
     fabric.coordinators[0].ready().await;
     fabric.settled().await;
+    let alarm = fabric.alarm("point-unlisted").await;
+    assert!(alarm.what.contains(&last.point_id) && alarm.what.contains(VM), "{alarm:?}");
+
+    // The point is found, although the state does not list it.
+    let (kit, to) = (kit.display().to_string(), fabric.dir().join("rest").display().to_string());
+    let export = ["export", "--offline", "--kit", &kit, "--point", &last.point_id, "--to", &to];
+    let salvaged = fabric.operator.cli(&[&export[..], &["--zero-lost"]].concat());
+    assert!(salvaged.stderr.contains("written as zeros"), "{salvaged:?}");
     fabric.assert_restores_exactly(&full, "beta").await;
 }
 

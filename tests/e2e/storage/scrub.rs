@@ -96,6 +96,29 @@ async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_aga
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_point_is_not_called_damaged_while_its_good_replica_is_offline() {
+    let mut fabric = Fabric::start(two("")).await;
+    fabric.vm(VM, "alpha", 8 * MIB).await;
+    let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.storage[1].kill();
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+
+    let to = fabric.dir().join("exported").display().to_string();
+    let export = ["export", "--point", &full.point_id, "--to", &to, "--storage-timeout", "1s"];
+    let exported = fabric.operator.cli(&export);
+    assert!(exported.code == Some(1) && exported.stderr.contains("waiting: "), "{exported:?}");
+
+    let verified = fabric.operator.cli(&["storage", "verify"]);
+    assert!(verified.code == Some(1) && !verified.stdout.contains("is damaged"), "{verified:?}");
+    fabric.alarm("point-unreadable").await;
+    let list = fabric.operator.cli(&["point", "list"]).stdout;
+    assert!(list.contains("UNREADABLE") && !list.contains("DAMAGED"), "{list}");
+
+    fabric.start_storage([1]).await;
+    whole(&fabric, &full).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_that_rotted_everywhere_are_made_anew_by_an_incremental_backup() {
     let fabric = Fabric::start(two("")).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;

@@ -8,6 +8,27 @@ use crate::alarm::{Alarm, AlarmCode};
 const MAX_SEPARATE_ALARMS: usize = 50;
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
+    let mut alarms = confirmed_damage(state);
+    alarms.extend(unconfirmed_damage(state));
+    alarms
+}
+
+fn unconfirmed_damage(state: &State) -> Option<Alarm> {
+    let mut points = state.damaged_points();
+    points.retain(|id| state.points.contains_key(id) && state.is_damage_unconfirmed(id));
+
+    let example = state.points.get(points.first()?)?;
+    let what = format!(
+        "it is unknown whether {} recovery points are intact, such as {} of VM {:?}: a part of \
+         their data can only be on a storage node that does not answer",
+        points.len(),
+        example.id,
+        example.vm_name
+    );
+    Some(Alarm::new(AlarmCode::PointUnreadable, "fabric", what, state.unconfirmed_remedy()))
+}
+
+fn confirmed_damage(state: &State) -> Vec<Alarm> {
     let damaged = state.damaged_vms();
     if damaged.len() > MAX_SEPARATE_ALARMS {
         let points: usize = damaged.values().sum();

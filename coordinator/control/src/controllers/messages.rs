@@ -1,6 +1,6 @@
 //! Hands the messages of agents and storage nodes, and the requests of operators, to the controllers.
 
-use outrider_proto::ids::{JobId, LeaseEpoch, TargetId, VmGuid};
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId, TargetId, VmGuid};
 use outrider_proto::model::{FINISHING, FieldError};
 use outrider_proto::rpc::{self, agent_up, storage_up};
 use outrider_state::facts::RunStats;
@@ -241,6 +241,11 @@ impl Controllers {
     /// Protects the trees of root records that the catalogue lacks from garbage collection.
     pub fn protect_unlisted(&mut self, search: RootSearch) {
         self.gc.unlisted.record(search);
+    }
+
+    /// Records why the point of such a root record cannot be listed.
+    pub fn note_unlistable(&mut self, point: PointId, why: String) {
+        self.gc.unlisted.note_obstacle(point, why);
     }
 
     /// Whether locks were adopted for points that the catalogue lacks, since the last call.

@@ -203,6 +203,7 @@ impl Controllers {
         alarms.extend(self.follow.hosts.alarms(&self.sessions, cx.now));
         alarms.extend(self.orphan_alarms(cx));
         alarms.extend(self.gc.alarm(cx.now));
+        alarms.extend(self.gc.unlisted.alarm(cx.state));
         alarms.extend(repair::alarm(&self.sessions, cx));
         alarms.extend(self.retention.alarms.iter().cloned());
         alarms.extend(self.offsite.alarms(&self.sessions, self.is_settled(cx), cx));

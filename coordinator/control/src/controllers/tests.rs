@@ -87,6 +87,7 @@ fn a_slow_host_is_not_surveyed_again_before_it_has_answered() {
     assert!(is_surveyed_after(&mut leader, SECOND));
     assert!(!is_surveyed_after(&mut leader, 59 * SECOND));
     assert!(is_surveyed_after(&mut leader, SECOND));
+    assert!(!is_surveyed_after(&mut leader, 119 * SECOND), "it gets twice the time");
     leader
         .agent_sends(&id, agent_up::What::Survey(rpc::Survey { number: 2, ..Default::default() }));
     assert!(is_surveyed_after(&mut leader, 5 * SECOND));
@@ -121,7 +122,11 @@ fn damage_counts_only_after_the_node_has_compared_itself_with_the_catalogue() {
     let mut leader = TestLeader::with_storage();
     let (_, point) = backed_up(&mut leader.w, 1, "hv1");
     let report = |leader: &mut TestLeader, awaits_catalogue| {
-        let points = vec![rpc::DamagedPoint { point_id: point.to_string(), missing: 1 }];
+        let points = vec![rpc::DamagedPoint {
+            point_id: point.to_string(),
+            missing: 1,
+            is_unconfirmed: false,
+        }];
         let harm = Some(rpc::Harm { points, awaits_catalogue, ..Default::default() });
         leader.report_status("s1", rpc::StorageStatus { harm, ..Default::default() });
         let actions = leader.round(Round::Dispatch);
@@ -134,10 +139,40 @@ fn damage_counts_only_after_the_node_has_compared_itself_with_the_catalogue() {
 }
 
 #[test]
+fn damage_that_a_silent_node_may_refute_is_shown_as_unknown_and_is_not_relied_on() {
+    use crate::alarm::AlarmCode::{PointDamaged, PointUnreadable};
+
+    let mut leader = TestLeader::with_storage();
+    let (_, point) = backed_up(&mut leader.w, 1, "hv1");
+    let mut report = |node: &str, is_unconfirmed: Option<bool>| {
+        let points = Vec::from_iter(is_unconfirmed.map(|is_unconfirmed| rpc::DamagedPoint {
+            point_id: point.to_string(),
+            missing: 1,
+            is_unconfirmed,
+        }));
+        let harm = Some(rpc::Harm { points, ..Default::default() });
+        leader.report_status(node, rpc::StorageStatus { harm, ..Default::default() });
+        leader.round(Round::Dispatch);
+
+        let state = &leader.w.state;
+        let alarms = crate::alarm_rules::damage::alarms(state);
+        let codes = Vec::from_iter(alarms.iter().map(|alarm| alarm.code));
+        (codes, state.is_good(state.points.get(&point).expect("listed")))
+    };
+
+    assert_eq!(report("s1", Some(true)), (vec![PointUnreadable], false));
+    assert_eq!(report("s2", Some(false)), (vec![PointDamaged], false));
+    assert_eq!(report("s2", None), (vec![PointUnreadable], false));
+    assert_eq!(report("s1", None), (vec![], true));
+    assert_eq!(report("s1", Some(false)), (vec![PointDamaged], false));
+}
+
+#[test]
 fn a_verification_ends_only_when_its_damage_is_in_the_state() {
     let mut leader = TestLeader::with_storage();
     let (_, point) = backed_up(&mut leader.w, 1, "hv1");
-    let points = vec![rpc::DamagedPoint { point_id: point.to_string(), missing: 1 }];
+    let points =
+        vec![rpc::DamagedPoint { point_id: point.to_string(), missing: 1, is_unconfirmed: false }];
     let harm = Some(rpc::Harm { points, ..Default::default() });
     let asked = vec![rpc::VerifyProgress { ended: true, ..Default::default() }];
     let scrub = Some(rpc::ScrubProgress { asked, ..Default::default() });

@@ -23,6 +23,7 @@ use crate::time::{Now, millis};
 const ALARM_DELAY: Duration = Duration::from_secs(3600);
 
 const DAMAGED_REMEDY: &str = "`outrider point list` shows the damaged points: bring back the disk that had their pages, or delete them with `outrider point delete`";
+const RERUN_REMEDY: &str = "`outrider storage gc run` reads them again, and frees the space";
 const CONFIRM_REMEDY: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
 
 impl GcController {
@@ -73,11 +74,7 @@ impl GcController {
         reply.state = state.to_owned();
         let retained: u64 = nodes.values().map(|node| node.progress.retained_bytes).sum();
         if retained > 0 && reply.reason.is_empty() {
-            reply.reason = format!(
-                "a damaged recovery point has lost pages, and {} of unreferenced data is kept because it may belong to that point",
-                ByteSize(retained)
-            );
-            DAMAGED_REMEDY.clone_into(&mut reply.next);
+            (reply.reason, reply.next) = self.retained_data(ByteSize(retained), cx.state);
         }
         let lost = self.unlisted.lost_remedy();
         if let Some(remedy) = lost.filter(|_| !matches!(self.stage, GcStage::Confirming(..))) {
@@ -108,8 +105,8 @@ impl GcController {
                     ("the data of an uncommitted backup is kept".to_owned(), remedy);
             }
             // A damaged point may be kept for years, and only this names the backup.
-            Some(remedy) if reply.next == DAMAGED_REMEDY => {
-                reply.next = format!("{DAMAGED_REMEDY}. Besides, {remedy}");
+            Some(remedy) if [DAMAGED_REMEDY, RERUN_REMEDY].contains(&reply.next.as_str()) => {
+                reply.next = format!("{}. Besides, {remedy}", reply.next);
             }
             _ => {}
         }
@@ -127,6 +124,23 @@ impl GcController {
             reply.next_unix_ms = cx.now.unix_ms.saturating_add(millis(left));
         }
         reply
+    }
+
+    /// Why the last GC run has kept unreferenced data, and what to do. The cause may have passed.
+    fn retained_data(&self, size: ByteSize, state: &State) -> (String, String) {
+        if state.damaged_points().is_empty() && self.unlisted.lost().next().is_none() {
+            let reason = format!(
+                "the last run could not read some pages, and has kept {size} of unreferenced \
+                 data; no recovery point is known to lack them now"
+            );
+            return (reason, RERUN_REMEDY.to_owned());
+        }
+
+        let reason = format!(
+            "a damaged recovery point has lost pages, and {size} of unreferenced data is kept \
+             because it may belong to that point"
+        );
+        (reason, DAMAGED_REMEDY.to_owned())
     }
 
     pub(crate) fn alarm(&self, now: Now) -> Option<Alarm> {

@@ -8,6 +8,8 @@ use outrider_proto::root::Root;
 use outrider_state::State;
 use outrider_state::retention::moment;
 
+use crate::alarm::{Alarm, AlarmCode};
+
 /// The result of looking for root records that the catalogue lacks.
 #[derive(Debug, Default)]
 pub struct RootSearch {
@@ -28,6 +30,8 @@ pub struct RootSearch {
 #[derive(Debug, Default)]
 pub(crate) struct UnlistedRoots {
     lost: BTreeMap<PointId, Root>,
+    /// Why the last attempt to list a lost point has failed.
+    obstacles: BTreeMap<PointId, String>,
     uncommitted: BTreeMap<PointId, Root>,
     /// How often storage nodes had attached when the last search began. `None` before the first has ended.
     attachments: Option<u64>,
@@ -56,6 +60,39 @@ impl UnlistedRoots {
             is_unknown(id) && state.may_be_of(root.job, *id, root.taken_unix_ms)
         });
         self.uncommitted.retain(|id, root| is_unknown(id) && state.is_uncommitted(root));
+        self.obstacles.retain(|id, _| self.lost.contains_key(id));
+    }
+
+    pub(crate) fn note_obstacle(&mut self, point: PointId, why: String) {
+        self.obstacles.insert(point, why);
+    }
+
+    /// Names the newest of the lost points that could not be listed again.
+    pub(crate) fn alarm(&self, state: &State) -> Option<Alarm> {
+        let hindered =
+            self.obstacles.iter().filter_map(|(id, why)| Some((self.lost.get(id)?, why)));
+        let count = hindered.clone().count();
+        let (root, why) = hindered.max_by_key(|(root, _)| root.taken_unix_ms)?;
+
+        let known_vm = state.vms.iter().find(|(key, _)| key.guid == root.vm_guid);
+        let vm = known_vm.map_or_else(|| root.vm_guid.to_string(), |(_, vm)| vm.name.clone());
+        let point = root.point;
+        let mut what = format!(
+            "the coordinators have lost recovery point {point} of VM {vm:?}, taken {}, and cannot \
+             list it again: {why}",
+            moment(root.taken_unix_ms)
+        );
+        if count > 1 {
+            what = format!("{what}. {} older points are not listed either", count - 1);
+        }
+
+        let next = format!(
+            "its data is kept: start all storage nodes, and it is listed when all of it can be \
+             read. If a part is lost, save the rest with `outrider export --offline --kit FILE \
+             --point {point} --zero-lost --to DIR`, and give it up with `outrider point delete \
+             {point}`"
+        );
+        Some(Alarm::new(AlarmCode::PointUnlisted, "fabric", what, next))
     }
 
     pub(crate) fn get(&self, point: &PointId) -> Option<&Root> {

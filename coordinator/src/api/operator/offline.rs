@@ -12,6 +12,7 @@ use super::refusals::named;
 use super::{list_points, names};
 use crate::leader::operator_ticket;
 use crate::recovery::DiscoveredFabric;
+use crate::recovery::points::DataGap;
 
 impl DiscoveredFabric {
     /// Recovery points, the newest last. Of one VM if `vm` is not empty.
@@ -42,13 +43,30 @@ impl DiscoveredFabric {
         vm: &str,
         operator: &str,
     ) -> Result<rpc::ReadAccessReply, Status> {
-        let point = names::point(&self.state, point, vm).map_err(named)?;
+        let (point, gap) = match names::point(&self.state, point, vm) {
+            Ok(listed) => (listed, None),
+            Err(error) => {
+                let (point, gap) = self.incomplete_point(point).ok_or_else(|| named(error))?;
+                (point, Some(gap))
+            }
+        };
+
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let access = self.access(&point.id);
         // The first domain of this state need not be the first one of the point's history.
         let domain = point.domain.or(self.state.keys.as_ref().map(|keys| keys.default_domain));
         let ticket = operator_ticket(self.fabric, &access.keys, point, operator, now);
-        reply(&self.state, point, &access.keys, domain, &access.layout, ticket)
+        let mut reply = reply(&self.state, point, &access.keys, domain, &access.layout, ticket)?;
+
+        if let Some((shown, gap)) = reply.point.as_mut().zip(gap) {
+            shown.damage = gap.to_string();
+            shown.damage_unconfirmed = matches!(gap, DataGap::Unknown { .. });
+            shown.remedy = match gap {
+                DataGap::Lost(_) => "--zero-lost writes the rest".to_owned(),
+                DataGap::Unknown { .. } => "start that node".to_owned(),
+            };
+        }
+        Ok(reply)
     }
 }

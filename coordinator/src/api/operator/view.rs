@@ -352,6 +352,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         reasons: point.map(|point| point.reasons.to_vec()).unwrap_or_default(),
         omitted: point.map(omitted).unwrap_or_default(),
         runs_from_point,
+        damage_unconfirmed: point.is_some_and(|point| state.is_damage_unconfirmed(&point.id)),
         point_damage: point
             .and_then(|point| state.harm(point))
             .map(|(what, next)| format!("{what}; {next}"))
@@ -442,6 +443,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         verified: super::points::verification::of_point(state, point),
         copies: super::targets::view::copies_of(state, point.id),
         missing_places: state.missing(&point.id),
+        damage_unconfirmed: state.is_damage_unconfirmed(&point.id),
         verdict: Some(state.verdict(&point.id)).filter(|it| !it.is_empty()).map(Into::into),
         suspicion: state.suspicion(point).unwrap_or_default(),
         change_warning: change_warning(state, point).unwrap_or_default(),

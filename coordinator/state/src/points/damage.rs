@@ -22,12 +22,21 @@ pub struct DamageReports {
     /// Per damaged run of WAL files: [`State::missing`], and the indexes of its intact files.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     runs: BTreeMap<PointId, (u64, Vec<u8>)>,
+    /// Per storage node, the points of its report for which another node has not answered.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unconfirmed: BTreeMap<String, BTreeSet<PointId>>,
 }
 
 impl DamageReports {
     /// The latest report of a storage node.
     pub fn of(&self, node: &str) -> Option<&BTreeMap<PointId, u64>> {
         self.nodes.get(node)
+    }
+
+    /// The points of that report for which another node has not answered.
+    pub fn unconfirmed_of(&self, node: &str) -> &BTreeSet<PointId> {
+        static NONE: BTreeSet<PointId> = BTreeSet::new();
+        self.unconfirmed.get(node).unwrap_or(&NONE)
     }
 }
 
@@ -42,6 +51,25 @@ impl State {
         runs.retain(|id, (missing, _)| *missing == self.missing(id));
         self.damage.runs = runs;
         Outcome::Done
+    }
+
+    pub(crate) fn note_unconfirmed(&mut self, node: String, points: Vec<PointId>) -> Outcome {
+        if points.is_empty() {
+            self.damage.unconfirmed.remove(&node);
+        } else {
+            self.damage.unconfirmed.insert(node, points.into_iter().collect());
+        }
+        Outcome::Done
+    }
+
+    /// Whether all that a point lacks may be on a storage node that does not answer. That changes
+    /// only what operators are shown: no decision relies on such a point either.
+    pub fn is_damage_unconfirmed(&self, point: &PointId) -> bool {
+        let has_confirmed = |node: &String| {
+            self.damage.of(node).is_some_and(|points| points.contains_key(point))
+                && !self.damage.unconfirmed_of(node).contains(point)
+        };
+        self.missing(point) > 0 && !self.storage.layout.nodes.iter().any(has_confirmed)
     }
 
     pub fn note_intact_files(&mut self, id: PointId, missing: u64, files: Vec<u8>) -> Outcome {
@@ -77,13 +105,14 @@ impl State {
             && self.carried_suspicion(&point.id).is_none()
     }
 
-    /// VMs with damaged points, and the number of those points.
+    /// VMs with points that are certainly damaged, and the number of those points.
     pub fn damaged_vms(&self) -> BTreeMap<&VmKey, usize> {
         let mut vms = BTreeMap::new();
         if self.damage.nodes.is_empty() {
             return vms;
         }
-        for point in self.points.values().filter(|point| self.missing(&point.id) > 0) {
+        let is_damaged = |id: &PointId| self.missing(id) > 0 && !self.is_damage_unconfirmed(id);
+        for point in self.points.values().filter(|point| is_damaged(&point.id)) {
             *vms.entry(&point.vm).or_default() += 1;
         }
         vms
@@ -95,11 +124,28 @@ impl State {
         if missing == 0 {
             return None;
         }
+        if self.is_damage_unconfirmed(&point.id) {
+            let what = format!(
+                "it is unknown whether it is intact: at {missing} places its data can only be on a \
+                 storage node that does not answer"
+            );
+            return Some((what, self.unconfirmed_remedy()));
+        }
+
         let what = format!(
             "it cannot be restored completely: at {missing} places its data is lost on all \
              storage nodes that answer"
         );
         Some((what, self.remedy(&point.vm, Some(point))))
+    }
+
+    /// How to learn whether a point with unconfirmed damage is intact.
+    pub fn unconfirmed_remedy(&self) -> String {
+        self.storage.missing_disk_remedy().unwrap_or_else(|| {
+            "start the storage nodes that `outrider storage list` shows as offline, and check \
+             the network between the nodes; they are asked again by themselves"
+                .to_owned()
+        })
     }
 
     /// How to repair this point, or all damaged points of the VM.

@@ -119,7 +119,8 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
         lines.push(format!("  {}", output::plain(&job.reason)));
     }
     if !job.point_damage.is_empty() {
-        lines.push(format!("  DAMAGED: {}", job.point_damage));
+        let label = if job.damage_unconfirmed { "UNREADABLE" } else { "DAMAGED" };
+        lines.push(format!("  {label}: {}", job.point_damage));
     }
     // The reasons why an incremental backup read everything.
     let full = job.backup_kind() == rpc::BackupKind::Incremental

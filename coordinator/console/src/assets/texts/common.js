@@ -127,6 +127,7 @@ addTexts({
   runStarted: ["{n} {n|backup has|backups have} started.", "{n} {n|Sicherung hat|Sicherungen haben} begonnen.", "已开始 {n} 个备份。"],
   zone: ["Zone", "Zone", "区域"],
   damaged: ["Damaged", "Beschädigt", "损坏"],
+  unreadable: ["Unreadable", "Nicht lesbar", "无法读取"],
   hosts: ["Hosts", "Hosts", "主机"],
   pointToUse: ["Recovery point", "Wiederherstellungspunkt", "恢复点"],
   notAllowed: ["Your role does not allow this.", "Ihre Rolle erlaubt das nicht.", "您的角色不允许此操作。"],

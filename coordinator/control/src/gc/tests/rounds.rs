@@ -172,8 +172,40 @@ fn a_backup_is_called_uncommitted_only_when_its_job_has_ended_without_it() {
             );
             let next = leader.decide(|controllers, cx| controllers.gc_status(cx)).next;
             assert_eq!(next.contains(&format!("point delete {point}")), !commits, "{next}");
-            assert_eq!(next.contains("damaged"), retained_bytes > 0, "{next}");
+            assert_eq!(next.contains("gc run"), retained_bytes > 0, "{next}");
         }
         assert_eq!(leader.controllers.unlisted_root(&point).is_some(), !commits);
     }
+}
+
+#[test]
+fn the_advice_to_delete_damaged_points_ends_with_their_damage() {
+    let mut leader = TestLeader::with_storage();
+    let collection = Some(rpc::CollectionProgress { retained_bytes: 1, ..Default::default() });
+    let status = rpc::StorageStatus { collection, state: "serving".into(), ..Default::default() };
+    leader.report_status("s1", status);
+
+    for (points, advice) in [(vec![(PointId::random(), 1)], "point delete"), (vec![], "gc run")] {
+        leader.w.apply(Change::Damage { node: "s1".into(), points });
+        let next = leader.decide(|controllers, cx| controllers.gc_status(cx)).next;
+        assert!(next.contains(advice), "{next}");
+    }
+}
+
+#[test]
+fn a_lost_point_that_cannot_be_listed_has_an_alarm_until_it_is_removed() {
+    let mut leader = TestLeader::with_storage();
+    let point = PointId::random();
+    let unlisted = vec![root_of(point, JobId::random(), leader.w.now)];
+    leader.controllers.protect_unlisted(RootSearch { unlisted, ..Default::default() });
+    assert_eq!(leader.alarms(AlarmCode::PointUnlisted).len(), 0, "it may be listed in a moment");
+
+    leader.controllers.note_unlistable(point, "chunk 1a is lost".to_owned());
+    let alarms = leader.alarms(AlarmCode::PointUnlisted);
+    assert!(alarms[0].what.contains("chunk 1a is lost"), "{alarms:?}");
+    assert!(alarms[0].next.contains(&format!("--point {point} --zero-lost")), "{alarms:?}");
+
+    let removed = [point].into();
+    leader.controllers.protect_unlisted(RootSearch { removed, ..Default::default() });
+    assert_eq!(leader.alarms(AlarmCode::PointUnlisted).len(), 0);
 }
