@@ -184,7 +184,24 @@ pub fn create_dir_durable(dir: &Path) -> Result<(), FsError> {
 /// # Errors
 /// [`FsError::Io`]. Its source is `Unsupported` on systems that do not report free space.
 pub fn free_space(path: &Path) -> Result<u64, FsError> {
-    platform::free_space(path).map_err(FsError::io("read the free space of", path))
+    Ok(volume_size(path)?.free_bytes)
+}
+
+/// The size of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeSize {
+    /// What this process may still write.
+    pub free_bytes: u64,
+    /// Used and free space together.
+    pub capacity_bytes: u64,
+}
+
+/// The size of the file system that holds a folder.
+///
+/// # Errors
+/// As for [`free_space`].
+pub fn volume_size(path: &Path) -> Result<VolumeSize, FsError> {
+    platform::volume_size(path).map_err(FsError::io("read the free space of", path))
 }
 
 /// Whether a path is on a memory file system, where an fsync proves nothing. `false` if that is
@@ -286,9 +303,12 @@ mod platform {
         File::open(dir)?.sync_all()
     }
 
-    pub(super) fn free_space(path: &Path) -> io::Result<u64> {
+    pub(super) fn volume_size(path: &Path) -> io::Result<super::VolumeSize> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(super::VolumeSize {
+            free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+            capacity_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+        })
     }
 
     /// Whether the space was allocated without writing it. ZFS reports success and allocates none.
@@ -355,22 +375,23 @@ mod platform {
 
     #[cfg(windows)]
     #[expect(unsafe_code, reason = "a call of the Windows API")]
-    pub(super) fn free_space(path: &Path) -> io::Result<u64> {
+    pub(super) fn volume_size(path: &Path) -> io::Result<super::VolumeSize> {
         use std::os::windows::ffi::OsStrExt;
         use std::ptr::null_mut;
         use windows_sys::Win32::Storage::FileSystem::GetDiskFreeSpaceExW;
         let path: Vec<u16> = path.as_os_str().encode_wide().chain([0]).collect();
         let mut free = 0;
-        // SAFETY: the path ends with a zero, `free` outlives the call, and the other results are
-        // optional.
-        match unsafe { GetDiskFreeSpaceExW(path.as_ptr(), &mut free, null_mut(), null_mut()) } {
+        let mut total = 0;
+        // SAFETY: the path ends with a zero, `free` and `total` outlive the call, and the last
+        // result is optional.
+        match unsafe { GetDiskFreeSpaceExW(path.as_ptr(), &mut free, &mut total, null_mut()) } {
             0 => Err(io::Error::last_os_error()),
-            _ => Ok(free),
+            _ => Ok(super::VolumeSize { free_bytes: free, capacity_bytes: total }),
         }
     }
 
     #[cfg(not(windows))]
-    pub(super) fn free_space(_path: &Path) -> io::Result<u64> {
+    pub(super) fn volume_size(_path: &Path) -> io::Result<super::VolumeSize> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -433,6 +454,7 @@ mod tests {
         // Windows, where no storage node runs, does not report this.
         #[cfg(unix)]
         assert!(free_space(&deep).is_ok_and(|free| free > 0));
+        assert!(volume_size(&deep).is_ok_and(|size| size.capacity_bytes >= size.free_bytes));
     }
 
     #[cfg(target_os = "linux")]
