@@ -5,7 +5,7 @@
 
 use bytesize::ByteSize;
 
-use crate::rpc::{DiskPlace, PresentDisk, Room, SpaceClaim};
+use crate::rpc::{DiskLocation, DiskPlace, Room, SpaceClaim};
 use crate::windows_names::WindowsPath;
 
 /// A backup does not create its checkpoint on a volume with less than 1 GiB free.
@@ -125,7 +125,7 @@ pub enum Destination<'a> {
     },
     /// The VM with these disks is replaced, and each disk returns to its own volume. A disk that
     /// the VM no longer has joins the first one.
-    InPlace(&'a [PresentDisk]),
+    InPlace(&'a [DiskLocation]),
     /// A new VM goes to the volume of its original if it fits there, and otherwise to the volume
     /// with the most available space. Test VMs prefer no volume.
     NewVm {
@@ -188,9 +188,9 @@ pub fn claims_of(disks: &[DiskPlace]) -> Vec<SpaceClaim> {
 }
 
 /// Copies of a file share their id, and a disk may have changed its slot or its id since the backup.
-fn own_volume<'a>(disk: &DiskPlace, present_disks: &'a [PresentDisk]) -> Option<&'a str> {
-    let has_id = |present: &&PresentDisk| present.disk_id.eq_ignore_ascii_case(&disk.disk_id);
-    let has_slot = |present: &&PresentDisk| present.slot == disk.slot;
+fn own_volume<'a>(disk: &DiskPlace, present_disks: &'a [DiskLocation]) -> Option<&'a str> {
+    let has_id = |present: &&DiskLocation| present.disk_id.eq_ignore_ascii_case(&disk.disk_id);
+    let has_slot = |present: &&DiskLocation| present.slot == disk.slot;
 
     let present = present_disks
         .iter()
@@ -240,12 +240,12 @@ mod tests {
         }
     }
 
-    fn present(id: &str, slot: &str, volume: &str) -> PresentDisk {
-        PresentDisk {
+    fn present(id: &str, slot: &str, volume: &str) -> DiskLocation {
+        DiskLocation {
             disk_id: id.into(),
             slot: slot.into(),
             volume: Some(Room { path: volume.into(), ..Room::default() }),
-            ..PresentDisk::default()
+            ..DiskLocation::default()
         }
     }
 
