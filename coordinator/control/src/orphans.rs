@@ -3,6 +3,7 @@
 //! remedy. Pure; it changes nothing on hosts.
 
 pub mod controller;
+pub mod kept_disks;
 mod message;
 mod since;
 mod watch;

@@ -23,7 +23,7 @@ use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_state::jobs::cleanup::{CleanupStep, NewCleanupTask};
 use outrider_state::jobs::takeover::TakeoverOffer;
-use outrider_state::jobs::{AttemptReport, Job, Work};
+use outrider_state::jobs::{AttemptReport, Job, JobEnd, RestoreKind, Work};
 use outrider_state::standby::StandbyChange;
 use outrider_state::{Change, Outcome, State, levels};
 use tokio_stream::wrappers::ReceiverStream;
@@ -292,7 +292,12 @@ impl Agent for AgentService {
             let replaces = replaces.map(|guid| parse(MESSAGE, "replaces", guid));
             let offer =
                 TakeoverOffer { epoch, replaces: replaces.transpose()?, withdrawn: r.withdraw };
-            match self.propose(Change::OfferRestore { job, offer }).await? {
+            let change = if r.hand_over {
+                Change::HandOverRestore { job, epoch }
+            } else {
+                Change::OfferRestore { job, offer }
+            };
+            match self.propose(change).await? {
                 Outcome::Done => Ok(rpc::OfferRestoreReply {}),
                 other => Err(unexpected(&other)),
             }
@@ -505,6 +510,32 @@ fn answer(
             .map(|job| schedule::space_budget::reservations(state, job))
             .unwrap_or_default(),
         space_claims: Vec::new(),
+        restore: job.and_then(|job| restore_status(state, job)),
+    })
+}
+
+fn restore_status(state: &State, job: &Job) -> Option<rpc::RestoreStatus> {
+    let Work::Restore(restore) = &job.work else { return None };
+
+    // After the withdrawal, the restore itself may have removed the VM. One that was gone before the
+    // restore was requested is not on its way to another host.
+    let has_withdrawn = restore.offer.is_some_and(|offer| offer.withdrawn);
+    let may_be_moving = |key: &VmKey| {
+        let gone_since_ms = state.vms.get(key).and_then(|vm| vm.gone_since_ms);
+        !has_withdrawn && gone_since_ms.is_none_or(|since_ms| since_ms > job.created_ms)
+    };
+    let replaced_vm = state.vm_to_replace(job).filter(may_be_moving);
+
+    let is_rival = |other: &Job| {
+        let Work::Restore(rival) = &other.work else { return false };
+        other.id != job.id && rival.point == restore.point && rival.kind == RestoreKind::Vm
+    };
+    Some(rpc::RestoreStatus {
+        replaced_vm: replaced_vm.map(|vm| vm.guid.to_string()).unwrap_or_default(),
+        new_owner: state.new_owner(job).cloned().unwrap_or_default(),
+        must_resume: job.must_resume(),
+        is_alone: !state.jobs.restores().any(is_rival),
+        has_failed: restore.rollback == Some(JobEnd::Failed),
     })
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use outrider_control::offsite::{NoWorker, PROBE_TIMEOUT};
 use outrider_control::orphans::VmSurvey;
 use outrider_control::orphans::controller::{SURVEY_TIMEOUT, parse_survey};
-use outrider_proto::ids::{TargetId, VmGuid};
+use outrider_proto::ids::{JobId, TargetId, VmGuid};
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_up};
 use outrider_state::offsite::TargetSettings;
 use tokio::sync::oneshot;
@@ -139,6 +139,19 @@ impl Leader {
         self.request_survey(host, None).await.map(parse_survey)
     }
 
+    /// Has a host remove the files of an ended restore. Returns the folders of restores that remain.
+    ///
+    /// # Errors
+    /// [`SurveyError`].
+    pub(crate) async fn discard_restore_files(
+        &self,
+        host: &str,
+        job: JobId,
+    ) -> Result<Vec<rpc::RestoreFolder>, SurveyError> {
+        self.tell(|controllers, _| controllers.discard_restore_files(host, job));
+        Ok(self.request_survey(host, None).await?.restore_folders)
+    }
+
     /// Starts a VM that is off.
     ///
     /// # Errors
@@ -148,7 +161,11 @@ impl Leader {
         if answer.started { Ok(()) } else { Err(SurveyError::Unsupported) }
     }
 
-    async fn request_survey(
+    /// Surveys a host now, after it has started the VM in `start`.
+    ///
+    /// # Errors
+    /// [`SurveyError`].
+    pub(crate) async fn request_survey(
         &self,
         host: &str,
         start: Option<VmGuid>,

@@ -296,6 +296,11 @@ pub enum Change {
         job: JobId,
         host: String,
     },
+    /// The host of a restore has closed its files, because the VM that it replaces has moved.
+    HandOverRestore {
+        job: JobId,
+        epoch: LeaseEpoch,
+    },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
     /// Records whether a storage node has its data.

@@ -101,6 +101,9 @@ pub struct Job {
     /// Whether the job restores the VM in its own place.
     #[serde(default)]
     pub in_place: bool,
+    /// The VM that the restore replaces, once that has left the restore's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub followed_vm: Option<VmKey>,
     /// The latest commands that hosts ran for the job.
     #[serde(default)]
     #[serde(rename = "commands")]

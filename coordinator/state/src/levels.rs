@@ -129,6 +129,8 @@ pub const TARGET_FINDINGS: u32 = 10;
 pub const DELETION_OBSTACLES: u32 = 12;
 /// Since this level, a restore has the places of its disks, and the workload that it continues.
 pub const RESTORE_PLANS: u32 = 12;
+/// Since this level, a restore follows the VM that it replaces.
+pub const FOLLOWING_RESTORES: u32 = 12;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.
@@ -357,6 +359,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::HostIsNode { .. } => CLUSTER_NODES,
         Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
+        Change::HandOverRestore { .. } => FOLLOWING_RESTORES,
     }
 }
 

@@ -335,6 +335,7 @@ impl State {
             Change::Bind { job, epoch, binding } => self.bind(job, epoch, *binding, now),
             Change::OfferRestore { job, offer } => self.offer_restore(job, offer),
             Change::TakeOverRestore { job, host } => self.take_over_restore(job, host),
+            Change::HandOverRestore { job, epoch } => self.hand_over_restore(job, epoch, now),
             Change::RaiseIncarnation { job, epoch, vm, why } => {
                 self.raise_incarnation(job, epoch, &vm, &why)
             }

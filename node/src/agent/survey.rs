@@ -73,7 +73,7 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
             let wire = MessageEncoder { realm: agent.config.realm.clone() };
             let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
             let search = search(&agent, &question.sought).await;
-            rpc::Survey { number, vms, error: String::new(), search, started }
+            rpc::Survey { number, vms, search, started, ..rpc::Survey::default() }
         }
         Err(e) => {
             tracing::warn!(error = %e, "cannot scan for orphaned checkpoints");

@@ -66,6 +66,9 @@ calls! {
     /// scan hosts for orphaned checkpoints, reference points and files
     orphans: GET "/orphans" (OrphanQuery) -> OrphanList, Viewer, unscoped, leader_only,
         grpc(&["Operator.ListOrphans"]);
+    /// delete the disks that a failed restore has kept
+    discard_disks: DELETE "/orphans/kept-disks/{job}" () -> DiscardedDisks, RestoreOperator,
+        unscoped, leader_only;
     /// set the bandwidth and job limits of a host
     limit: POST "/hosts/{host}/limit" (LimitHostRequest) -> HostAnswer, Admin,
         grpc(&["Operator.LimitHost"]), example(r#"{"backup_limit": 52428800}"#);
@@ -461,10 +464,22 @@ view! {
         created_unix_ms: u64,
         /// Files, the one that is written to first.
         chain: Vec<String>,
+        /// Of `kept disks`: their recovery point. `id` is their job, and `name` their folder.
+        point_id: String,
+        /// Of `kept disks`: the size of their files.
+        size_bytes: u64,
         why: String,
         /// What to do.
         next: String,
     }
+}
+
+/// What was deleted of a failed restore.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DiscardedDisks {
+    pub job_id: String,
+    pub files: Vec<String>,
+    pub size_bytes: u64,
 }
 
 view! {

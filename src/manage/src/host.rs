@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use outrider_api::inventory::{
-    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList, Vm,
+    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList, Vm, host_calls,
 };
 use outrider_proto::rpc;
 use outrider_settings::value::bytes;
@@ -39,9 +39,16 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included. Changes nothing.
-    /// Exits with 1 if a host could not be scanned
+    /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included, and the disks that
+    /// failed restores have kept. Changes nothing. Exits with 1 if a host could not be scanned
     Orphans(Orphans),
+    /// Delete the disks that a failed restore has kept for a retry
+    DiscardDisks {
+        /// Job id of the restore
+        job: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Limit a host's concurrent jobs, and its bandwidth to the storage nodes. A bandwidth limit also applies to running jobs;
     /// a lower one in the host's node.toml still holds
     Limit(Limit),
@@ -129,6 +136,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::List { guests, connection } => list(guests, &connection, json).await,
         Command::Show { host, connection } => show_host(&host, &connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
+        Command::DiscardDisks { job, connection } => discard_disks(&job, &connection, json).await,
         Command::Limit(args) => limit(args, json).await,
         Command::Link { host, vm, connection } => link(host, vm, &connection, json).await,
         Command::Retire(args) => retire(args, json).await,
@@ -244,7 +252,12 @@ fn show(reply: &rpc::ListOrphansReply) {
     for o in &reply.orphans {
         println!("\n{} {:?} of VM {} on {}", o.what, o.id, o.vm_name, o.host);
         println!("  why   {}", o.why);
-        if !o.chain.is_empty() {
+        if !o.point_id.is_empty() {
+            println!("  size  {}", output::bytes(o.size_bytes));
+            for file in &o.chain {
+                println!("  disk  {file}");
+            }
+        } else if !o.chain.is_empty() {
             println!("  chain {}", o.chain.join("\n     <- "));
         }
         println!("  next  {}", o.next);
@@ -262,6 +275,20 @@ fn show(reply: &rpc::ListOrphansReply) {
     if reply.orphans.is_empty() && reply.looked.iter().all(|host| host.failure.is_empty()) {
         eprintln!("nothing unexplained was found");
     }
+}
+
+async fn discard_disks(job: &str, connection: &Connection, json: bool) -> CommandResult {
+    let discarded = connection.open()?.call(host_calls::discard_disks().of(job), &()).await?;
+    if json {
+        output::result(true, &discarded);
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    for file in &discarded.files {
+        println!("{file}");
+    }
+    eprintln!("deleted the files of the restore ({})", output::bytes(discarded.size_bytes));
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn retire(args: Retire, json: bool) -> CommandResult {

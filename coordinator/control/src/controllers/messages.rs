@@ -191,6 +191,13 @@ impl Controllers {
         ))
     }
 
+    /// Has the next survey of a host remove the files of an ended restore.
+    pub fn discard_restore_files(&mut self, host: &str, job: JobId) {
+        if let Some(agent) = self.sessions.agent_of(host) {
+            self.orphans.discard(&agent.id, job);
+        }
+    }
+
     /// Whether the verification of this id has begun.
     pub fn is_verifying(&self, id: &str) -> bool {
         self.verification.knows(id)

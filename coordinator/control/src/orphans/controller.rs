@@ -1,13 +1,15 @@
 //! Surveys ask agents what backups left on their hosts. They run at intervals for the alarms, and at
 //! once when an operator asks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
 
+use super::kept_disks::is_obsolete;
 use super::{SurveyLog, VmSurvey, from_message};
 use crate::action::Action;
 use crate::context::Context;
@@ -28,6 +30,8 @@ pub(crate) struct OrphanController {
     /// The latest survey of each host.
     pub(crate) surveys: SurveyLog,
     requests: PerSession<LastRequest>,
+    /// Unfinished restores that have followed their VM, and may have left files on a former host.
+    moved_restores: BTreeSet<JobId>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +43,10 @@ struct LastRequest {
     unanswered: u32,
     /// The VMs that it searches for.
     sought: Vec<VmGuid>,
+    /// The restores whose files it discards.
+    discarding: BTreeSet<JobId>,
+    /// Those for the next request.
+    to_discard: BTreeSet<JobId>,
 }
 
 impl OrphanController {
@@ -49,6 +57,8 @@ impl OrphanController {
         missing_vms: impl Fn(&str) -> Vec<VmGuid>,
         cx: &Context<'_>,
     ) -> Vec<Action> {
+        self.discard_after_moves(sessions, cx);
+
         let mut actions = Vec::new();
         for AgentSession { id, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
             let mut interval = cx.settings.survey_interval;
@@ -62,6 +72,25 @@ impl OrphanController {
         actions
     }
 
+    /// Has the hosts of a restore that has moved and ended remove what it wrote there. A later survey
+    /// finds what a change of the leader makes this miss.
+    fn discard_after_moves(&mut self, sessions: &SessionController, cx: &Context<'_>) {
+        let jobs = &cx.state.jobs;
+        let moved = jobs.restores().filter(|job| job.followed_vm.is_some()).map(|job| job.id);
+        let known = std::mem::replace(&mut self.moved_restores, moved.collect());
+
+        for job in known.into_iter().filter_map(|id| jobs.get(id)).filter(|job| is_obsolete(job)) {
+            for agent in job.hosts().iter().filter_map(|host| sessions.agent_of(host)) {
+                self.discard(&agent.id, job.id);
+            }
+        }
+    }
+
+    /// Has the next survey of a host remove the files of an ended restore.
+    pub(crate) fn discard(&mut self, id: &SessionId, job: JobId) {
+        self.requests.entry(id).to_discard.insert(job);
+    }
+
     /// Requests a survey, and returns its number. The agent first starts the VM in `start`.
     pub(crate) fn request(
         &mut self,
@@ -72,13 +101,22 @@ impl OrphanController {
     ) -> (u64, Action) {
         let last = self.requests.entry(id);
         let number = last.number + 1;
+        let discarding = std::mem::take(&mut last.to_discard);
         let request = rpc::SurveyRequest {
             number,
+            discard: discarding.iter().map(ToString::to_string).collect(),
             sought: sought.iter().map(ToString::to_string).collect(),
             start: start.map(|vm| vm.to_string()).unwrap_or_default(),
         };
         let unanswered = last.unanswered.saturating_add(1);
-        *last = LastRequest { number, at: Some(now.monotonic), unanswered, sought };
+        *last = LastRequest {
+            number,
+            at: Some(now.monotonic),
+            unanswered,
+            sought,
+            discarding,
+            to_discard: BTreeSet::new(),
+        };
         (number, Action::to_agent(&id.name, What::Survey(request)))
     }
 
@@ -92,6 +130,16 @@ impl OrphanController {
         if survey.number == last.number {
             last.unanswered = 0;
         }
+
+        // What could not be discarded just now is tried again after the next survey.
+        let reported =
+            survey.restore_folders.iter().filter_map(|folder| folder.job_id.parse().ok());
+        for job in reported {
+            if cx.state.jobs.get(job).is_some_and(is_obsolete) && !last.discarding.contains(&job) {
+                last.to_discard.insert(job);
+            }
+        }
+
         let search = survey.search.take().filter(|_| survey.number == last.number);
         // Queued with the agents' other reports, so that a VM that appears meanwhile is not declared
         // absent.
@@ -113,6 +161,9 @@ impl LastRequest {
     /// Only the answer to the last survey counts as a search, because only its time is known. So a
     /// host that needs longer than the interval gets the time to answer.
     fn is_due(&self, now: Now, interval: Duration) -> bool {
+        if self.unanswered == 0 && !self.to_discard.is_empty() {
+            return true;
+        }
         let pause = match self.unanswered {
             0 => interval,
             count => interval.max(SURVEY_TIMEOUT * 2_u32.pow(MAX_DOUBLINGS.min(count - 1))),

@@ -57,8 +57,8 @@ fn candidates<'s>(
 mod tests {
     use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
     use outrider_state::jobs::takeover::TakeoverOffer;
-    use outrider_state::testing::World;
-    use outrider_state::{Change, Outcome};
+    use outrider_state::testing::{World, backed_up};
+    use outrider_state::{Change, Outcome, levels};
 
     use super::*;
 
@@ -136,6 +136,80 @@ mod tests {
         assert_eq!(chosen(&w), [""; 0]);
         w.place(&vm, "hv3");
         assert_eq!(chosen(&w), ["hv3"]);
+    }
+
+    /// A VM on `hv1`, and its restore in place on `host`.
+    fn replacing(host: &str) -> (World, VmKey, JobId) {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::FOLLOWING_RESTORES });
+        let (vm, point) = backed_up(&mut w, 1, "hv1");
+        for host in w.state.hosts.keys().cloned().collect::<Vec<_>>() {
+            w.state.hosts.get_mut(&host).expect("attached").version = "0.5.0".into();
+        }
+
+        let name = w.state.vms[&vm].name.clone();
+        let mut restore = Restore::copy(point, ChunkId([1; 32]), host.into(), name);
+        restore.options.overwrite = true;
+        let job = w.create(&vm, Work::Restore(Box::new(restore))).expect("created");
+        (w, vm, job)
+    }
+
+    fn lease(w: &mut World, job: JobId, host: &str) -> LeaseEpoch {
+        let Outcome::Leased(epoch) = w.lease(job, host) else { panic!("not leased to {host}") };
+        epoch
+    }
+
+    #[test]
+    fn a_waiting_restore_moves_with_its_vm_unless_it_was_sent_to_another_host() {
+        let (mut w, vm, job) = replacing("hv1");
+        w.place(&vm, "hv2");
+        lease(&mut w, job, "hv2");
+
+        let (mut w, vm, job) = replacing("hv3");
+        w.place(&vm, "hv2");
+        lease(&mut w, job, "hv3");
+    }
+
+    #[test]
+    fn a_running_restore_moves_only_when_its_host_has_closed_the_files() {
+        let (mut w, vm, job) = replacing("hv1");
+        let epoch = lease(&mut w, job, "hv1");
+        w.apply(offer(job, epoch, Some(vm.guid), true));
+        w.place(&vm, "hv2");
+        w.place(&vm, "hv3");
+
+        let running = w.state.jobs.get(job).expect("there");
+        assert!(running.current(epoch).is_some());
+        assert_eq!(w.state.new_owner(running).map(String::as_str), Some("hv3"));
+
+        assert_eq!(w.apply(Change::HandOverRestore { job, epoch }), Outcome::Done);
+        lease(&mut w, job, "hv3");
+        let repeated = w.apply(Change::HandOverRestore { job, epoch });
+        assert!(matches!(repeated, Outcome::Superseded(_)), "{repeated:?}");
+
+        let moved = w.state.jobs.get(job).expect("there");
+        assert!(moved.failures == 0 && !moved.must_resume(), "{moved:?}");
+    }
+
+    #[test]
+    fn after_a_failover_a_restore_starts_over_only_if_it_has_changed_no_vm() {
+        for has_withdrawn in [false, true] {
+            let (mut w, vm, job) = replacing("hv1");
+            let epoch = lease(&mut w, job, "hv1");
+            if has_withdrawn {
+                w.apply(offer(job, epoch, Some(vm.guid), true));
+            }
+            lose_hv1(&mut w, &[(job, epoch)]);
+            w.place(&vm, "hv2");
+            assert_eq!(chosen(&w), ["hv2"]);
+
+            let mut older = w.state.clone();
+            older.hosts.get_mut("hv2").expect("attached").version = "0.4.0".into();
+            assert!(older.stranded(older.jobs.get(job).expect("there")).is_none());
+
+            w.apply(Change::TakeOverRestore { job, host: "hv2".into() });
+            assert_eq!(w.state.jobs.get(job).expect("there").must_resume(), has_withdrawn);
+        }
     }
 
     #[test]

@@ -255,6 +255,9 @@ impl State {
         if from.is_none() {
             self.settle_instance(key, now);
         }
+        if let Some(from) = &from {
+            self.restores_follow(key, from, host);
+        }
         // A move away from a dead host counts as a crash, whichever of the two is reported first.
         if from.is_some_and(|from| self.hosts.get(&from).is_some_and(|h| !h.up)) {
             self.tracking_unproven(key, now);

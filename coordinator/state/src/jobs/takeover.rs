@@ -1,14 +1,22 @@
-//! Gives a restore to another host of the cluster when its host is down.
+//! Gives a restore to another host: when its host is down, or when the VM that it replaces has moved.
 //!
-//! That is safe only while the host has done nothing but write files to a shared volume. So the host
-//! offers the restore when it starts to write them, and withdraws the offer before it defines or changes
-//! a VM. Its lease fences both, so a host that has lost a restore makes no VM of it.
+//! Any host may continue a restore while its host has done nothing but write files to a shared volume.
+//! So the host offers the restore when it starts to write them, and withdraws the offer before it
+//! defines or changes a VM. Its lease fences both, so a host that has lost a restore makes no VM of it.
+//!
+//! A move does not end the lease, as it ends a backup's: two hosts must never write to one file. The
+//! host asks for the VM's new owner, closes its files, and hands the restore over.
 
-use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
+use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, JobStage, Restore, Work};
-use crate::{Outcome, Refusal, State};
+use super::{Job, JobStage, Restore, RestoreKind, Work};
+use crate::{Outcome, Refusal, State, levels};
+
+/// How an attempt ends that was handed over.
+const MOVED: &str = "moved";
+/// Since this release, agents withdraw before every replacement, and heed [`Job::must_resume`].
+const FIRST_VERSION_THAT_FOLLOWS: (u32, u32) = (0, 5);
 
 /// What the holder of a lease said about a takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,14 +28,28 @@ pub struct TakeoverOffer {
 }
 
 impl Job {
-    /// Tells the operator that the VM is not on the host that was asked for.
+    /// Tells the operator that the VM is not on the host that was asked for. Following a VM needs no
+    /// attention.
     pub(super) fn takeover_note(&self) -> Option<String> {
-        let (Work::Restore(restore), Some(first)) = (&self.work, self.attempts.first()) else {
-            return None;
-        };
-        (first.host != restore.host).then(|| {
-            format!("host {} went down, so host {} continued the restore", first.host, restore.host)
+        let Work::Restore(restore) = &self.work else { return None };
+        let former = self.attempts.iter().rfind(|attempt| attempt.host != restore.host)?;
+
+        (former.end != MOVED).then(|| {
+            format!(
+                "host {} went down, so host {} continued the restore",
+                former.host, restore.host
+            )
         })
+    }
+
+    /// Whether a host that went down may have replaced the VM. If the restore started over, it could
+    /// replace the restored VM again, with all that this has written since.
+    pub fn must_resume(&self) -> bool {
+        let Work::Restore(restore) = &self.work else { return false };
+        let Some(offer) = restore.offer.filter(|offer| offer.withdrawn) else { return false };
+
+        let withdrawing = self.attempts.iter().find(|attempt| attempt.epoch == offer.epoch);
+        withdrawing.is_some_and(|attempt| attempt.host != restore.host)
     }
 }
 
@@ -52,11 +74,103 @@ impl State {
         let (Work::Restore(restore), JobStage::Pending { .. }) = (&job.work, &job.stage) else {
             return None;
         };
-        let offer = restore.offer.filter(|it| it.epoch == job.lease_epoch && !it.withdrawn)?;
+
         // A host whose agent is only unreachable may still write. One that is down has no shared volumes.
         let is_down = self.hosts.get(&restore.host).is_some_and(|host| !host.up);
-        let holds_files = || self.jobs.open().any(|(open, _)| open.id == job.id);
-        (is_down && !holds_files()).then_some((restore, offer.replaces))
+        if !is_down || self.jobs.open().any(|(open, _)| open.id == job.id) {
+            return None;
+        }
+
+        let open_offer =
+            restore.offer.filter(|offer| offer.epoch == job.lease_epoch && !offer.withdrawn);
+        if let Some(offer) = open_offer {
+            return Some((restore, offer.replaces));
+        }
+
+        // The VM runs elsewhere, so the host has either not removed it yet, or has made its successor.
+        // An instant recovery has its VM's writes in a form that only its own host can serve.
+        let follows = |host: &str| {
+            self.agent_version(host).is_none_or(|version| version >= FIRST_VERSION_THAT_FOLLOWS)
+        };
+        let owner = self.new_owner(job)?;
+        let may_follow =
+            restore.kind == RestoreKind::Vm && follows(&restore.host) && follows(owner);
+        may_follow.then(|| (&**restore, job.followed_vm.as_ref().map(|vm| vm.guid)))
+    }
+
+    /// The VM on its own host that a restore is to replace.
+    pub fn vm_to_replace(&self, job: &Job) -> Option<VmKey> {
+        let Work::Restore(restore) = &job.work else { return None };
+        let key = self.vm_in_the_way(job, restore)?;
+        let is_there = self.vms.get(&key)?.host.as_ref() == Some(&restore.host);
+        is_there.then_some(key)
+    }
+
+    /// The VM that a restore would replace on that VM's host.
+    fn vm_in_the_way(&self, job: &Job, restore: &Restore) -> Option<VmKey> {
+        let options = &restore.options;
+        if !options.overwrite || !restore.leaves_vm() {
+            return None;
+        }
+
+        let realm = self.hosts.get(&restore.host)?.realm.clone();
+        let guid = options.replace.parse().unwrap_or(job.vm.guid);
+        let key = VmKey { realm, guid, role: VmRole::Primary };
+
+        let is_namesake = restore.name.is_empty() || self.vms.get(&key)?.name == restore.name;
+        (options.keep_guid || is_namesake).then_some(key)
+    }
+
+    /// The host to which the VM that a restore replaces has moved.
+    pub fn new_owner(&self, job: &Job) -> Option<&String> {
+        let Work::Restore(restore) = &job.work else { return None };
+        let owner = self.vms.get(job.followed_vm.as_ref()?)?.host.as_ref()?;
+        (restore.leaves_vm() && *owner != restore.host).then_some(owner)
+    }
+
+    /// Notes a move in the restores that replace the VM. One that no host has begun moves at once.
+    pub(crate) fn restores_follow(&mut self, vm: &VmKey, from: &str, to: &str) {
+        if self.members.level < levels::FOLLOWING_RESTORES {
+            return;
+        }
+
+        let replaces_vm = |job: &&Job| {
+            let Work::Restore(restore) = &job.work else { return false };
+            restore.host == from && self.vm_in_the_way(job, restore).as_ref() == Some(vm)
+        };
+        let following: Vec<JobId> =
+            self.jobs.restores().filter(replaces_vm).map(|job| job.id).collect();
+
+        for id in following {
+            let Some(job) = self.jobs.get_mut(id) else { continue };
+            job.followed_vm = Some(vm.clone());
+            if let Work::Restore(restore) = &mut job.work
+                && job.attempts.is_empty()
+            {
+                to.clone_into(&mut restore.host);
+            }
+        }
+    }
+
+    /// Ends the lease. If the VM has returned meanwhile, the same host gets the next one.
+    pub(crate) fn hand_over_restore(&mut self, id: JobId, epoch: LeaseEpoch, now: u64) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if job.current(epoch).is_none() {
+            return Outcome::Superseded(job.superseded(epoch));
+        }
+        let new_owner = self.new_owner(job).cloned();
+
+        let Some(Work::Restore(restore)) = self.jobs.get_mut(id).map(|job| &mut job.work) else {
+            return Refusal::WrongKind { job: id, expected: "restore".to_owned() }.into();
+        };
+        if let Some(owner) = new_owner {
+            restore.host = owner;
+            restore.offer = None;
+        }
+
+        self.jobs.release(id, MOVED, 0, now);
+        self.jobs.close(id, epoch);
+        Outcome::Done
     }
 
     pub(crate) fn take_over_restore(&mut self, id: JobId, host: String) -> Outcome {

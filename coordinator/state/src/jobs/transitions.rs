@@ -105,6 +105,7 @@ impl State {
             unproven: false,
             is_incomplete: false,
             in_place: false,
+            followed_vm: None,
             hooks: Vec::new(),
             scheduled: new.scheduled,
             domain,

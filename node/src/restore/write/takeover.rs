@@ -43,6 +43,7 @@ impl VmRestore<'_> {
             lease_epoch: lease.epoch().0,
             replaces: self.target.replaces.map(|vm| vm.to_string()).unwrap_or_default(),
             withdraw,
+            hand_over: false,
         };
         loop {
             match self.context.coordinator.offer_restore(request.clone()).await {

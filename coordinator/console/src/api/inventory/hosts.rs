@@ -1,8 +1,8 @@
 //! Hypervisor hosts.
 
 use outrider_api::inventory::{
-    DistrustRequest, DistrustResult, ForgetHostRequest, ForgottenHost, HostAnswer, HostList,
-    HostRetirement, LimitHostRequest, OrphanList, OrphanQuery, RetireHostRequest,
+    DiscardedDisks, DistrustRequest, DistrustResult, ForgetHostRequest, ForgottenHost, HostAnswer,
+    HostList, HostRetirement, LimitHostRequest, OrphanList, OrphanQuery, RetireHostRequest,
 };
 use outrider_proto::rpc;
 
@@ -21,6 +21,10 @@ async fn list(call: Call) -> ApiResult<HostList> {
 
 async fn orphans(call: Call, OrphanQuery { host }: OrphanQuery) -> ApiResult<OrphanList> {
     Ok((&call.operator().list_orphans(rpc::ListOrphansRequest { host }).await?).into())
+}
+
+async fn discard_disks(call: Call) -> ApiResult<DiscardedDisks> {
+    Ok(call.operator().discard_kept_disks(&call.parameter("job")).await?)
 }
 
 async fn limit(

@@ -1,11 +1,101 @@
-//! Lists what backups left on hosts and nothing explains, for operators.
+//! Lists what backups and failed restores have left on hosts, and discards the latter.
 
 use futures::future::join_all;
-use outrider_control::orphans::{Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, orphans};
+use outrider_api::inventory::DiscardedDisks;
+use outrider_control::orphans::controller::parse_survey;
+use outrider_control::orphans::{
+    Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, kept_disks, orphans,
+};
+use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
+use outrider_state::State;
 use outrider_state::inventory::absence::OrphanedCheckpoint;
+use outrider_state::jobs::Work;
+use tonic::Status;
 
+use crate::api::operator::OperatorService;
 use crate::leader::Leader;
+
+impl OperatorService {
+    /// Deletes the files that a failed restore has kept, on every host that has some.
+    pub async fn discard_kept_disks(&self, job: &str) -> Result<DiscardedDisks, Status> {
+        // The disks may outlive their job in the state.
+        let job: JobId = job.parse().or_else(|_| self.job_id(job))?;
+        let mut discarded = DiscardedDisks { job_id: job.to_string(), ..DiscardedDisks::default() };
+
+        let hosts = self.read(|state| state.hosts.keys().cloned().collect::<Vec<_>>());
+        let surveys = hosts.iter().map(|host| self.leader.request_survey(host, None));
+        let mut holders = Vec::new();
+        let mut silent_hosts = Vec::new();
+        for (host, survey) in hosts.iter().zip(join_all(surveys).await) {
+            match survey {
+                Ok(survey) => {
+                    holders.extend(folder_of(job, survey.restore_folders).zip(Some(host)))
+                }
+                Err(_) => silent_hosts.push(host.as_str()),
+            }
+        }
+        if holders.is_empty() {
+            return Err(no_kept_disks(job, &silent_hosts));
+        }
+
+        for (folder, host) in holders {
+            self.read(|state| check_unused(state, job, &folder))?;
+            self.note("discard kept disks", &format!("{} on {host}", folder.folder)).await?;
+
+            let failed = |why: String| {
+                Status::failed_precondition(format!(
+                    "the files in {} on host {host} were not deleted: {why}",
+                    folder.folder
+                ))
+            };
+            let remaining = self.leader.discard_restore_files(host, job).await;
+            let remaining = remaining.map_err(|error| failed(error.to_string()))?;
+            if let Some(remaining) = folder_of(job, remaining) {
+                return Err(failed(remaining.failure));
+            }
+
+            // Each host of a cluster that has worked on the restore lists the same files.
+            if !folder.disks.iter().any(|disk| discarded.files.contains(disk)) {
+                discarded.size_bytes += folder.size_bytes;
+                discarded.files.extend(folder.disks);
+            }
+        }
+        Ok(discarded)
+    }
+}
+
+fn folder_of(job: JobId, folders: Vec<rpc::RestoreFolder>) -> Option<rpc::RestoreFolder> {
+    folders.into_iter().find(|folder| folder.job_id == job.to_string())
+}
+
+fn no_kept_disks(job: JobId, silent_hosts: &[&str]) -> Status {
+    if silent_hosts.is_empty() {
+        return Status::not_found(format!(
+            "no host keeps disks of job {job}; `outrider host orphans` lists the kept disks"
+        ));
+    }
+    Status::failed_precondition(format!(
+        "no host that answers keeps disks of job {job}; repeat this when the agents on {} run",
+        silent_hosts.join(", ")
+    ))
+}
+
+/// Refuses while the restore itself, or a retry of it, may use the disks.
+fn check_unused(state: &State, job: JobId, folder: &rpc::RestoreFolder) -> Result<(), Status> {
+    for other in state.jobs.restores() {
+        let Work::Restore(restore) = &other.work else { continue };
+        let is_retry = restore.leaves_vm() && restore.point.to_string() == folder.point_id;
+        if other.id == job || is_retry {
+            return Err(Status::failed_precondition(format!(
+                "the restore of VM {:?} may use these disks: wait until it has ended, or cancel \
+                 it with `outrider job cancel {}`",
+                restore.name, other.id
+            )));
+        }
+    }
+    Ok(())
+}
 
 /// Surveys the hosts, all at once.
 pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphansReply {
@@ -18,12 +108,29 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
         }),
         looked: Vec::new(),
     };
-    let looks = hosts.into_iter().map(|host| async move { (leader.survey(&host).await, host) });
+    let looks = hosts
+        .into_iter()
+        .map(|host| async move { (leader.request_survey(&host, None).await, host) });
     for (found, host) in join_all(looks).await {
         let mut looked = rpc::Looked { host: host.clone(), ..rpc::Looked::default() };
         match found {
             Err(error) => looked.failure = error.to_string(),
-            Ok(vms) => {
+            Ok(mut survey) => {
+                for folder in std::mem::take(&mut survey.restore_folders) {
+                    let replica = leader.member().replica();
+                    let is_listed = |orphan: &rpc::Orphan| {
+                        orphan.id == folder.job_id
+                            && orphan.name == folder.folder
+                            && orphan.created_unix_ms == folder.written_unix_ms
+                    };
+                    if !reply.orphans.iter().any(is_listed)
+                        && replica.read(|state| kept_disks::is_abandoned(state, &folder))
+                    {
+                        reply.orphans.push(kept_disks::orphan(&host, folder));
+                    }
+                }
+
+                let vms = parse_survey(survey);
                 looked.failure = Vec::from_iter(vms.iter().filter_map(VmSurvey::gap)).join("; ");
                 for vm in vms {
                     let known = leader
@@ -54,6 +161,7 @@ fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
         chain: orphan.chain,
         why: orphan.why,
         next: orphan.next.to_owned(),
+        ..rpc::Orphan::default()
     }
 }
 
@@ -71,5 +179,6 @@ fn deleted(left: &OrphanedCheckpoint<'_>) -> rpc::Orphan {
         chain: Vec::new(),
         why: left.why(),
         next: left.next(),
+        ..rpc::Orphan::default()
     }
 }
