@@ -395,6 +395,7 @@ impl Coordinator for MemoryCoordinator {
             current_lease_epoch: if d.has_forgotten_job { 0 } else { d.lease_epoch.max(1) },
             reservations: Vec::new(),
             space_claims: Vec::new(),
+            restore: None,
         })
     }
 

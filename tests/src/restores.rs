@@ -82,5 +82,11 @@ pub fn group() -> GroupSetup {
         ],
         anti_affinity: vec!["databases".into()],
         preferred_owners: vec!["beta".into(), "alpha".into()],
+        name: Some("Accounting".into()),
+        excluded_owners: Vec::new(),
+        offline_action: Some(2),
+        affinity_rules: vec!["apart from the mirror".into()],
+        group_sets: vec!["databases first".into()],
+        stale_folder: None,
     }
 }

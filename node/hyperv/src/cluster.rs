@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod group;
 mod networks;
 mod read;
+mod role;
 pub(crate) mod volumes;
 
 use self::cache::{Listing, ListingCache};

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
+use outrider_hypervisor::cluster_role::ClusterRole;
 use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
@@ -28,6 +29,7 @@ use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc::RestoreEffects;
 
 use crate::HyperV;
+use crate::error::unless_lease_lost;
 
 #[async_trait]
 impl RestoreTarget for HyperV {
@@ -102,6 +104,40 @@ impl RestoreTarget for HyperV {
         lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError> {
         self.take_out_of_service(lease, vm, lost).await
+    }
+
+    async fn merge_checkpoints(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.remove_all_checkpoints(lease, vm).await
+    }
+
+    async fn role_of_lost_vm(&self, vm: VmGuid) -> Result<Option<ClusterRole>, HypervisorError> {
+        let Some(owner) = self.cluster.owner_of(vm).await? else { return Ok(None) };
+
+        // On another node, the VM may exist.
+        let is_own = owner == self.cluster.cached().view().await?.this;
+        if !is_own || self.system(vm).await?.is_some() {
+            return Ok(None);
+        }
+        self.cluster.role_of(vm).await
+    }
+
+    async fn ensure_role(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        if !new.clustered || new.exported {
+            return Ok(Vec::new());
+        }
+
+        let made = self.cluster.make_highly_available(lease, vm, new.group.as_ref()).await;
+        let mut notes = match unless_lease_lost(made)? {
+            Ok(notes) => notes,
+            Err(error) => return Ok(vec![format!("the VM is not highly available: {error}")]),
+        };
+        notes.extend(self.cluster.apply_role(lease, vm, &new.role, new.stays_off).await?);
+        Ok(notes)
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {

@@ -13,6 +13,7 @@ mod backend;
 mod backup;
 mod boot;
 mod cluster;
+pub mod cluster_role;
 pub mod config;
 mod dirty_bitmaps;
 mod error;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
 
+use crate::cluster_role::RoleSettings;
 use crate::requirements::PointConfig;
 
 /// A VM to be defined from restored files.
@@ -45,6 +46,10 @@ pub struct NewVm {
     pub exported: bool,
     /// The properties of its former cluster group.
     pub group: Option<ClusterGroup>,
+    /// The other settings of the cluster role that its own role succeeds.
+    pub role: RoleSettings,
+    /// Whether the restore leaves it off. The cluster must then not start it either.
+    pub stays_off: bool,
     /// How its network adapters are connected.
     pub networks: NetworkMapping,
     /// The isolated network that all its adapters get instead. They keep their addresses.
@@ -127,6 +132,13 @@ pub struct VmToReplace {
     pub name: String,
     /// Its cluster group.
     pub group: Option<ClusterGroup>,
+    /// The other settings of its cluster role.
+    pub role: RoleSettings,
+    /// The names of the checkpoints that administrators made. They end with the VM.
+    pub checkpoints: Vec<String>,
+    /// For each disk that writes to a checkpoint's file: that file, followed by its parents down to the
+    /// disk's own file. The hypervisor may merge them when the VM is removed.
+    pub chains: Vec<Vec<PathBuf>>,
 }
 
 /// A disk of a VM that was prepared for replacement.

@@ -8,6 +8,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc::RestoreEffects;
 
+use crate::cluster_role::ClusterRole;
 use crate::lease::Lease;
 use crate::{
     DefinedVm, HostInventory, HypervisorError, NewDisk, NewVm, VmDisk, VmFiles, VmToReplace,
@@ -90,15 +91,37 @@ pub trait RestoreTarget: HostInventory {
     /// registers it with the hypervisor and its cluster. No half-defined VM remains after a failure.
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError>;
 
-    /// Prepares a VM for replacement: marks it as stopped on purpose in its cluster, turns it off,
-    /// removes its checkpoints, and waits for their merges. Only the saved state and the
-    /// checkpoints are lost; `lost` gets a sentence for each, also when this fails midway.
+    /// Prepares a VM for replacement: marks it as stopped on purpose in its cluster, and turns it off.
+    /// No disk is merged, which could take hours or fail. `lost` gets a sentence for a saved state and
+    /// whatever else is lost, also when this fails midway.
     async fn prepare_replacement(
         &self,
         lease: &Lease,
         vm: VmGuid,
         lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError>;
+
+    /// Removes the checkpoints of a VM that is off, and waits until its disks have their data.
+    async fn merge_checkpoints(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// The cluster role that has outlived the VM with this GUID, if this host owns it.
+    /// [`Self::remove_vm`] removes it.
+    async fn role_of_lost_vm(&self, _vm: VmGuid) -> Result<Option<ClusterRole>, HypervisorError> {
+        Ok(None)
+    }
+
+    /// Gives an existing VM the cluster role that `new` describes, if any. Returns a sentence for each
+    /// setting that the role lacks. It can be repeated.
+    async fn ensure_role(
+        &self,
+        _lease: &Lease,
+        _vm: VmGuid,
+        _new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        Ok(Vec::new())
+    }
 
     /// Starts a VM.
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;

@@ -25,6 +25,8 @@ pub struct DiskFiles {
     pub id: Option<DiskId>,
     /// Its image, device or network address.
     pub image: PathBuf,
+    /// The files of checkpoints above it, which may outlive the VM.
+    pub children: Vec<PathBuf>,
     /// The images below it.
     pub backing: Vec<PathBuf>,
     /// Whether it is read-only or shareable, so that VMs of other hosts may use it.

@@ -270,7 +270,7 @@ impl RestoreTarget for Libvirt {
             was_running,
             disks: disks.collect(),
             name: domain.name,
-            group: None,
+            ..VmToReplace::default()
         })
     }
 

@@ -130,7 +130,7 @@ impl LabControl {
 
     /// Configures a VM's adapters, image, TPM and other hardware.
     pub async fn set_up_vm(&self, vm: &str, setup: VmSetup) -> Result<(), ControlError> {
-        self.ask(Command::SetUpVm { vm: vm.into(), setup }).await
+        self.ask(Command::SetUpVm { vm: vm.into(), setup: Box::new(setup) }).await
     }
 
     /// Configures a host's switches, versions and guardians.

@@ -75,6 +75,8 @@ impl Cluster {
             vms: Default::default(),
             planned: Default::default(),
             roles_without_vm: Default::default(),
+            affinity_rules: Default::default(),
+            group_sets: Default::default(),
             jobs: Default::default(),
             checkpoint_on_migration: config.checkpoint_on_migration,
             faults: Vec::new(),

@@ -152,6 +152,24 @@ pub struct GroupSetup {
     pub anti_affinity: Vec<String>,
     /// Preferred owners, the most preferred first.
     pub preferred_owners: Vec<String>,
+    /// The name of the role, if it is not that of the VM.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// The hosts that are not possible owners.
+    #[serde(default)]
+    pub excluded_owners: Vec<String>,
+    /// `OfflineAction`, if it is not the default.
+    #[serde(default)]
+    pub offline_action: Option<u32>,
+    /// The affinity rules that list the role. They are created as needed.
+    #[serde(default)]
+    pub affinity_rules: Vec<String>,
+    /// The group sets that list the role. They are created as needed.
+    #[serde(default)]
+    pub group_sets: Vec<String>,
+    /// The folder that the role's configuration resource names, if it is that of a lost VM. Read-only.
+    #[serde(default)]
+    pub stale_folder: Option<PathBuf>,
 }
 
 /// Settings of a host; `None` keeps the current value.
@@ -246,7 +264,7 @@ pub(crate) enum Command {
     DeleteVm { vm: String },
     LoseVm { vm: String },
     SaveVm { vm: String },
-    SetUpVm { vm: String, setup: VmSetup },
+    SetUpVm { vm: String, setup: Box<VmSetup> },
     SetUpHost { host: String, setup: HostSetup },
     SetVss { vm: String, ok: bool },
     ShapeVm { vm: String, shape: Box<VmShape> },

@@ -1,6 +1,6 @@
 //! The data model of the simulated cluster.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,6 +31,10 @@ pub(crate) struct State {
     pub(crate) planned: BTreeMap<Uuid, Vm>,
     /// VMs that no longer exist, and whose failed roles remain in the cluster.
     pub(crate) roles_without_vm: BTreeMap<Uuid, Vm>,
+    /// Names of the affinity rules. Their members are recorded with the roles.
+    pub(crate) affinity_rules: BTreeSet<String>,
+    /// Names of the group sets, likewise.
+    pub(crate) group_sets: BTreeSet<String>,
     pub(crate) jobs: BTreeMap<Uuid, Job>,
     pub(crate) checkpoint_on_migration: CheckpointOnMigration,
     pub(crate) faults: Vec<ActiveFault>,

@@ -54,7 +54,7 @@ impl Cluster {
         Ok(self.query(doing, &of_kind).await?.into_iter().find(is_ours))
     }
 
-    async fn group_object(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
+    pub(super) async fn group_object(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
         let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
         let doing = "read a VM's cluster group";
         let groups = || {
@@ -280,13 +280,13 @@ fn has_settings(group: &ClusterGroup, wanted: &ClusterGroup) -> bool {
 }
 
 /// The VM that a resource of any type belongs to.
-fn vm_in(resource: &Object) -> Option<VmGuid> {
+pub(super) fn vm_in(resource: &Object) -> Option<VmGuid> {
     let private = resource.object("PrivateProperties")?;
     let id = private.str("VmID").or_else(|| private.str("VmId"))?;
     id.trim_matches(['{', '}']).parse().ok()
 }
 
-fn texts(values: &[Value]) -> Vec<String> {
+pub(super) fn texts(values: &[Value]) -> Vec<String> {
     values.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
@@ -328,10 +328,14 @@ fn properties_of(settings: &ClusterGroup) -> Vec<(&'static str, Value)> {
 
 fn described(settings: &ClusterGroup) -> String {
     format!(
-        "priority {}, failover threshold {} in {} hours, anti-affinity {:?}, preferred owners {:?}",
+        "priority {}, failover threshold {} in {} hours, AutoFailbackType {} from hour {} to {}, \
+         anti-affinity {:?}, preferred owners {:?}",
         settings.priority,
         settings.failover_threshold,
         settings.failover_period,
+        settings.auto_failback,
+        settings.failback_start.unwrap_or(0),
+        settings.failback_end.unwrap_or(24),
         settings.anti_affinity,
         settings.preferred_owners
     )

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::requirements::adapted;
 use outrider_hypervisor::{
     DiskFiles, HostInventory, HypervisorError, NewVm, StateKind, VmFiles, files_among,
@@ -23,26 +24,45 @@ impl HyperV {
         let state =
             self.files_of_vm(vm).await?.into_iter().map(|file| (file, StateKind::Definition));
         let mut files = VmFiles { disks: Vec::new(), state: state.collect() };
-        let mut of_checkpoints: Vec<PathBuf> = Vec::new();
         for disk in self.local_vm(vm).await?.disks.iter().filter(|disk| !disk.path.is_empty()) {
             let mut chain = if is_image(disk) {
                 self.chain_of(&disk.path).await.0
             } else {
                 vec![disk.path.clone()]
             };
-            // The files of checkpoints are merged into the first other one.
+            // The disk's own file is the first one that is not a checkpoint's.
             let own = chain.iter().position(|file| !is_child(file)).unwrap_or(0);
-            of_checkpoints.extend(chain.drain(..own).map(PathBuf::from));
+            let children = chain.drain(..own).map(PathBuf::from).collect();
             let mut chain = chain.into_iter().map(PathBuf::from);
-            let (image, shared) = (chain.next().unwrap_or_default(), disk.uncapturable.is_some());
-            files.disks.push(DiskFiles { image, backing: chain.collect(), shared, ..disk.into() });
+            let image = chain.next().unwrap_or_default();
+            files.disks.push(DiskFiles {
+                image,
+                children,
+                backing: chain.collect(),
+                shared: disk.uncapturable.is_some(),
+                ..disk.into()
+            });
         }
+
+        let mut of_checkpoints: Vec<PathBuf> = Vec::new();
         for settings in self.settings_by_type(vm, USER_CHECKPOINT).await? {
             of_checkpoints.extend(files_of(&settings).await?);
-            let disks = described(&self.components(&settings).await?).into_iter();
-            of_checkpoints.extend(
-                disks.filter(|disk| is_child(&disk.path)).map(|disk| PathBuf::from(disk.path)),
-            );
+
+            // A checkpoint on another branch has files that the VM's own chains lack.
+            let frozen_disks = described(&self.components(&settings).await?);
+            for frozen in frozen_disks.into_iter().filter(|disk| is_child(&disk.path)) {
+                let mut chain = self.checkpoint_chain(&frozen.path).await;
+                let is_base = |disk: &&mut DiskFiles| {
+                    chain.last().is_some_and(|base| is_same(base, &disk.image))
+                };
+                let Some(disk) = files.disks.iter_mut().find(is_base) else {
+                    of_checkpoints.push(frozen.path.into());
+                    continue;
+                };
+                chain.pop();
+                chain.retain(|child| !disk.children.iter().any(|known| is_same(known, child)));
+                disk.children.extend(chain);
+            }
         }
         of_checkpoints.sort();
         of_checkpoints.dedup();

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::paths::is_within;
-use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm, PowerState, StandbyHost, VmSummary};
+use outrider_hypervisor::{
+    DefinedVm, HypervisorError, NewVm, PowerState, RestoreTarget, StandbyHost, VmSummary,
+};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 
@@ -178,13 +180,7 @@ impl HyperV {
                 )),
             }
         }
-        if new.clustered && !new.exported {
-            match self.cluster.make_highly_available(lease, vm, new.group.as_ref()).await {
-                Ok(notes) => adjustments.extend(notes),
-                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(e) => adjustments.push(format!("the VM is not highly available: {e}")),
-            }
-        }
+        adjustments.extend(self.ensure_role(lease, vm, new).await?);
         Ok(adjustments)
     }
 
@@ -246,7 +242,19 @@ impl HyperV {
             return Ok(());
         }
         let call = Call::management(&doing, "DestroySystem").reference("AffectedSystem", &path);
-        self.provider.confirm_removed(&self.provider.change(lease, call).await?, &path).await
+        match self.provider.change(lease, call).await {
+            Ok(removal) => self.provider.confirm_removed(&removal, &path).await,
+            Err(
+                error @ (HypervisorError::Timeout { .. } | HypervisorError::OutcomeUnknown { .. }),
+            ) => {
+                if self.await_removal(lease, vm).await? {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            }
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn destroy_system(

@@ -1,5 +1,7 @@
-//! Prepares a VM for replacement by a restored one: offline in its cluster, turned off, without
-//! checkpoints.
+//! Prepares a VM for replacement by a restored one: offline in its cluster, and turned off.
+//!
+//! Its checkpoints stay until the VM itself is removed. Removing them first would merge disks that are
+//! about to be deleted, which takes hours on a large VM and fails on a corrupt one.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::backup::checkpoint::files_of;
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
+use crate::inventory::artifacts::is_child;
 use crate::wql::{SETTINGS, literal};
 use crate::{HyperV, wql};
 
@@ -28,37 +31,93 @@ impl HyperV {
         vm: VmGuid,
         lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError> {
-        let mut aside = VmToReplace {
-            group: self.cluster.group_of(vm).await?.map(|(_, group)| group),
-            ..VmToReplace::default()
-        };
+        let role = self.cluster.role_of(vm).await?;
         let power = self.power(vm).await?;
-        aside.was_running = power == PowerState::Running;
-        // What would keep the VM from being turned off is waited for while it still runs.
-        self.until_merged(lease, vm).await?;
+
+        // Hyper-V may refuse to remove a VM while it merges, so a VM that runs is left running meanwhile.
+        if power != PowerState::Off {
+            self.until_merged(lease, vm).await?;
+        }
+
         // Do this first: otherwise the cluster treats the stopped VM as failed and starts it again.
         self.take_offline(lease, vm).await?;
-        let state = self.with_cached_cluster().vm_state(vm).await?;
-        aside.name.clone_from(&state.vm.name);
-        if state.vm.power != PowerState::Off {
+        if self.power(vm).await? != PowerState::Off {
             self.with_short_timeout().turn_off(lease, vm).await?;
             if power == PowerState::Saved {
                 lost.push("the saved state of the VM that was replaced is gone".into());
             }
         }
-        self.remove_all_checkpoints(lease, vm, lost).await?;
-        let state = self.until_merged(lease, vm).await?;
-        let disks = state.vm.disks.iter().filter(|d| !d.path.is_empty());
-        aside.disks = disks
-            .filter(|d| d.size > 0 || d.uncapturable.is_none())
-            .map(|d| DiskToReplace {
-                slot: d.slot.clone(),
-                file: PathBuf::from(&d.path),
-                id: d.disk_id,
-            })
-            .collect();
-        aside.config = self.files_of_vm(vm).await?;
+
+        let state = self.with_cached_cluster().vm_state(vm).await?;
+        let mut aside = VmToReplace {
+            name: state.vm.name.clone(),
+            was_running: power == PowerState::Running,
+            config: self.files_of_vm(vm).await?,
+            ..VmToReplace::default()
+        };
+        if let Some(role) = role {
+            aside.group = Some(role.group);
+            aside.role = role.settings;
+        }
+
+        for settings in self.settings_by_type(vm, USER_CHECKPOINT).await? {
+            aside.checkpoints.push(settings.str("ElementName").unwrap_or_default().to_owned());
+        }
+
+        for disk in &state.vm.disks {
+            if disk.path.is_empty() || disk.size == 0 && disk.uncapturable.is_some() {
+                continue;
+            }
+            if is_child(&disk.path) {
+                aside.chains.push(self.checkpoint_chain(&disk.path).await);
+            }
+            aside.disks.push(DiskToReplace {
+                slot: disk.slot.clone(),
+                file: PathBuf::from(&disk.path),
+                id: disk.disk_id,
+            });
+        }
         Ok(aside)
+    }
+
+    /// A checkpoint's file and its parents, down to the first one that is not a checkpoint's. A corrupt
+    /// chain ends earlier.
+    pub(super) async fn checkpoint_chain(&self, child: &str) -> Vec<PathBuf> {
+        let (mut chain, _) = self.chain_of(child).await;
+        if let Some(own) = chain.iter().position(|file| !is_child(file)) {
+            chain.truncate(own + 1);
+        }
+        chain.into_iter().map(PathBuf::from).collect()
+    }
+
+    /// Waits for a removal that has outlasted its timeout, and returns whether the VM is gone. Hyper-V
+    /// may merge the VM's checkpoints first. Giving up would not stop it, so there is no time limit.
+    pub(super) async fn await_removal(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<bool, HypervisorError> {
+        loop {
+            if self.system(vm).await?.is_none() {
+                return Ok(true);
+            }
+            let state = match self.with_cached_cluster().vm_state(vm).await {
+                Err(HypervisorError::NoSuchVm { .. }) => return Ok(true),
+                state => state?,
+            };
+            if state.operation != VmOperation::Merging && !state.busy {
+                return Ok(false);
+            }
+
+            lease.report_wait(&format!(
+                "Hyper-V is still removing VM {:?}, and may be merging its checkpoints",
+                state.vm.name
+            ));
+            tokio::select! {
+                () = tokio::time::sleep(self.provider.times.busy_ceiling) => {}
+                lost = lease.lost() => return Err(lost.into()),
+            }
+        }
     }
 
     /// Gives up soon when the VM is busy. For calls during which the VM is down.
@@ -100,14 +159,13 @@ impl HyperV {
         self.provider.query("read the settings of a VM", &wql).await
     }
 
-    /// Removes all checkpoints, newest first. Adds a sentence to `lost` for each one that an
-    /// administrator made.
-    async fn remove_all_checkpoints(
+    /// Removes all checkpoints, newest first, and waits for their merges.
+    pub(super) async fn remove_all_checkpoints(
         &self,
         lease: &Lease,
         vm: VmGuid,
-        lost: &mut Vec<String>,
     ) -> Result<(), HypervisorError> {
+        self.until_merged(lease, vm).await?;
         for checkpoint in self.recovery_checkpoints(vm).await? {
             self.remove_checkpoint(lease, vm, &checkpoint).await?;
         }
@@ -118,9 +176,8 @@ impl HyperV {
             let name = settings.str("ElementName").unwrap_or_default();
             let doing = format!("remove the checkpoint {name:?} of VM {vm}");
             self.destroy_snapshot(lease, &doing, &settings.path).await?;
-            lost.push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
         }
-        Ok(())
+        self.until_merged(lease, vm).await.map(drop)
     }
 
     pub(crate) async fn until_merged(

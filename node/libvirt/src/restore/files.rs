@@ -31,6 +31,7 @@ impl Host {
             }
             let id = Some(disk_id(vm, &disk.slot));
             files.disks.push(DiskFiles {
+                children: Vec::new(),
                 slot: disk.slot,
                 id,
                 image: disk.top.path.into(),

@@ -23,7 +23,8 @@ impl Qemu {
         let mut add = |slot: String, chain: Vec<PathBuf>, shared| {
             let mut chain = chain.into_iter();
             let (id, image) = (Some(disk_id(vm, &slot)), chain.next().unwrap_or_default());
-            files.disks.push(DiskFiles { slot, id, image, backing: chain.collect(), shared });
+            let backing = chain.collect();
+            files.disks.push(DiskFiles { slot, id, image, children: Vec::new(), backing, shared });
         };
         if let Some(machine) = self.fleet.find(vm) {
             let graph = machine.block_graph().await?;

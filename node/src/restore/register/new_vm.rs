@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use outrider_hypervisor::cluster_role::RoleSettings;
 use outrider_hypervisor::requirements::PointConfig;
 use outrider_hypervisor::{NewVm, OriginalVm, RestoredCheckpoint};
 use outrider_proto::ids::CheckpointId;
@@ -46,6 +47,8 @@ impl RestoreInputs<'_> {
             clustered: request.is_highly_available || has_lost_role,
             exported: request.is_instant(),
             group: machine.group.clone(),
+            role: RoleSettings::default(),
+            stays_off: !request.starts_vm(),
             networks: request.networks.clone(),
             key_protector: self.newer_key_protector(),
             discard_saved_state: request.discards_saved_state,

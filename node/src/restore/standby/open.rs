@@ -305,8 +305,7 @@ impl OpenStandby<'_> {
         self.require_off().await?;
         let Some(vm) = self.vm().await? else { return Ok(()) };
         if self.has_other_disks(&vm) {
-            // Waits for the merges of its checkpoints.
-            hypervisor.prepare_replacement(lease, vm.guid, &mut Vec::new()).await?;
+            hypervisor.merge_checkpoints(lease, vm.guid).await?;
         }
         hypervisor.remove_vm(lease, vm.guid).await?;
         // libvirt lets a domain run on that was started just now.

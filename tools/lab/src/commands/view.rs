@@ -95,6 +95,12 @@ pub(super) fn describe_vm(s: &State) -> impl Fn(&Vm) -> VmState + '_ {
             values: vm.group.values.clone(),
             anti_affinity: vm.group.anti_affinity.clone(),
             preferred_owners: vm.group.preferred_owners.clone(),
+            name: vm.group.name.clone(),
+            excluded_owners: vm.group.excluded_owners.clone(),
+            offline_action: Some(vm.shape.offline_action).filter(|action| *action != 1),
+            affinity_rules: vm.group.affinity_rules.clone(),
+            group_sets: vm.group.group_sets.clone(),
+            stale_folder: vm.group.stale_folder.clone(),
         }),
         cluster_failures: vm.cluster_failures,
     }

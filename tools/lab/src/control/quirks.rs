@@ -38,6 +38,8 @@ quirks! {
     DynamicAddressIsFixed,
     /// After an export without storage, merges wait until the VM is turned off.
     MergesStayPaused,
+    /// Removing a VM merges its checkpoints into its disks, instead of leaving their files.
+    RemovalMergesCheckpoints,
     /// Checkpoints have no security settings of their own.
     NoSecurityAtCheckpoints,
     /// `UserSnapshotType` 2 (disabled) also prevents recovery checkpoints.

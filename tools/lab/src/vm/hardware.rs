@@ -194,6 +194,11 @@ pub(crate) struct GroupSettings {
     pub(crate) values: Vec<(String, u64)>,
     pub(crate) anti_affinity: Vec<String>,
     pub(crate) preferred_owners: Vec<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) excluded_owners: Vec<String>,
+    pub(crate) affinity_rules: Vec<String>,
+    pub(crate) group_sets: Vec<String>,
+    pub(crate) stale_folder: Option<PathBuf>,
     /// Whether the cluster itself stopped the VM, so that its being off is not a failure.
     pub(crate) offline: bool,
 }
@@ -215,6 +220,11 @@ impl Default for GroupSettings {
             values: GROUP_DEFAULTS.map(|(name, value)| (name.to_owned(), value)).to_vec(),
             anti_affinity: Vec::new(),
             preferred_owners: Vec::new(),
+            name: None,
+            excluded_owners: Vec::new(),
+            affinity_rules: Vec::new(),
+            group_sets: Vec::new(),
+            stale_folder: None,
             offline: false,
         }
     }
@@ -410,8 +420,19 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
         }
         vm.group.anti_affinity.clone_from(&group.anti_affinity);
         vm.group.preferred_owners.clone_from(&group.preferred_owners);
+        vm.group.name.clone_from(&group.name);
+        vm.group.excluded_owners.clone_from(&group.excluded_owners);
+        vm.group.affinity_rules.clone_from(&group.affinity_rules);
+        vm.group.group_sets.clone_from(&group.group_sets);
+        if let Some(action) = group.offline_action {
+            vm.shape.offline_action = action;
+        }
     }
     crate::vm::definition::write_vm_files(vm)?;
+    if let Some(group) = &setup.group {
+        s.affinity_rules.extend(group.affinity_rules.iter().cloned());
+        s.group_sets.extend(group.group_sets.iter().cloned());
+    }
     s.announce_vm(id);
     Ok(())
 }

@@ -339,12 +339,12 @@ pub(crate) fn realize(cluster: &Cluster, id: Uuid) -> Result<(), JobError> {
         // Hyper-V writes the definition to the configured folder. It removes the imported one only
         // if that is in the same folder.
         write_vm_files(&vm)?;
-        // A role that was left finds its VM again, but only on its own host.
+        // A role that was left finds its VM again, but only on its own host, and names the old folder.
         if s.roles_without_vm.get(&id).is_some_and(|role| role.host == vm.host)
             && let Some(role) = s.roles_without_vm.remove(&id)
         {
             vm.owner = role.owner;
-            vm.group = role.group;
+            vm.group = GroupSettings { stale_folder: Some(role.folder), ..role.group };
         }
         let (host, target) = (vm.host.clone(), classes::computer_system(&vm));
         s.vms.insert(id, vm);
@@ -362,6 +362,35 @@ pub(crate) fn destroy(cluster: &Cluster, id: Uuid) -> Result<(), LabError> {
         }
         unregister(s, id).map(drop)
     })
+}
+
+/// Like [`destroy`], as `DestroySystem` does it: the definitions of the VM's checkpoints go, too. Blocks.
+pub(crate) fn destroy_with_checkpoints(cluster: &Cluster, id: Uuid) -> Result<(), LabError> {
+    let (stems, chains) = cluster.read(|s| {
+        let Some(vm) = s.vms.get(&id).filter(|_| !s.planned.contains_key(&id)) else {
+            return (Vec::new(), Vec::new());
+        };
+        let stems = vm.checkpoints.iter().map(|checkpoint| checkpoint_stem(vm, checkpoint.id));
+        let merges = s.has_quirk(Quirk::RemovalMergesCheckpoints);
+        let chains = vm.disks.iter().filter(|_| merges).map(|disk| disk.chain.clone());
+        (stems.collect(), chains.collect())
+    });
+
+    for chain in chains {
+        for pair in chain.windows(2).rev() {
+            let [parent, child] = pair else { continue };
+            if child.extension().is_some_and(|extension| extension == "avhdx") {
+                outrider_disk::merge::merge_child_into_parent(child, parent)?;
+                std::fs::remove_file(child).map_err(LabError::io("remove", child))?;
+            }
+        }
+    }
+
+    destroy(cluster, id)?;
+    for stem in stems {
+        remove_set(&stem);
+    }
+    Ok(())
 }
 
 /// Removes a VM that is off, and leaves its role in the cluster. Blocks.

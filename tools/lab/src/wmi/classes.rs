@@ -6,7 +6,7 @@ mod filter;
 mod status;
 mod virtualization;
 
-pub(crate) use cluster::{group_objects, nodes};
+pub(crate) use cluster::{group_name, group_objects, nodes};
 pub(crate) use devices::{image_path, port_path, switch_of};
 use outrider_wmi::lab::wire::Refusal;
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object};

@@ -296,14 +296,21 @@ pub(crate) fn put(
     properties: &[(String, Value)],
 ) -> Result<(), Refusal> {
     let target = cluster.read(|s| crate::wmi::classes::get(s, host, namespace, path))?;
-    if target.class != "MSCluster_ResourceGroup" {
+    if !["MSCluster_ResourceGroup", "MSCluster_Resource"].contains(&target.class.as_str()) {
         return Err(invalid(path, "instances of this class cannot be written"));
     }
     cluster.change(|s| {
         let id = cluster::vm_of_group(s, &target).ok_or_else(|| invalid(path, "no such group"))?;
         let vm = s.vm_mut(id).map_err(|e| invalid(path, &e.to_string()))?;
         for (name, value) in properties {
-            vm.group.set(name, value).map_err(|e| invalid(path, &e))?;
+            match value {
+                Value::Object(private) if target.class == "MSCluster_Resource" => {
+                    let action = private.u64("OfflineAction").and_then(|n| n.try_into().ok());
+                    vm.shape.offline_action =
+                        action.ok_or_else(|| invalid(path, "only OfflineAction can be written"))?;
+                }
+                _ => vm.group.set(name, value).map_err(|e| invalid(path, &e))?,
+            }
         }
         s.announce_group(id, None);
         Ok(())

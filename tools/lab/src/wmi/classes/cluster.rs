@@ -62,6 +62,22 @@ pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option
         "mscluster_resource" => groups()
             .flat_map(|vm| resources(state, vm).map(|resource| as_read(resource, vm)))
             .collect(),
+        "mscluster_affinityrule" => {
+            let rule = |name: &String| {
+                let members = state.roles().filter(|vm| vm.group.affinity_rules.contains(name));
+                keyed("MSCluster_AffinityRule", name)
+                    .with("Groups", members.map(|vm| group_name(state, vm)).collect::<Vec<_>>())
+            };
+            state.affinity_rules.iter().map(rule).collect()
+        }
+        "mscluster_groupset" => {
+            let set = |name: &String| {
+                let members = state.roles().filter(|vm| vm.group.group_sets.contains(name));
+                keyed("MSCluster_GroupSet", name)
+                    .with("GroupNames", members.map(|vm| group_name(state, vm)).collect::<Vec<_>>())
+            };
+            state.group_sets.iter().map(set).collect()
+        }
         "mscluster_clustersharedvolume" => state
             .csvs
             .iter()
@@ -160,7 +176,10 @@ fn derived(vm: Uuid, salt: u128) -> String {
 }
 
 /// Group names are unique in a cluster: a second VM with the same name gets a number.
-fn group_name(state: &State, vm: &Vm) -> String {
+pub(crate) fn group_name(state: &State, vm: &Vm) -> String {
+    if let Some(name) = &vm.group.name {
+        return name.clone();
+    }
     let earlier = state.roles().filter(|v| v.name == vm.name && v.id < vm.id).count();
     if earlier == 0 { vm.name.clone() } else { format!("{} ({earlier})", vm.name) }
 }
@@ -218,6 +237,7 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
             .with("StatusInformation", vm.shape.resource_status | u64::from(locked))
             .with("PrivateProperties", Value::Object(Box::new(private)))
     };
+    let folder = vm.group.stale_folder.as_ref().unwrap_or(&vm.folder);
     let private = || Object::new("MSCluster_Property", "").with("VmID", guid(vm.id).to_lowercase());
     [
         resource(
@@ -228,7 +248,7 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
         resource(
             "Virtual Machine Configuration",
             RESOURCE_SALTS[1],
-            private().with("VmStoreRootPath", vm.folder.display().to_string()),
+            private().with("VmStoreRootPath", folder.display().to_string()),
         ),
     ]
 }

@@ -14,7 +14,7 @@ const GUID_PROPERTIES: [&str; 4] = ["Name", "SystemName", "VirtualSystemIdentifi
 #[derive(Debug, Default)]
 pub(super) struct VmFilter {
     guid: Option<Uuid>,
-    /// Name of a cluster group or resource, in lower case. It contains the name of its VM.
+    /// Name of a cluster group or resource, in lower case. It contains the name of its role.
     cluster_name: Option<String>,
 }
 
@@ -40,8 +40,12 @@ impl VmFilter {
         let has_guid = self.admits_id(vm.id)
             || vm.checkpoints.iter().any(|checkpoint| self.admits_id(checkpoint.id))
             || vm.reference_points.iter().any(|point| self.admits_id(point.id));
+        let role_name = vm.group.name.as_ref().unwrap_or(&vm.name);
         has_guid
-            && self.cluster_name.as_ref().is_none_or(|name| name.contains(&vm.name.to_lowercase()))
+            && self
+                .cluster_name
+                .as_ref()
+                .is_none_or(|name| name.contains(&role_name.to_lowercase()))
     }
 
     pub(super) fn admits_id(&self, id: Uuid) -> bool {

@@ -50,7 +50,7 @@ pub(super) async fn call(
         }
         ("MSCluster_ResourceGroup", "GetPreferredOwners") => {
             let owners = cluster.read(|s| {
-                let vm = group.and_then(|id| s.vms.get(&id));
+                let vm = s.roles().find(|vm| Some(vm.id) == group);
                 vm.map(|vm| vm.group.preferred_owners.clone()).unwrap_or_default()
             });
             Ok(Outcome::code(0).with("NodeNames", owners))
@@ -63,9 +63,66 @@ pub(super) async fn call(
                 0
             })))
         }
+        ("MSCluster_ResourceGroup", "Rename") => {
+            let name = call.args.str("NewName");
+            if role_named(cluster, name).is_some() {
+                return Some(Ok(Outcome::code(EXISTS)));
+            }
+            Ok(Outcome::code(change_role(cluster, group, |role| {
+                role.name = Some(name.to_owned());
+            })))
+        }
+        ("MSCluster_Resource", "GetPossibleOwners") => {
+            let owners = cluster.read(|s| {
+                let vm = s.roles().find(|vm| Some(vm.id) == group);
+                let excluded = vm.map(|vm| vm.group.excluded_owners.as_slice()).unwrap_or_default();
+                let possible = s.hosts.keys().filter(|host| !excluded.contains(host));
+                possible.map(|host| s.node_name(host).to_owned()).collect::<Vec<_>>()
+            });
+            Ok(Outcome::code(0).with("NodeNames", owners))
+        }
+        ("MSCluster_Resource", "RemovePossibleOwner") => {
+            let host = host_of_node(cluster, call.args.str("NodeName"));
+            Ok(Outcome::code(change_role(cluster, group, |role| {
+                role.excluded_owners.extend(host);
+            })))
+        }
+        ("MSCluster_AffinityRule", "AddGroupToAffinityRule") => {
+            let member = call.args.text_array("Groups").pop().unwrap_or_default();
+            Ok(Outcome::code(change_role(cluster, role_named(cluster, &member), |role| {
+                role.affinity_rules.extend(target.str("Name").map(str::to_owned));
+            })))
+        }
+        ("MSCluster_GroupSet", "AddGroupToSet") => {
+            let member = role_named(cluster, call.args.str("Group"));
+            Ok(Outcome::code(change_role(cluster, member, |role| {
+                role.group_sets.extend(target.str("Name").map(str::to_owned));
+            })))
+        }
         ("MSCluster_Resource", "UpdateVirtualMachine") => Ok(Outcome::code(0)),
         _ => return None,
     })
+}
+
+fn change_role(
+    cluster: &Cluster,
+    vm: Option<Uuid>,
+    change: impl FnOnce(&mut GroupSettings),
+) -> u32 {
+    cluster.change(|s| {
+        let Some(vm) = vm.and_then(|id| s.vms.get_mut(&id)) else { return NO_GROUP };
+        change(&mut vm.group);
+        0
+    })
+}
+
+fn role_named(cluster: &Cluster, name: &str) -> Option<Uuid> {
+    cluster.read(|s| s.roles().find(|vm| classes::group_name(s, vm) == name).map(|vm| vm.id))
+}
+
+fn host_of_node(cluster: &Cluster, node: &str) -> Option<String> {
+    cluster
+        .read(|s| s.hosts.keys().find(|host| s.node_name(host).eq_ignore_ascii_case(node)).cloned())
 }
 
 fn is_vm(resource: &Object) -> bool {
@@ -107,6 +164,7 @@ fn add(cluster: &Cluster, call: &Call) -> u32 {
         }
         vm.owner = Some(vm.host.clone());
         vm.group = GroupSettings::default();
+        vm.shape.offline_action = 1;
         let id = vm.id;
         for object in classes::group_objects(s, id) {
             s.notify(None, CREATED, object, None);
@@ -136,9 +194,7 @@ fn destroy(cluster: &Cluster, vm: Option<Uuid>) -> u32 {
 
 async fn move_to(cluster: &Arc<Cluster>, vm: Option<Uuid>, node: &str) -> u32 {
     let Some(vm) = vm else { return NO_GROUP };
-    let node = cluster.read(|s| {
-        s.hosts.keys().find(|host| s.node_name(host).eq_ignore_ascii_case(node)).cloned()
-    });
+    let node = host_of_node(cluster, node);
     match migrate::migrate(cluster, vm, &node.unwrap_or_default(), MigrationKind::Live).await {
         Ok(()) => 0,
         Err(LabError::Refused { code, .. }) => code,

@@ -189,7 +189,7 @@ fn destroy(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
     match begun {
         Err(code) => Ok(Outcome::code(code)),
         Ok((id, job)) => Ok(Outcome::job(cluster.run_job(job, move |cluster| {
-            import::destroy(cluster, id)?;
+            import::destroy_with_checkpoints(cluster, id)?;
             Ok(Vec::new())
         }))),
     }

@@ -81,6 +81,10 @@ fn target(host: &str, namespace: &str, path: &str) -> Result<&'static Class, Ref
 
 fn check_input(declared: &[Member], name: &str, value: &Value) -> Result<(), String> {
     check_member(declared, name, value)?;
+    // Their members depend on the type of the resource.
+    if name == "PrivateProperties" {
+        return Ok(());
+    }
     for item in items(value) {
         // The transport completes a reference, but passes a text as it is.
         if PATH_PROPERTIES.contains(&name)
