@@ -17,6 +17,7 @@ use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::inventory::vms::{Vm, VmTraits};
 use outrider_state::points::Point;
+use outrider_state::points::ancestry::{Ancestry, LinePosition};
 use outrider_state::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
 use outrider_state::{Change, Command, State};
 
@@ -178,6 +179,8 @@ impl std::io::Write for ByteCounter {
 }
 
 fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]) -> Point {
+    let path = vec![LinePosition { line: PointId::random(), index: 100 }];
+    let ancestry = Ancestry { parent: Some(PointId::random()), path };
     Point {
         id,
         vm: vm.clone(),
@@ -199,6 +202,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]
         disks: disks.into(),
         hosts: vec![host.to_owned()].into(),
         parent: Some(PointId::random()),
+        ancestry: Some(ancestry.into()),
         number: 0,
         log: None,
         taken_of: None,

@@ -19,6 +19,7 @@ use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::jobs::{Job, Work};
 use outrider_state::points::Point;
+use outrider_state::points::ancestry::Ancestry;
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -101,7 +102,8 @@ pub fn assess(
     backup: &BackupFigures,
     domain: Option<DomainId>,
 ) -> ChangeAssessment {
-    assess_after(&state.history(vm), state, vm, backup, domain)
+    let ancestry = state.ancestry_of_disks(vm);
+    assess_after(&state.history(vm), state, (vm, ancestry.as_ref()), backup, domain)
 }
 
 /// What the figures show of the point of a VM's pending assessment, and which comparison it needs.
@@ -134,17 +136,31 @@ fn assess_pending(
     let points = state.history(vm);
     let at = points.iter().position(|point| point.id == id)?;
     let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
-    Some(assess_after(&points[..at], state, vm, &backup, points[at].domain))
+    let ancestry = points[at].ancestry.as_deref();
+    Some(assess_after(&points[..at], state, (vm, ancestry), &backup, points[at].domain))
 }
 
+/// Assesses a backup against those of the VM's earlier points that are on its branch.
 fn assess_after(
-    points: &[&Point],
+    earlier_points: &[&Point],
     state: &State,
-    vm: &VmKey,
+    (vm, ancestry): (&VmKey, Option<&Ancestry>),
     backup: &BackupFigures,
     domain: Option<DomainId>,
 ) -> ChangeAssessment {
+    let mut ancestors = earlier_points.to_vec();
+    ancestors.retain(|point| ancestry.is_none_or(|ancestry| !ancestry.excludes(point)));
+    let points = if ancestors.is_empty() { earlier_points } else { &ancestors[..] };
+
     let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(points));
+    let is_reported = state.change_in(vm, ancestry).is_some();
+    if let (Some(rise), Some(ancestry)) = (history.rise, ancestry)
+        && !is_reported
+        && has_left_behind(state, ancestry, &rise)
+    {
+        history.discard_rise();
+    }
+
     // The first backup in a dedup domain sends everything, so it does not show what has changed.
     let first = state.keys.as_ref().map(|keys| keys.default_domain);
     let shares_chunks = |point: &&&Point| point.domain.or(first) == domain.or(first);
@@ -154,9 +170,14 @@ fn assess_after(
     };
     // The point before the first suspicious backup must be one that can be restored.
     let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
-    let is_reported = state.unusual_change_of(vm).is_some();
     let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
     advance(history, (before.id, previous.taken_ms), backup, unmeasured_bytes, is_reported)
+}
+
+/// Whether a restore or a failover has gone back to the point before a rise, or further.
+fn has_left_behind(state: &State, ancestry: &Ancestry, rise: &ChangeRise) -> bool {
+    ancestry.parent == Some(rise.after)
+        || state.points.get(&rise.after).is_some_and(|before| ancestry.excludes(before))
 }
 
 /// How much of a backup's new data interrupted attempts may have sent, so that its figures lack it.

@@ -195,6 +195,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         disks: disks.into(),
         hosts: Vec::new().into(),
         parent: None,
+        ancestry: None,
         number: 0,
         log: manifest.stream.and_then(|it| LogEntry::from_json(&it.log)).map(Into::into),
         taken_of: None,

@@ -113,6 +113,8 @@ pub const UNUSUAL_CHANGE: u32 = 9;
 pub const LATE_ASSESSMENTS: u32 = 11;
 /// Since this level, an assessment stays pending while its VM is backed up again.
 pub const OPEN_ASSESSMENTS: u32 = 12;
+/// Since this level, recovery points record their ancestry.
+pub const ANCESTRY: u32 = 12;
 /// Since this level, recovery points are copied to off-site targets.
 pub const OFFSITE: u32 = 9;
 /// Since this level, the leader queues whatever copy policies lack, no policy takes over a copy that was

@@ -82,6 +82,7 @@ use crate::jobs::cleanup::{CleanupTask, FailedCleanups};
 use crate::jobs::log::JobLog;
 use crate::jobs::statistics::VmStatistics;
 use crate::offsite::OffsiteState;
+use crate::points::ancestry::DiskSource;
 use crate::points::bindings::IncrementalBase;
 use crate::points::catalogue::PointCatalogue;
 use crate::points::comparisons::Comparisons;
@@ -182,6 +183,9 @@ pub struct State {
     pub stuck: BTreeMap<VmKey, StuckConditions>,
     /// Recovery points.
     pub points: PointCatalogue,
+    /// The point that the disks of each instance continue.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub disk_sources: OrdMap<VmKey, DiskSource>,
     /// Recovery points with missing data.
     pub damage: DamageReports,
     /// Results of comparisons with the source disks.

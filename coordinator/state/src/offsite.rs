@@ -38,6 +38,7 @@ use crate::access::secrets::SealedSecret;
 use crate::facts::BackupKind;
 use crate::groups::calendar::{Calendar, Schedule, ScheduleError};
 use crate::points::Point;
+use crate::points::ancestry::Ancestry;
 
 /// Begins the address of a target that pulls its copies, followed by the name of its identity.
 pub const READER_SCHEME: &str = "reader:";
@@ -178,6 +179,9 @@ pub struct OffsiteCopy {
     /// The number of its point's commit; 0 if that is unknown.
     #[serde(default)]
     pub commit_number: u64,
+    /// That of its point. `None` for a copy that was found on the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestry: Option<Arc<Ancestry>>,
     /// An operator wants it removed.
     pub deleted: bool,
     /// What it holds of a database.
@@ -366,6 +370,7 @@ impl OffsiteCopy {
             policies: BTreeSet::new(),
             sequence: 0,
             commit_number: 0,
+            ancestry: None,
             deleted: false,
             log: None,
         }
@@ -394,6 +399,7 @@ impl OffsiteCopy {
             good: state.is_good(point),
             log: point.log_entry().filter(|_| state.keeps_logs()),
             policies: target.policies_due(&point.id),
+            ancestry: point.ancestry.clone(),
             ..Self::new(point.vm.clone(), point.manifest, point.taken_ms)
         }
     }

@@ -103,6 +103,7 @@ parts! {
         unread_since_recovery: anew      unmarked  own       none      no;
         stuck:                 anew      removed   own       none      no;
         points:                jointly   kept      jointly   points    no;
+        disk_sources:          anew      removed   later     by_vm     no;
         damage:                same      kept      own       all       no;
         comparisons:           nested    nested    nested    nested    nested;
         changes:               nested    nested    nested    nested    nested;

@@ -1,5 +1,6 @@
 //! Recovery points, and the commit of a backup.
 
+pub mod ancestry;
 pub mod bindings;
 pub mod catalogue;
 pub mod comparisons;
@@ -49,7 +50,11 @@ pub struct Point {
     pub tracking_unproven: bool,
     pub disks: Arc<[DiskInfo]>,
     pub hosts: Arc<[String]>,
+    /// The base of an incremental backup.
     pub parent: Option<PointId>,
+    /// `None` for streams, for points of older releases, and for most imported ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestry: Option<Arc<ancestry::Ancestry>>,
     /// Position in the order of commits; 0: unknown.
     #[serde(default)]
     pub number: u64,
@@ -225,6 +230,7 @@ impl State {
             disks: p.disks.into(),
             hosts,
             parent: p.parent,
+            ancestry: None,
             log: p.log,
             taken_of: None,
             domain: job.domain,
@@ -234,6 +240,7 @@ impl State {
             excluded_disks: p.excluded_disks,
         };
         point.number = self.next_number();
+        self.record_ancestry(&mut point);
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);
         }

@@ -3,6 +3,7 @@
 
 mod failover;
 mod operation;
+mod rejected;
 mod steps;
 mod stored;
 

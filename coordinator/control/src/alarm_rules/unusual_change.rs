@@ -27,7 +27,13 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
              clear-change {} --expected`",
             quote(name)
         );
-        Alarm::new(AlarmCode::UnusualChange, format!("vm/{}", held.vm), what, next)
+        // The first alarm may be acknowledged, and must not hide the next one.
+        let object = if change.is_repeated {
+            format!("point/{}", held.id)
+        } else {
+            format!("vm/{}", held.vm)
+        };
+        Alarm::new(AlarmCode::UnusualChange, object, what, next)
     });
     alarms.collect()
 }

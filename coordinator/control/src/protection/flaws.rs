@@ -8,9 +8,9 @@ use outrider_proto::shell::quote;
 use outrider_proto::source::WAL_SUFFIX;
 use outrider_proto::workload::{PointContent, WorkloadAction};
 use outrider_state::State;
+use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
-use outrider_state::points::{Point, order};
 use outrider_state::retention::moment;
 use outrider_state::storage::disks::mount_remedy;
 
@@ -65,7 +65,7 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 /// For a point that was taken after an unusual change. It still counts as the latest one, because
 /// after a false alarm an earlier point would lose data.
 pub fn change_warning(state: &State, point: &Point) -> Option<String> {
-    let Some((held, _)) = state.unusual_change_of(&point.vm) else {
+    let Some((held, _)) = state.change_before(point) else {
         return state.is_unassessed(point).then(|| {
             let text = "Much has changed in this point or before it, and it is still being checked \
                         for encrypted files.";
@@ -75,14 +75,12 @@ pub fn change_warning(state: &State, point: &Point) -> Option<String> {
             }
         });
     };
-    order::is_later(point, held).then(|| {
-        format!(
-            "This point follows an unusual change, and may hold encrypted files. The last one \
-             before it is of {}: choose it with --point {}, or restore with --before-change.",
-            moment(held.taken_ms),
-            held.id
-        )
-    })
+    Some(format!(
+        "This point follows an unusual change, and may hold encrypted files. The last one before \
+         it is of {}: choose it with --point {}, or restore with --before-change.",
+        moment(held.taken_ms),
+        held.id
+    ))
 }
 
 /// Why a request to create a VM from the point is refused.

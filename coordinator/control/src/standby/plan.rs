@@ -7,6 +7,7 @@ use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
+use outrider_state::points::unusual_change::UnusualChange;
 use outrider_state::retention::moment;
 use outrider_state::standby::{Advance, Operation, PresentDisk, Standby, Step};
 
@@ -46,7 +47,7 @@ pub fn is_dormant(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Stan
 /// Why a failback must not write: the standby has changed unusually since it took over.
 pub(super) fn infection(state: &State, standby: &Standby) -> Option<String> {
     let failover = standby.failover.as_ref()?;
-    let (clean, change) = state.unusual_change_of(&failover.active)?;
+    let (clean, change) = state.change_on_disks(&failover.active)?;
     (change.noticed_ms >= failover.since_ms).then(|| {
         format!(
             "the standby has changed unusually since point {}: `undo`, or fail over to that point; \
@@ -132,14 +133,16 @@ fn started_point<'s>(state: &'s State, standby: &Standby, of: &Operation) -> Opt
 
 pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
     let (standby, mut warnings) = (&state.standbys.vms[key], Vec::new());
-    let change = state.unusual_change_of(standby.active().unwrap_or(key));
-    let clean = change.map(|(it, _)| it);
+    let side = standby.active().unwrap_or(key);
+    let change = state.unusual_change_of(side);
     let since_ms = standby.failover.as_ref().map_or(u64::MAX, |it| it.since_ms);
     let is_of_original = change.is_some_and(|(_, it)| it.noticed_ms < since_ms);
-    let unusual = |it: &Point| format!("its data has changed unusually since point {}", it.id);
+    let unusual = |(clean, _): (&Point, &UnusualChange)| {
+        format!("its data has changed unusually since point {}", clean.id)
+    };
     match (operation.kind, started_point(state, standby, operation)) {
         (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
-            warnings.extend(clean.filter(|it| it.number < point.number).map(unusual));
+            warnings.extend(state.change_before(point).map(unusual));
             warnings.extend(state.suspicion(point).map(|it| format!("its point is suspect: {it}")));
             if state.is_unassessed(point) {
                 warnings.push("its point is still being checked for an unusual change".into());
@@ -149,9 +152,9 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
             }
         }
         (Kind::Failback, Some(start)) if is_of_original => {
-            warnings.extend(clean.filter(|it| it.number < start.number).map(unusual));
+            warnings.extend(state.change_before(start).map(unusual));
         }
-        (Kind::Failback, _) => warnings.extend(clean.map(unusual)),
+        (Kind::Failback, _) => warnings.extend(state.change_on_disks(side).map(unusual)),
         (Kind::Commit, _) if present(state, key).is_some_and(|it| it.state != "off") => {
             let text = "the original may be running, and its last writes are in no point: turn \
                         it off, and back it up before you delete it";
@@ -167,7 +170,10 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                 (!state.latest(key).or(start).is_some_and(is_last)).then(|| text.to_owned()),
             );
         }
-        (Kind::Undo, _) if is_of_original => warnings.extend(clean.map(unusual)),
+        (Kind::Undo, _) => {
+            let of_original = state.change_on_disks(key).or(change.filter(|_| is_of_original));
+            warnings.extend(of_original.map(unusual));
+        }
         _ => {}
     }
     if operation.kind == Kind::Failback

@@ -1,8 +1,9 @@
 use outrider_proto::ids::CleanupTaskId;
+use outrider_state::jobs::{AttemptReport, Restore};
 use outrider_state::offsite::PointVerdict;
 use outrider_state::points::CommitProposal;
 use outrider_state::retention::{DeleteMode, RetentionChange};
-use outrider_state::testing::World;
+use outrider_state::testing::{World, attempt};
 use outrider_state::{Change, Outcome};
 
 use super::*;
@@ -104,6 +105,26 @@ impl Guest {
         self.expire();
     }
 
+    fn restore(&mut self, point: PointId) {
+        let Self { w, vm } = self;
+        let manifest = w.state.points.get(&point).expect("kept").manifest;
+        let restore = Restore::copy(point, manifest, "hv1".into(), "vm1".into());
+        let job = w.create(vm, Work::Restore(restore.into())).expect("created");
+        let restored_vm = Some(vm.clone());
+        let report =
+            AttemptReport { data_safe: true, host_clean: true, restored_vm, ..Default::default() };
+        attempt(w, job, report, None);
+    }
+
+    /// Commits a backup, and lets its figures decide. Earlier changes may be uncleared.
+    fn back_up_by_figures(&mut self, random: u64) -> PointId {
+        let (point, ..) = self.commit_pending(GIB + random, GIB / 2 + random, |_| None);
+        if self.w.state.unassessed_point(&self.vm).is_some() {
+            self.end_assessment(None);
+        }
+        point
+    }
+
     fn compares_with(&self) -> Option<PointId> {
         reassess(&self.w.state, &self.vm).expect("pending").compare_with
     }
@@ -140,6 +161,30 @@ fn the_point_before_a_rewrite_is_held_until_an_operator_clears_the_change() {
         guest.clear(false);
         guest.back_up(GIB, 0);
         assert!(guest.held().is_none() && !guest.w.state.points.contains_key(&clean));
+    }
+}
+
+#[test]
+fn a_second_attack_after_a_restore_raises_its_own_alarm() {
+    for clean_backups in [0, 2] {
+        let mut guest = Guest::after_usual_days(10);
+        let clean = guest.back_up(GIB, 0);
+        guest.back_up(GIB, 30 * GIB);
+        let first_alarm = alarms(&guest.w.state).remove(0);
+        guest.restore(clean);
+
+        let mut last_clean = clean;
+        for _ in 0..clean_backups {
+            last_clean = guest.back_up_by_figures(0);
+            assert_eq!(alarms(&guest.w.state), std::slice::from_ref(&first_alarm));
+            assert!(guest.w.state.change_on_disks(&guest.vm).is_none());
+        }
+
+        guest.back_up_by_figures(30 * GIB);
+        let state = &guest.w.state;
+        assert_eq!(state.change_on_disks(&guest.vm).map(|(held, _)| held.id), Some(last_clean));
+        assert!(state.hold_of(&clean).is_some() && state.hold_of(&last_clean).is_some());
+        assert!(alarms(state).iter().any(|alarm| alarm.key() != first_alarm.key()));
     }
 }
 

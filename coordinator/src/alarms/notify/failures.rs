@@ -154,7 +154,7 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         s.w.state.guardians.vms.insert(s.vm.clone(), report);
     }),
     ("a guest encrypts its files", UnusualChange, |s| {
-        let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1 };
+        let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
         s.w.state.changes.unusual.insert(s.point, change);
     }),
     ("the files of a backup cannot be compared", ChangeUnchecked, |s| {

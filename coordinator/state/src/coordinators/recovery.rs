@@ -111,7 +111,10 @@ impl State {
 
     pub(crate) fn change_recovery(&mut self, change: RecoveryChange) -> Outcome {
         match change {
-            RecoveryChange::TakeIn(points) => {
+            RecoveryChange::TakeIn(mut points) => {
+                if self.members.level >= levels::ANCESTRY {
+                    points.sort_by_key(|point| point.taken_ms);
+                }
                 for point in points {
                     self.take_in(point);
                 }
@@ -143,6 +146,7 @@ impl State {
                 self.unread_since_recovery.insert(point.vm.clone());
             }
         }
+        self.recover_ancestry(&mut point);
         self.assign_to_branch(&mut point);
         self.workloads.place_point(&mut point);
         let (id, vm, at_ms) = (point.id, point.vm.clone(), point.committed_ms);

@@ -241,6 +241,7 @@ impl State {
             return outcome;
         }
         self.note_restored(id, &report, now);
+        self.note_written_disks(id, &report, now);
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
         if job.test_restore().is_some() {
             return self.finish_test_restore(id, epoch, report, retry_at_ms, now);

@@ -17,6 +17,7 @@ use crate::jobs::Jobs;
 use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::log::JobLog;
 use crate::offsite::{Target, TargetHistory};
+use crate::points::ancestry::DiskSource;
 use crate::points::catalogue::PointCatalogue;
 use crate::retention::dates::DateEvidence;
 use crate::workloads::Workloads;
@@ -124,6 +125,14 @@ pub(crate) mod merge {
     pub(crate) fn added<K, V, M: Map<K, V>>(map: &mut M, other: &M) {
         for (key, value) in other.clone() {
             map.set(&key, map.value(&key).or(Some(value)));
+        }
+    }
+
+    pub(crate) fn later(own: &mut OrdMap<VmKey, DiskSource>, other: &OrdMap<VmKey, DiskSource>) {
+        for (vm, source) in other {
+            if own.get(vm).is_none_or(|known| known.since_ms < source.since_ms) {
+                own.insert(vm.clone(), source.clone());
+            }
         }
     }
 

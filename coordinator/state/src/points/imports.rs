@@ -116,6 +116,7 @@ impl State {
                 self.note_disks_in_use(&witnesses);
                 self.imports.remove(&source);
                 self.workloads.place_point(&mut point);
+                point.ancestry = self.ancestry_of_copy(source);
                 let group = self.group_for_new_point(&point.vm);
                 self.points.insert(id, Point { group, ..*point });
                 self.hold_imported(id, now, former_copy);

@@ -52,7 +52,9 @@ impl State {
 
         let history = self.history(&boundary.vm).into_iter().rev();
         let mut earlier_points = history.skip_while(|point| point.id != boundary.id);
-        earlier_points.find(|point| self.is_good(point)).unwrap_or(boundary)
+        let is_ancestor =
+            |point: &Point| boundary.ancestry.as_ref().is_none_or(|own| !own.excludes(point));
+        earlier_points.find(|point| self.is_good(point) && is_ancestor(point)).unwrap_or(boundary)
     }
 
     /// The copies in a repository that may be the last clean ones there. A boundary may have no copy
@@ -72,18 +74,35 @@ impl State {
             for vm in [&boundary.vm, boundary.origin()] {
                 let Some(history) = histories.get(vm) else { continue };
                 let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
-                let earlier_copies = &history[..end];
-                let reliable = earlier_copies.iter().rfind(|(id, _)| {
-                    !repository.damaged.contains(id) && !self.verdict(id).is_suspect()
-                });
 
-                for (id, _) in earlier_copies.last().into_iter().chain(reliable) {
-                    let strongest = kept_copies.entry(*id).or_insert(reason);
+                for id in self.copies_kept_for(boundary, &history[..end], repository) {
+                    let strongest = kept_copies.entry(id).or_insert(reason);
                     *strongest = reason.max(*strongest);
                 }
             }
         }
         kept_copies
+    }
+
+    /// Chooses among the copies up to a boundary, oldest first. Those of another branch may hold an
+    /// earlier attack, so one of them is kept only if nothing better exists.
+    fn copies_kept_for(
+        &self,
+        boundary: &Point,
+        copies: &[(PointId, &OffsiteCopy)],
+        repository: &Repository,
+    ) -> Vec<PointId> {
+        let is_ancestor = |copy: &OffsiteCopy| {
+            let both = boundary.ancestry.as_ref().zip(copy.ancestry.as_ref());
+            both.and_then(|(own, other)| own.descends_from(other)) != Some(false)
+        };
+        let is_reliable =
+            |id: &PointId| !repository.damaged.contains(id) && !self.verdict(id).is_suspect();
+
+        let last = copies.iter().rfind(|(_, copy)| is_ancestor(copy));
+        let reliable = copies.iter().rfind(|(id, copy)| is_ancestor(copy) && is_reliable(id));
+        let reliable = reliable.or_else(|| copies.iter().rfind(|(id, _)| is_reliable(id)));
+        last.into_iter().chain(reliable).map(|(id, _)| *id).collect()
     }
 
     /// The boundaries of all VMs. Held points count, because a target may lack their copies.

@@ -7,14 +7,17 @@
 //! records a pending assessment instead, which stops the VM's retention and standby until it ends.
 //! Only a result or an operator ends it. Later backups of the VM are assessed after it, in order.
 
+mod branches;
+
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
+pub use self::branches::Clearance;
 use super::Point;
-use crate::offsite::PointVerdict;
+use super::ancestry::{Ancestry, LinePosition};
 use crate::retention::Hold;
 use crate::{Outcome, State, levels};
 
@@ -67,11 +70,18 @@ pub struct ChangeRise {
 }
 
 /// A rise that has passed the limit of its VM.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnusualChange {
     pub noticed_ms: u64,
     pub excess_bytes: u64,
     pub limit_bytes: u64,
+    /// The first changed point of each branch that has changed after the held point. Empty if the
+    /// ancestry is unknown; all later points of the VM count then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub beginnings: Vec<LinePosition>,
+    /// Whether it was noticed while another change of the VM was not cleared yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repeated: bool,
 }
 
 /// The leader's assessment of a backup.
@@ -84,6 +94,15 @@ pub struct ChangeAssessment {
     /// The result is open until the files have been compared with those of this point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compare_with: Option<PointId>,
+}
+
+impl ChangeHistory {
+    /// Ends the rise, and forgets its days so that they do not raise the limit.
+    pub fn discard_rise(&mut self) {
+        if let Some(rise) = self.rise.take() {
+            self.days.retain(|(day, _)| *day < rise.first_day);
+        }
+    }
 }
 
 impl VmChanges {
@@ -101,12 +120,6 @@ impl State {
     pub fn unusual_changes(&self) -> impl Iterator<Item = (&Point, &UnusualChange)> {
         let all = self.changes.unusual.iter();
         all.filter_map(|(held, change)| Some((self.points.get(held)?, change)))
-    }
-
-    /// The unusual change of a VM. Only merged histories have several; the earliest point counts then.
-    pub fn unusual_change_of(&self, vm: &VmKey) -> Option<(&Point, &UnusualChange)> {
-        let of_vm = self.unusual_changes().filter(|(held, _)| held.vm == *vm);
-        of_vm.min_by_key(|(held, _)| held.taken_ms)
     }
 
     /// The point of a VM that may still turn out to have an unusual change.
@@ -140,11 +153,11 @@ impl State {
             return;
         }
         if let Some((_, overtaken)) = self.changes.pending.remove(&point.vm) {
-            self.apply_assessment(&point.vm, overtaken, now);
+            self.apply_assessment(&point.vm, None, overtaken, now);
         }
         match assessment.compare_with {
             Some(_) => _ = self.changes.pending.insert(point.vm.clone(), (point.id, assessment)),
-            None => self.apply_assessment(&point.vm, assessment, now),
+            None => self.apply_assessment(&point.vm, point.ancestry.as_deref(), assessment, now),
         }
     }
 
@@ -161,7 +174,8 @@ impl State {
         self.changes.pending.remove(vm);
         self.changes.failures.remove(vm);
         let history = assessment.history.clone();
-        self.apply_assessment(vm, assessment, now);
+        let ancestry = self.stored_point(&point).and_then(|point| point.ancestry.clone());
+        self.apply_assessment(vm, ancestry.as_deref(), assessment, now);
 
         let queued = self.changes.queued.remove(vm).unwrap_or_default();
         if let Some((next, later)) = queued.split_first() {
@@ -209,50 +223,37 @@ impl State {
         Outcome::Done
     }
 
-    fn apply_assessment(&mut self, vm: &VmKey, assessment: ChangeAssessment, now: u64) {
+    /// `ancestry` is that of the assessed point.
+    fn apply_assessment(
+        &mut self,
+        vm: &VmKey,
+        ancestry: Option<&Ancestry>,
+        assessment: ChangeAssessment,
+        now: u64,
+    ) {
         let ChangeAssessment { history, passed_limit_bytes, .. } = assessment;
         if let (Some(rise), Some(limit_bytes)) = (history.rise, passed_limit_bytes)
-            && self.unusual_change_of(vm).is_none()
-        {
+            && self.change_in(vm, ancestry).is_none()
             // An operator may have deleted the point since the assessment.
-            let held = self.points.get(&rise.after).or_else(|| self.history(vm).first().copied());
-            let change =
-                UnusualChange { noticed_ms: now, excess_bytes: rise.excess_bytes, limit_bytes };
-            self.changes.unusual.extend(held.map(|held| (held.id, change)));
+            && let Some(held) =
+                self.points.get(&rise.after).or_else(|| self.history(vm).first().copied())
+        {
+            // The VM may have been restored from a held point, and then attacked again.
+            let earlier = self.changes.unusual.get(&held.id);
+            let mut beginnings =
+                earlier.map(|change| change.beginnings.clone()).unwrap_or_default();
+            beginnings.extend(ancestry.and_then(|ancestry| ancestry.step_after(held)));
+
+            let change = UnusualChange {
+                noticed_ms: now,
+                excess_bytes: rise.excess_bytes,
+                limit_bytes,
+                beginnings,
+                is_repeated: self.unusual_change_of(vm).is_some(),
+            };
+            self.changes.unusual.insert(held.id, change);
         }
         self.changes.histories.insert(vm.clone(), history);
-    }
-
-    pub(crate) fn clear_unusual_change(&mut self, vm: &VmKey, expected: bool) -> Outcome {
-        if self.unusual_change_of(vm).is_none() {
-            return Outcome::Done;
-        }
-        if !expected && self.members.level >= levels::COPY_VERDICTS {
-            self.suspect_discarded_points(vm);
-        }
-        let points = &self.points;
-        self.changes.unusual.retain(|held, _| points.get(held).is_some_and(|held| held.vm != *vm));
-        if let Some(history) = self.changes.histories.get_mut(vm)
-            && let Some(rise) = history.rise.take()
-            && !expected
-        {
-            history.days.retain(|(day, _)| *day < rise.first_day);
-        }
-        Outcome::Done
-    }
-
-    /// The points between an unusual change and the restore that has undone it.
-    fn suspect_discarded_points(&mut self, key: &VmKey) {
-        // A VM that is gone has a new incarnation, too, and needs its newest point.
-        let Some(vm) = self.vms.get(key).filter(|vm| vm.gone_since_ms.is_none()) else { return };
-        let held = self.unusual_change_of(key).map(|(held, _)| held.id);
-        let later = self.history(key).into_iter().skip_while(|it| Some(it.id) != held).skip(1);
-        let discarded = later.filter(|it| it.origin() != key || it.incarnation != vm.incarnation);
-        let suspicion = "it was taken between an unusual change and the replacement of its VM, \
-                         and may hold encrypted files; restore another point";
-        for id in Vec::from_iter(discarded.map(|point| point.id)) {
-            self.suspect(id, PointVerdict { suspicion: suspicion.into(), ..Default::default() });
-        }
     }
 
     pub(crate) fn hold_for_unusual_change(&self, id: &PointId) -> Option<Hold> {

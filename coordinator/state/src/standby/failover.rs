@@ -112,10 +112,17 @@ impl State {
             group.vms.insert(original.clone());
         }
         self.stand_in(original, &active);
+        let rejected = VmKey { guid: VmGuid(derived_id(guid.0, b"rejected")), ..original.clone() };
+        self.set_rejected_aside(original, &rejected, |point| later.contains(&point.id));
         self.edit_points(original, |point| match later.contains(&point.id) {
             true => point.vm_name.clone_from(&name),
             false => point.pass_to(&active),
         });
+        // The last shared point stands in for one that has expired.
+        let source = self.standby_point(&self.standbys.vms[original]);
+        if let Some(source) = source.or(self.history(&active).pop()).map(|point| point.id) {
+            self.note_disk_source(&active, source, now);
+        }
         if self.tracks_workloads() {
             self.hand_to_standby(original, &active, now);
         }
@@ -259,6 +266,9 @@ impl State {
             let branch = format!("{name}{suffix}");
             let undone = (!is_restored).then(|| Branch::new(&active, &branch, &[], 0));
             self.workloads.edit_branches(original, |branches| branches.extend(undone));
+            if let Some(disks) = self.ancestry_of_disks(&active).filter(|_| !is_restored) {
+                self.set_rejected_aside(original, &active, |point| !disks.excludes(point));
+            }
             self.points.of(original).for_each(|point| self.workloads.pin(point));
             self.pin_copies(original, &[(original, &name), (ended, &branch)]);
             group = self.group_of(original).map(|(id, _)| id);

@@ -135,7 +135,10 @@ impl Operation {
             Kind::Undo
                 if is_current
                     && standby.failover.is_some()
-                    && state.latest(vm).is_some_and(|it| it.origin() != vm) =>
+                    && (state.latest(vm).is_some_and(|it| it.origin() != vm)
+                        || state
+                            .standby_point(standby)
+                            .is_some_and(|point| state.is_foreign_to_original(vm, point))) =>
             {
                 &[CheckOriginal, StopOriginal, BackUpOriginal]
             }

@@ -16,7 +16,7 @@ pub(crate) struct Args {
     /// The change was harmless: a change of this size raises no alarm for the next five weeks
     #[arg(long)]
     expected: bool,
-    /// Only show which recovery point is held, and whether it would expire
+    /// Only show which recovery point is held, whether it would expire, and which would be marked
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -47,18 +47,51 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
         effect::print(reply.effect.as_ref());
         return Ok(ExitCode::SUCCESS);
     }
-    let Some(held) = reply.points.first().and_then(|kept| kept.point.as_ref()) else {
+    if reply.points.is_empty() {
         println!("VM {vm:?} has no unusual change");
-        return Ok(ExitCode::SUCCESS);
-    };
-    let (id, taken) = (&held.point_id, output::time(held.taken_unix_ms));
-    if dry_run {
-        let expires = reply.effect.is_some_and(|effect| effect.expiring > 0);
-        let fate = if expires { "would expire at once" } else { "would not expire yet" };
-        println!("recovery point {id}, taken {taken}, is held, and {fate}; nothing was changed");
     } else {
-        println!("cleared: retention applies again to recovery point {id}, taken {taken}");
-        effect::print(reply.effect.as_ref());
+        print_clearance(&reply, dry_run);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {
+    let expiring = reply.effect.as_ref().map_or(0, |effect| effect.expiring);
+    let fate = match expiring {
+        0 => "would not expire yet",
+        _ if expiring < reply.points.len() as u64 => "may expire at once",
+        _ => "would expire at once",
+    };
+    for held in reply.points.iter().filter_map(|kept| kept.point.as_ref()) {
+        let id = &held.point_id;
+        let taken = output::time(held.taken_unix_ms);
+        if dry_run {
+            println!(
+                "recovery point {id}, taken {taken}, is held, and {fate}; nothing was changed"
+            );
+        } else {
+            println!("cleared: retention applies again to recovery point {id}, taken {taken}");
+        }
+    }
+
+    let verb = if dry_run { "would be" } else { "were" };
+    if reply.marked_point_ids.is_empty() {
+        println!("no recovery points {verb} marked as suspect");
+    } else {
+        println!("these recovery points follow the change, and {verb} marked as suspect:");
+        for id in &reply.marked_point_ids {
+            println!("  {id}");
+        }
+    }
+
+    if !reply.still_held_point_id.is_empty() {
+        println!(
+            "the VM has another unusual change, for which recovery point {} stays held; see \
+             `outrider alarm list`",
+            reply.still_held_point_id
+        );
+    }
+    if !dry_run {
+        effect::print(reply.effect.as_ref());
+    }
 }

@@ -157,6 +157,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         omitted: Vec::new(),
         content: point.content(),
         excluded_disks: Vec::new(),
+        ancestry: None,
         group: None,
     }
 }

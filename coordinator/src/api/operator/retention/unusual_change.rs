@@ -2,6 +2,7 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
+use outrider_state::points::unusual_change::Clearance;
 use outrider_state::{Change, Command, State};
 use tonic::Status;
 
@@ -10,7 +11,7 @@ use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 
 impl OperatorService {
-    /// Returns the point that was held; none if the VM has no unusual change, and no unfinished check.
+    /// Returns the points that were held; none if the VM has no unusual change, and no unfinished check.
     pub async fn clear_unusual_change(
         &self,
         request: rpc::ClearUnusualChangeRequest,
@@ -18,24 +19,32 @@ impl OperatorService {
         let rpc::ClearUnusualChangeRequest { vm, expected, dry_run } = request;
         let mut state = self.read(State::clone);
         let vm = names::vm_with_points(&state, &vm).map_err(named)?;
-        let Some(held) = state.unusual_change_of(&vm).map(|(held, _)| held.id) else {
+        let Clearance { released, marked, still_held } = state.clearance(&vm, expected);
+        if released.is_empty() {
             return Box::pin(self.accept_unassessed(state, vm, expected, dry_run)).await;
-        };
+        }
+        let marked_point_ids = marked.iter().map(ToString::to_string).collect();
+        let still_held_point_id = still_held.map(|id| id.to_string()).unwrap_or_default();
+
         let change = Change::ClearUnusualChange { vm, expected };
         state.apply(Command { at_ms: self.now(), change: change.clone() });
-        let effect = effects::of_points(&state, &[held], self.now());
-        let shown = self.shown(&[held]);
+        let effect = effects::of_points(&state, &released, self.now());
         if dry_run {
-            return Ok(rpc::KeptPoints { effect: Some(effect), ..shown });
+            let shown = rpc::KeptPoints { effect: Some(effect), ..self.shown(&released) };
+            return Ok(rpc::KeptPoints { marked_point_ids, still_held_point_id, ..shown });
         }
-        // The point may expire at once, so this counts as a deletion.
+
+        // The points may expire at once, so this counts as a deletion.
+        let held = Vec::from_iter(released.iter().map(ToString::to_string)).join(" ");
         let what = format!("clear the unusual change after {held}");
         self.approved(&what).await?;
         self.propose(change).await?;
         self.settled(&what).await?;
         let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %held, expected, "an unusual change was cleared");
-        Ok(self.shown_durably(&[held], effect).await)
+
+        let shown = self.shown_durably(&released, effect).await;
+        Ok(rpc::KeptPoints { marked_point_ids, still_held_point_id, ..shown })
     }
 
     async fn accept_unassessed(

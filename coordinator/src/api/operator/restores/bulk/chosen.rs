@@ -146,7 +146,7 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
 /// The moment after the last point that precedes the VM's unusual change.
 fn change_time(state: &State, vm: &str) -> Option<u64> {
     let (held, _) = state.unusual_change_of(&names::vm_with_points(state, vm).ok()?)?;
-    Some(held.taken_ms.saturating_add(1))
+    Some(state.last_intact(held).taken_ms.saturating_add(1))
 }
 
 /// Refuses a point that may yet turn out to follow an unusual change.

@@ -1,0 +1,191 @@
+//! From which recovery point the data of each point descends (docs/internals/ancestry.md).
+//!
+//! The backups of an instance form a *line*. A restore, a failover or a failback begins a new line
+//! at the point that the disks came from. Each point has its whole path through these lines, so no
+//! answer depends on the points in between, on commit numbers or on clocks.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use outrider_proto::ids::{JobId, PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use super::Point;
+use super::imports::job_of;
+use crate::jobs::{AttemptReport, Work};
+use crate::standby::Step;
+use crate::{State, levels};
+
+/// A path forgets the lines before these. Its relation to their points is then unknown.
+const MAX_LINES: usize = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinePosition {
+    /// The first point of the line.
+    pub line: PointId,
+    /// 0 for that point.
+    pub index: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ancestry {
+    /// The previous backup of the same disks, or the point that they were written from.
+    pub parent: Option<PointId>,
+    /// The last ancestor on each line, oldest line first. A point counts as its own last ancestor.
+    pub path: Vec<LinePosition>,
+}
+
+/// What the disks of an instance continue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSource {
+    /// Its path ends with its parent.
+    ancestry: Ancestry,
+    /// Whether the disks were written from that point, so that their next backup begins a line.
+    is_written: bool,
+    pub(crate) since_ms: u64,
+}
+
+impl Ancestry {
+    /// Whether this is `other`, or continues its data. `None` if the two have no known relation.
+    pub fn descends_from(&self, other: &Self) -> Option<bool> {
+        let position = other.path.last()?;
+        self.shares_line_with(&other.path).then(|| self.includes(position))
+    }
+
+    /// Whether `point` is known to be no ancestor.
+    pub fn excludes(&self, point: &Point) -> bool {
+        point.ancestry.as_deref().and_then(|other| self.descends_from(other)) == Some(false)
+    }
+
+    pub(crate) fn includes(&self, position: &LinePosition) -> bool {
+        self.path.iter().any(|last| last.line == position.line && last.index >= position.index)
+    }
+
+    pub(crate) fn shares_line_with(&self, path: &[LinePosition]) -> bool {
+        self.path.iter().any(|own| path.iter().any(|other| other.line == own.line))
+    }
+
+    /// The point that follows `ancestor` on this path.
+    pub(crate) fn step_after(&self, ancestor: &Point) -> Option<LinePosition> {
+        let from = *ancestor.path().last()?;
+        let mut rest = self.path.iter().skip_while(|last| last.line != from.line);
+        let last = rest.next().filter(|last| last.index >= from.index)?;
+        if last.index > from.index {
+            return Some(LinePosition { index: from.index + 1, ..from });
+        }
+        rest.next().map(|next| LinePosition { line: next.line, index: 0 })
+    }
+}
+
+impl Point {
+    /// A point without a recorded ancestry is a line by itself.
+    pub(crate) fn path(&self) -> Vec<LinePosition> {
+        match &self.ancestry {
+            Some(ancestry) => ancestry.path.clone(),
+            None => vec![LinePosition { line: self.id, index: 0 }],
+        }
+    }
+}
+
+impl DiskSource {
+    fn new(point: &Point, is_written: bool, since_ms: u64) -> Self {
+        let ancestry = Ancestry { parent: Some(point.id), path: point.path() };
+        Self { ancestry, is_written, since_ms }
+    }
+}
+
+impl State {
+    /// What the disks of an instance descend from now. `None` if that is unknown.
+    pub fn ancestry_of_disks(&self, vm: &VmKey) -> Option<Ancestry> {
+        self.disk_source(vm).map(|source| source.ancestry)
+    }
+
+    fn disk_source(&self, vm: &VmKey) -> Option<DiskSource> {
+        if !self.records_ancestry(vm) {
+            return None;
+        }
+
+        // Without a record, it was last backed up by an older release, or in another realm.
+        self.disk_sources.get(vm).cloned().or_else(|| {
+            let last = self.history(vm).pop().filter(|last| last.origin().guid == vm.guid)?;
+            Some(DiskSource::new(last, true, last.taken_ms))
+        })
+    }
+
+    fn records_ancestry(&self, vm: &VmKey) -> bool {
+        self.members.level >= levels::ANCESTRY && vm.profile().has_disks
+    }
+
+    /// Gives a new backup its ancestry, before it is added.
+    pub(crate) fn record_ancestry(&mut self, point: &mut Point) {
+        let instance = point.origin().clone();
+        if !self.records_ancestry(&instance) {
+            return;
+        }
+
+        let source = self.disk_source(&instance);
+        let continues_line = source.as_ref().is_some_and(|source| !source.is_written);
+        let mut ancestry = source.map(|source| source.ancestry).unwrap_or_default();
+        match ancestry.path.last_mut() {
+            Some(last) if continues_line => last.index = last.index.saturating_add(1),
+            _ => ancestry.path.push(LinePosition { line: point.id, index: 0 }),
+        }
+        ancestry.path.drain(..ancestry.path.len().saturating_sub(MAX_LINES));
+
+        point.ancestry = Some(Arc::new(ancestry));
+        self.disk_sources.insert(instance, DiskSource::new(point, false, point.taken_ms));
+    }
+
+    /// A root record has no ancestry. A backup that the state has missed continues the last one that
+    /// it knows; the place of an earlier one stays unknown.
+    pub(crate) fn recover_ancestry(&mut self, point: &mut Point) {
+        let source = self.disk_sources.get(point.origin());
+        let is_later = source.is_some_and(|source| source.since_ms < point.taken_ms);
+        if is_later && point.ancestry.is_none() && point.job != job_of(point.id) {
+            self.record_ancestry(point);
+        }
+    }
+
+    /// The ancestry of a point that returns from a target, if the state still knows its copy.
+    pub(crate) fn ancestry_of_copy(&self, id: PointId) -> Option<Arc<Ancestry>> {
+        let mut copies = self.offsite.targets.values().flat_map(|target| target.copies_of(id));
+        copies.find_map(|(_, _, copy)| copy.ancestry.clone())
+    }
+
+    /// Notes whose disks a restore or a failback has written.
+    pub(crate) fn note_written_disks(&mut self, id: JobId, report: &AttemptReport, now: u64) {
+        let Some(job) = self.jobs.get(id) else { return };
+        let own_vm = Some(&job.vm).filter(|_| report.data_safe);
+        let (vm, point) = match &job.work {
+            Work::Restore(restore) if restore.leaves_vm() => {
+                let vm = report.restored_vm.as_ref().or(own_vm.filter(|_| job.in_place));
+                (vm, Some(restore.point))
+            }
+            Work::Standby(work) if matches!(work.step, Step::WriteBack | Step::Revert) => {
+                (own_vm, work.point())
+            }
+            _ => return,
+        };
+
+        if let (Some(vm), Some(point)) = (vm.cloned(), point) {
+            self.note_disk_source(&vm, point, now);
+        }
+    }
+
+    /// Records that the disks of an instance now hold the data of a point.
+    pub(crate) fn note_disk_source(&mut self, vm: &VmKey, point: PointId, now: u64) {
+        let Some(point) = self.stored_point(&point).filter(|_| self.records_ancestry(vm)) else {
+            return;
+        };
+        let source = DiskSource::new(point, true, now);
+
+        // A recovery must not lose that the VM has left its encrypted data behind.
+        if self.unusual_change_of(&point.vm).is_some() {
+            self.workloads.revision += 1;
+        }
+        self.disk_sources.insert(vm.clone(), source);
+    }
+}

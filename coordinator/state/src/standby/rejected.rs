@@ -1,0 +1,48 @@
+//! Keeps the points of a standby out of a VM's history if no side continues them.
+//!
+//! A failover to an earlier point of the standby itself passes all of the standby's points through
+//! the original. Only their ancestry then tells them from the original's own.
+
+use outrider_proto::ids::{PointId, VmKey};
+
+use super::STANDBY_SUFFIX;
+use crate::State;
+use crate::points::Point;
+use crate::workloads::Branch;
+
+impl State {
+    /// Whether a point was taken of another instance, and the original's disks do not continue it.
+    pub fn is_foreign_to_original(&self, original: &VmKey, point: &Point) -> bool {
+        point.origin() != original
+            && self.ancestry_of_disks(original).is_some_and(|disks| disks.excludes(point))
+    }
+
+    /// Moves those of the original's chosen points that are foreign to it into the branch `key`.
+    pub(super) fn set_rejected_aside(
+        &mut self,
+        original: &VmKey,
+        key: &VmKey,
+        is_chosen: impl Fn(&Point) -> bool,
+    ) {
+        let own_points = self.stored_points().filter(|point| point.vm == *original);
+        let rejected = Vec::from_iter(
+            own_points
+                .filter(|point| is_chosen(point) && self.is_foreign_to_original(original, point)),
+        );
+        let Some(last_ms) = rejected.iter().map(|point| point.taken_ms).max() else { return };
+
+        let name = format!("{}{STANDBY_SUFFIX}", self.standbys.vms[original].name);
+        let mut branch = Branch::new(key, &name, &rejected, last_ms);
+        branch.until_ms = Some(last_ms);
+        let ids: Vec<PointId> = rejected.iter().map(|point| point.id).collect();
+
+        self.edit_points(original, |point| {
+            if ids.contains(&point.id) {
+                point.pass_to(key);
+                point.vm_name.clone_from(&name);
+            }
+        });
+        self.move_copies(original, key, |_| false);
+        self.workloads.edit_branches(original, |branches| branches.insert(0, branch));
+    }
+}
