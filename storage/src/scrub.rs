@@ -231,6 +231,9 @@ impl Scrubber {
         let bad = losses.noted().saturating_sub(before);
         self.progress.send_modify(|progress| {
             progress.add(id, 0, 0, bad);
+            if trace.has_unreached_pages {
+                progress.cut_off(id);
+            }
             progress.end(id);
         });
         Ok(())

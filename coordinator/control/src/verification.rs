@@ -328,6 +328,7 @@ fn progress(
     let state = match (session, status, progress, damage) {
         (None, ..) if is_settled => "offline",
         (_, Some(status), ..) if status.scrub.is_none() => "too old",
+        (.., Some(progress), _) if progress.is_cut_off => "cut off",
         (.., Some(progress), Some(damage)) if progress.ended && has_verdict(damage) => "done",
         (.., Some(progress), _) if progress.ended => "mending",
         (.., Some(_), _) => "reading",

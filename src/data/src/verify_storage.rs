@@ -83,7 +83,7 @@ pub(crate) async fn read_all(
 }
 
 fn is_over(node: &rpc::NodeVerify) -> bool {
-    matches!(node.state.as_str(), "done" | "offline" | "too old")
+    matches!(node.state.as_str(), "done" | "offline" | "too old" | "cut off")
 }
 
 fn progress(node: &rpc::NodeVerify) -> String {
@@ -122,6 +122,10 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
     let healed: u64 =
         reply.nodes.iter().filter_map(|n| n.progress.as_ref()).map(|p| p.damaged).sum();
     let end = match (all_read, reply.damaged.is_empty()) {
+        (false, _) if reply.nodes.iter().any(|node| node.state == "cut off") => {
+            "a storage node could not read pages from the others: start them all, check the \
+             network between them, and verify again"
+        }
         (false, _) => "not all storage nodes took part: start them, and verify again",
         (true, true) if reply.nodes.iter().any(|node| node.lost > 0) => {
             "the listed recovery points are intact, but other records are lost; `outrider storage \

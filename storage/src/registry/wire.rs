@@ -50,6 +50,7 @@ pub(super) fn progress(progress: &ScrubProgress) -> rpc::ScrubProgress {
         total_bytes: answer.total,
         damaged: answer.bad,
         ended: answer.ended,
+        is_cut_off: answer.is_cut_off,
     });
     rpc::ScrubProgress {
         began_unix_ms: progress.began_ms,

@@ -100,7 +100,7 @@ pub(crate) struct LossTrace<'a> {
     replaced: BTreeSet<ChunkId>,
     read: (u64, u64),
     /// Whether a node that may have a page did not answer. Lost records may lie below that page.
-    has_unreached_pages: bool,
+    pub(super) has_unreached_pages: bool,
 }
 
 impl<'a> LossTrace<'a> {

@@ -35,6 +35,8 @@ pub struct VerifyProgress {
     pub bad: u64,
     /// Whether the request is complete.
     pub ended: bool,
+    /// Whether another node did not return a page, so that the records below it were not read.
+    pub is_cut_off: bool,
 }
 
 /// Progress of the scrub.
@@ -70,6 +72,10 @@ impl ScrubProgress {
 
     pub(super) fn end(&mut self, id: &str) {
         self.with(id, |answer| answer.ended = true);
+    }
+
+    pub(super) fn cut_off(&mut self, id: &str) {
+        self.with(id, |answer| answer.is_cut_off = true);
     }
 
     pub(super) fn add(&mut self, id: &str, records: u64, bytes: u64, bad: u64) {

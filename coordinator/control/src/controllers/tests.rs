@@ -185,6 +185,18 @@ fn a_verification_ends_only_when_its_damage_is_in_the_state() {
 }
 
 #[test]
+fn a_node_that_could_not_reach_the_pages_of_a_point_has_not_verified_it() {
+    let mut leader = TestLeader::with_storage();
+    let asked = vec![rpc::VerifyProgress { ended: true, is_cut_off: true, ..Default::default() }];
+    let scrub = Some(rpc::ScrubProgress { asked, ..Default::default() });
+    let harm = Some(rpc::Harm::default());
+    leader.report_status("s1", rpc::StorageStatus { harm, scrub, ..Default::default() });
+
+    let nodes = leader.decide(|c, cx| c.verify(rpc::VerifyOrder::default(), "s1", cx));
+    assert_eq!(nodes[0].state, "cut off");
+}
+
+#[test]
 fn each_lost_root_record_brings_one_catalogue() {
     let mut leader = TestLeader::with_storage();
     let catalogues = [0, 1, 1, 3].map(|lost_roots| {

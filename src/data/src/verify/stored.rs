@@ -69,6 +69,10 @@ async fn check(
         false => Some(point.clone()).filter(|point| !point.damage.is_empty()),
     };
     let failure = match damaged {
+        // This is not a result, so it is not recorded as one.
+        Some(point) if point.damage_unconfirmed => {
+            return Err(CommandError::new(format!("{}; {}", point.damage, point.remedy)));
+        }
         Some(point) => format!("{}; {}", point.damage, point.remedy),
         None => absent(operator, &access).await?,
     };
@@ -92,7 +96,7 @@ async fn read_copies(
     let mut reply = read_all(operator, id.to_owned(), String::new(), json).await?;
     match reply.nodes.iter().find(|node| node.state != "done") {
         Some(rpc::NodeVerify { node, state, .. }) => Err(CommandError::new(format!(
-            "storage node {node} is {state}; start or upgrade it, and verify again"
+            "storage node {node} is {state}; `outrider status` says what to do, then verify again"
         ))),
         None => Ok(reply.damaged.pop()),
     }

@@ -20,16 +20,21 @@ pub(super) async fn advance(
     let id = format!("{point_id}-{started_unix_ms}");
     let request = rpc::VerifyStorageRequest { id, point_id: point_id.clone(), node: String::new() };
     let reply = call.operator().verify_storage(request).await?;
-    let absent = reply.nodes.iter().find(|node| ["offline", "too old"].contains(&&*node.state));
+    let absent =
+        reply.nodes.iter().find(|node| ["offline", "too old", "cut off"].contains(&&*node.state));
     if let Some(rpc::NodeVerify { node, state, .. }) = absent {
         let message = format!("the recovery point is not verified: storage node {node} is {state}");
         let error = ApiError::new(&STORAGE_UNREACHABLE, message);
-        return Err(error.hint("Start or upgrade it, and verify again."));
+        return Err(error.hint("Start or upgrade it, or check its network, and verify again."));
     }
     let ended = reply.nodes.iter().all(|node| node.state == "done");
     let mut failure = String::new();
     if ended {
         failure = match reply.damaged.first() {
+            Some(point) if point.damage_unconfirmed => {
+                let error = ApiError::new(&STORAGE_UNREACHABLE, point.damage.clone());
+                return Err(error.hint("Start all storage nodes, and verify again."));
+            }
             Some(point) => format!("{}; {}", point.damage, point.remedy),
             None => missing_replicas(&call, &point_id).await?,
         };
