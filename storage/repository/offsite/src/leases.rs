@@ -82,10 +82,20 @@ impl Repository {
         let leases = self.list(ObjectKind::Lease, kind.label()).await?.objects;
         let (now, mut packs) = (self.checked_now()?, BTreeSet::new());
         for lease in leases.iter().filter(|lease| lease.age_ms(now) < LEASE_LIFETIME_MS) {
-            // If it has gone since the listing, the caller's next listing shows what its holder did.
-            let content = self.read(lease).await?.unwrap_or_default();
-            packs.extend(Digest::decode_list(&content).into_iter().skip(1));
+            if let Some(content) = self.read(lease).await? {
+                packs.extend(Digest::decode_list(&content).into_iter().skip(1));
+            } else if matches!(kind, LeaseKind::Copy) && self.is_listed(lease, kind).await? {
+                // Its copy may rely on any pack, and a deletion can wait.
+                let object = lease.name.to_string();
+                return Err(OffsiteError::Unreadable { target: self.target(), object });
+            }
         }
         Ok(packs)
+    }
+
+    /// If a lease has gone, the caller's next listing shows what its holder did.
+    async fn is_listed(&self, lease: &StoredObject, kind: LeaseKind) -> Result<bool, OffsiteError> {
+        let leases = self.list(ObjectKind::Lease, kind.label()).await?.objects;
+        Ok(leases.iter().any(|listed| listed.name == lease.name))
     }
 }

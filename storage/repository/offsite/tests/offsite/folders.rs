@@ -321,3 +321,23 @@ async fn a_hung_disk_does_not_stop_the_others() {
     point.assert_restores(&sound).await;
     std::fs::write(hung, "").unwrap();
 }
+
+#[tokio::test]
+async fn no_pack_is_deleted_while_the_lease_of_a_copy_is_unreadable() {
+    let (dir, config) = folder().await;
+    let (repository, point) = (open(&config).await, TestPoint::range(0..10));
+    point.copy(&repository).await;
+    let packs = files(dir.path(), "packs");
+
+    let leases = packs[0].parent().unwrap().with_file_name("leases");
+    let lease = leases.join(format!("copy.{}", "ab".repeat(16)));
+    std::fs::create_dir_all(leases).unwrap();
+    std::fs::write(&lease, [0; 32]).unwrap();
+    let error = repository.maintain(&[point.id()], None).await.unwrap_err();
+    assert!(error.to_string().contains("leases/copy."), "{error}");
+    assert_eq!(files(dir.path(), "packs"), packs);
+
+    std::fs::remove_file(lease).unwrap();
+    repository.maintain(&[point.id()], None).await.unwrap();
+    assert!(files(dir.path(), "packs").is_empty());
+}
