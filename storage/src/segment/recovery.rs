@@ -213,7 +213,16 @@ struct SegmentRecovery<'a> {
 
 impl SegmentRecovery<'_> {
     fn sealed(&mut self) -> Result<(), OpenError> {
-        let file = self.place.medium.open(&self.path).map_err(|e| self.failed(e))?;
+        let file = match self.place.medium.open(&self.path) {
+            // A bad sector under its inode. The tables keep what they have of it.
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
+                self.file_damaged(0, format!("it cannot be opened: {error}"));
+                self.report.sealed += 1;
+                self.report.partly_indexed.insert(self.number);
+                return if self.indexed == 0 { self.insert(&[], PARTLY_INDEXED) } else { Ok(()) };
+            }
+            opened => opened.map_err(|e| self.failed(e))?,
+        };
         let len = file.size().map_err(|e| self.failed(e))?;
         self.report.stored_bytes += len;
         self.report.sealed += 1;

@@ -176,6 +176,31 @@ async fn a_bad_sector_anywhere_costs_a_start_only_its_records_and_only_while_it_
     }
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn a_sealed_segment_that_does_not_open_costs_only_its_records_and_only_while_that_lasts() {
+    for index in [IndexKind::Disk, IndexKind::Memory] {
+        let (folder, store) = Folder::filled(index).await;
+        store.close();
+        let path = folder.segments().remove(0);
+        let shelter = folder.dir.path().join("shelter");
+        // A link to itself is listed, and does not open.
+        std::fs::rename(&path, &shelter).expect("moved");
+        std::os::unix::fs::symlink(&path, &path).expect("linked");
+
+        let store = folder.open();
+        assert!(!can_read(&store, 0).await && can_read(&store, RECORDS - 1).await, "{index:?}");
+        put(&store, RECORDS).await;
+        store.close();
+
+        std::fs::rename(&shelter, &path).expect("moved back");
+        let store = folder.open();
+        for number in 0..=RECORDS {
+            assert!(can_read(&store, number).await, "{index:?}: {number}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_unreadable_slot_does_not_make_the_older_watermark_count() {
     for slot in [0, 4096] {
