@@ -79,6 +79,7 @@ impl MadeUp {
                 paused: None,
                 relocated_to: None,
                 restored_from: None,
+                returned_ms: None,
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

@@ -128,7 +128,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::AdoptLineage(lineage) => {
             ("import workload", lineage.instances.last().map(vm).unwrap_or_default())
         }
-        Change::InheritVm { vm: key, from } => {
+        Change::InheritVm { vm: key, from } | Change::SupersedeVm { vm: key, from, .. } => {
             ("continue history", format!("{} from {from}", vm(key)))
         }
         Change::CreateJob(new) => return new_job(state, new),

@@ -192,6 +192,14 @@ pub enum Change {
         vm: VmKey,
         from: VmKey,
     },
+    /// The same for one that is not known to be gone.
+    SupersedeVm {
+        vm: VmKey,
+        from: VmKey,
+        /// Whether the host of `from` does not answer. Otherwise `from` must be off, and have the
+        /// GUID of `vm`.
+        is_silent: bool,
+    },
     /// An import brings the identity of its workload.
     AdoptLineage(crate::workloads::Lineage),
     /// A VM has moved to another realm, and takes the place of the absent one in its group.

@@ -1,6 +1,7 @@
 //! Hosts and VMs: which exist, where each VM runs, and how they leave the fabric.
 
 pub mod absence;
+pub mod arguments;
 mod exclusions;
 mod forget;
 pub mod guardians;

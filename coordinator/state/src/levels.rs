@@ -87,6 +87,8 @@ pub const CLOUD_IDENTITIES: u32 = 11;
 pub const INHERITING: u32 = 7;
 /// Since this level, a workload keeps its history and its settings when its instance changes.
 pub const WORKLOADS: u32 = 11;
+/// Since this level, a history passes on only with evidence, is audited, and expires nothing.
+pub const SUCCESSION: u32 = 12;
 /// Since this level, the state knows clones of VMs that run on other hosts.
 pub const CLONES: u32 = 7;
 /// Since this level, hosts record their cluster nodes, and a cluster has one realm in any spelling.
@@ -354,6 +356,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::AssessmentFailed { .. } | Change::AcceptUnassessed { .. } => OPEN_ASSESSMENTS,
         Change::ClearUnusualChange { .. } => UNUSUAL_CHANGE,
         Change::InheritVm { .. } => INHERITING,
+        Change::SupersedeVm { .. } => SUCCESSION,
         Change::AdoptLineage(_) => WORKLOADS,
         Change::VmRelocated { .. } => RELOCATIONS,
         Change::PauseVm { .. } => VM_PAUSES,

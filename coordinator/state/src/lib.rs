@@ -95,6 +95,7 @@ pub use crate::refusal::Refusal;
 use crate::reports::MonthlyReport;
 use crate::retention::RetentionState;
 use crate::storage::StorageState;
+use crate::workloads::evidence::Evidence;
 
 /// The whole replicated state.
 ///
@@ -288,7 +289,10 @@ impl State {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
             }
             Change::VmPlaced { vm, host } => {
-                self.noting_dropout(&vm, now, |state| state.vm_placed(&vm, &host, now))
+                let outcome =
+                    self.noting_dropout(&vm, now, |state| state.vm_placed(&vm, &host, now));
+                self.follow_reversed_replication(&vm);
+                outcome
             }
             Change::VmDuplicate { vm, duplicate } => self.vm_duplicate(&vm, duplicate),
             Change::VmCopied { vm, host, runs } => self.vm_cloned(&vm, host, runs),
@@ -306,7 +310,10 @@ impl State {
                 self.confirm_guardians(subject, confirmed)
             }
             Change::ForgetVm { vm } => self.forget_vm(&vm, now),
-            Change::InheritVm { vm, from } => self.inherit(&vm, &from, now),
+            Change::InheritVm { vm, from } => self.inherit(&vm, &from, Evidence::Operator, now),
+            Change::SupersedeVm { vm, from, is_silent } => {
+                self.supersede_vm(&vm, &from, is_silent, now)
+            }
             Change::AdoptLineage(lineage) => self.adopt_lineage(lineage, now),
             Change::VmRelocated { vm, from } => self.relocate(&vm, &from, now),
             Change::PauseVm { vm, by } => self.pause_vm(&vm, by, now),

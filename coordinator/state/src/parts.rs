@@ -151,6 +151,7 @@ parts! {
         commits:               same      kept      own       none      no;
         rules:                 same      kept      jointly   all       yes;
         holds:                 same      kept      jointly   none      no;
+        inherited:             same      kept      united    all       no;
         locks:                 same      kept      jointly   none      no;
         locks_revision:        same      kept      own       none      no;
         readers:               same      kept      own       none      no;

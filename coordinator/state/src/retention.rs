@@ -8,6 +8,7 @@
 pub mod approvals;
 pub mod assignment;
 pub mod dates;
+mod inherited;
 pub mod locks;
 mod missing_disks;
 pub mod policy;
@@ -15,7 +16,7 @@ mod protection;
 
 use std::collections::BTreeMap;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmKey, VmRole};
 use outrider_proto::root::Root;
 use outrider_settings::retention::RetentionRule;
@@ -44,6 +45,10 @@ pub struct RetentionState {
     /// Retention rules. A group without a rule keeps everything.
     pub rules: BTreeMap<GroupId, RetentionRule>,
     pub holds: BTreeMap<PointId, Hold>,
+    /// Points and off-site copies that have joined another history, and wait for an operator to
+    /// accept its retention.
+    #[serde(skip_serializing_if = "OrdSet::is_empty")]
+    pub inherited: OrdSet<PointId>,
     pub locks: OrdMap<PointId, PointLock>,
     /// Grows with each lock that is set.
     pub locks_revision: u64,

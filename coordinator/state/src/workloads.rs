@@ -3,6 +3,7 @@
 //! A [`WorkloadId`] names a workload, and a [`VmKey`] an instance. Everything that a workload owns
 //! is stored under the key of its current instance, and `succession` moves it to the next one.
 
+pub(crate) mod evidence;
 mod id;
 mod succession;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use imbl::OrdMap;
 use outrider_proto::ids::VmKey;
 use serde::{Deserialize, Serialize};
 
+pub use self::evidence::SuccessionPreview;
 pub use self::id::WorkloadId;
 use crate::inventory::vms::Vm;
 use crate::points::Point;

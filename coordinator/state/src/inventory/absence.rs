@@ -90,6 +90,9 @@ impl State {
         if let Some(job) = self.at_work(key) {
             return Refusal::Busy { vm: key.clone(), job }.into();
         }
+        if self.drop_if_unmissed(key, now) {
+            return Outcome::Done;
+        }
         let Some(vm) = self.vms.get_mut(key) else {
             return Refusal::UnknownVm(key.clone()).into();
         };

@@ -5,7 +5,7 @@ use outrider_proto::ids::{GroupId, VmIncarnation, VmKey};
 use outrider_proto::shell::quote;
 
 use super::vms::Vm;
-use crate::jobs::Work;
+use crate::jobs::{Job, Restore, Work};
 use crate::parts::rules::pass_on;
 use crate::parts::{Handover, StatePart};
 use crate::{Outcome, Refusal, State, levels};
@@ -129,19 +129,38 @@ impl State {
         })
     }
 
-    /// The VM that was restored to replace one that is gone: under the same name, and not for a
-    /// test. It takes the other VM's place in the group once all hosts have confirmed that the other
-    /// one is nowhere, or an operator has.
+    /// The VM that an older release has restored to replace one that is gone. It takes the other
+    /// VM's place in the group once all hosts have confirmed that the other one is nowhere, or an
+    /// operator has.
     pub fn successor(&self, key: &VmKey) -> Option<VmKey> {
-        let name = &self.vms.get(key)?.name;
-        let restored = self.jobs.iter().filter(|job| job.vm == *key).filter_map(|job| {
-            let Work::Restore(restore) = &job.work else { return None };
-            let replaces = restore.name == *name && restore.options.boot_check.is_none();
-            Some((job.number, job.created_ms, job.restored_vm.clone().filter(|_| replaces)?))
-        });
-        let (_, _, restored) = restored.max()?;
+        let restored = self.namesake_restore(key)?.0.restored_vm.clone()?;
         let vm = self.vms.get(&restored)?;
         (restored != *key && vm.gone_since_ms.is_none() && !vm.duplicate).then_some(restored)
+    }
+
+    /// The last restore of a VM under its own name that is no test, and that no plan has decided.
+    pub(crate) fn namesake_restore(&self, key: &VmKey) -> Option<(&Job, &Restore)> {
+        let name = &self.vms.get(key)?.name;
+        let restores = self.jobs.iter().filter(|job| job.vm == *key).filter_map(|job| {
+            let Work::Restore(restore) = &job.work else { return None };
+            let replaces = restore.name == *name
+                && restore.options.boot_check.is_none()
+                && restore.options.continues.is_undecided();
+            (replaces && job.restored_vm.is_some()).then_some((job, &**restore))
+        });
+
+        restores.max_by_key(|(job, _)| (job.number, job.created_ms, job.restored_vm.clone()))
+    }
+
+    /// Takes a VM off the list that no host has any more, if nobody can miss it: a duplicate, or
+    /// what a discarded restore has run.
+    pub(crate) fn drop_if_unmissed(&mut self, key: &VmKey, now: u64) -> bool {
+        let Some(vm) = self.vms.get(key).filter(|_| self.requires_evidence()) else { return false };
+
+        if vm.duplicate || self.is_discarded(key, vm) {
+            self.retire(key, now);
+        }
+        !self.vms.contains_key(key)
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when
@@ -166,7 +185,7 @@ mod tests {
 
     use super::*;
     use crate::Change;
-    use crate::jobs::{AttemptReport, Restore, RestoreOptions};
+    use crate::jobs::{AttemptReport, RestoreOptions};
     use crate::testing::World;
 
     /// Restores the VM's point under a name, as the VM `new`.

@@ -1,6 +1,8 @@
 //! Joins the histories of two VMs on an operator's word, where nothing proves that they are one
 //! workload: retention must never count the recovery points of one for another.
 
+use std::collections::BTreeSet;
+
 use outrider_proto::ids::{CleanupTaskId, VmKey};
 
 use super::forget::{ORPHANS_REASON, kept};
@@ -8,16 +10,23 @@ use crate::jobs::cleanup::CleanupTask;
 use crate::parts::Handover;
 use crate::parts::rules::pass_on;
 use crate::points::Point;
+use crate::workloads::evidence::Evidence;
 use crate::{Outcome, Refusal, State};
 
 impl State {
     /// Gives the recovery points of `from` to `heir`, and its place in its group. `from` goes off the
     /// list.
-    pub(crate) fn inherit(&mut self, heir: &VmKey, from: &VmKey, now: u64) -> Outcome {
+    pub(crate) fn inherit(
+        &mut self,
+        heir: &VmKey,
+        from: &VmKey,
+        evidence: Evidence,
+        now: u64,
+    ) -> Outcome {
         if self.is_clone_of(heir, from) {
             return self.accept_clone(heir, from);
         }
-        if let Some(refusal) = self.cannot_inherit(heir, from) {
+        if let Some(refusal) = self.cannot_inherit(heir, from, || self.keeps_its_history(from)) {
             return refusal.into();
         }
         // The reference points may have come along with the disks. A job binds one base, so its number
@@ -31,7 +40,7 @@ impl State {
             duty.suspended_since_ms = None;
         }
         if self.tracks_workloads() {
-            self.succeed(from, heir, now);
+            self.pass_history(from, heir, evidence, now);
         } else {
             self.edit_points(from, |point| point.pass_to(heir));
             pass_on::copied(
@@ -44,6 +53,37 @@ impl State {
         Outcome::Done
     }
 
+    /// Like [`Self::inherit`], from a VM whose host does not answer, or that was left off when the
+    /// heir was imported with its GUID.
+    pub(crate) fn supersede_vm(
+        &mut self,
+        heir: &VmKey,
+        from: &VmKey,
+        is_silent: bool,
+        now: u64,
+    ) -> Outcome {
+        let obstacle = || {
+            let is_off = self.vms.get(from).is_some_and(|vm| vm.state != "running");
+            if is_silent {
+                None
+            } else if heir.guid != from.guid {
+                Some(kept(from, "a host has it; delete it before it passes on its history"))
+            } else if is_off {
+                self.at_work(from).map(|job| Refusal::Busy { vm: from.clone(), job })
+            } else {
+                Some(kept(from, "it runs; turn it off before it passes on its history"))
+            }
+        };
+        if let Some(refusal) =
+            self.cannot_inherit(heir, from, obstacle).or_else(|| self.failover_refusal(from))
+        {
+            return refusal.into();
+        }
+
+        self.pass_history_of_present(from, heir, Evidence::Operator, !is_silent, now);
+        Outcome::Done
+    }
+
     /// Includes deleted points, which can come back.
     pub(crate) fn edit_points(&mut self, vm: &VmKey, edit: impl Fn(&mut Point)) {
         self.points.edit(vm, &edit);
@@ -53,7 +93,13 @@ impl State {
         }
     }
 
-    fn cannot_inherit(&self, heir: &VmKey, from: &VmKey) -> Option<Refusal> {
+    /// `obstacle` tells why `from` cannot give its history up.
+    fn cannot_inherit(
+        &self,
+        heir: &VmKey,
+        from: &VmKey,
+        obstacle: impl FnOnce() -> Option<Refusal>,
+    ) -> Option<Refusal> {
         let refused = |why: &str| Some(Refusal::NotHeir { vm: heir.clone(), why: why.to_owned() });
         let Some(new) = self.vms.get(heir) else { return Some(Refusal::UnknownVm(heir.clone())) };
         let old = self.vms.get(from);
@@ -64,16 +110,18 @@ impl State {
         if heir == from || heir.role != from.role {
             return refused("name two VMs, and not the two sides of a replication");
         }
-        if new.gone_since_ms.is_some() || new.host.is_none() || new.duplicate || new.is_clone {
+        let is_twin = self.requires_evidence() && new.duplicate && heir.guid == from.guid;
+        let is_followed = new.host.is_some() && !new.duplicate;
+        if new.gone_since_ms.is_some() || !(is_followed || is_twin) || new.is_clone {
             return refused(
                 "only a VM that a host has, and that has an identity of its own, can continue a history",
             );
         }
-        if let Some(refusal) = old.and_then(|_| self.stays_on_the_list(from)) {
+        if let Some(refusal) = obstacle() {
             return Some(refusal);
         }
-        if self.cleanup_tasks.values().any(|duty| duty.vm == *from && !duty.removes_base()) {
-            return Some(kept(from, ORPHANS_REASON));
+        if self.requires_evidence() && self.are_related(heir, from) {
+            return None;
         }
         let had_its_name = old.is_some_and(|old| old.name == new.name)
             || last.is_some_and(|last| last.vm_name == new.name);
@@ -85,6 +133,33 @@ impl State {
             );
         }
         None
+    }
+
+    /// Why a VM is not ready to leave the list.
+    fn keeps_its_history(&self, key: &VmKey) -> Option<Refusal> {
+        let has_checkpoint =
+            self.cleanup_tasks.values().any(|task| task.vm == *key && !task.removes_base());
+
+        let refusal = self.vms.get(key).and_then(|_| self.stays_on_the_list(key));
+        refusal.or_else(|| has_checkpoint.then(|| kept(key, ORPHANS_REASON)))
+    }
+
+    /// Whether two VMs have ever had a GUID or a name in common, or one was restored from the other.
+    /// This proves nothing, but an operator who joins others has probably mistyped.
+    fn are_related(&self, heir: &VmKey, from: &VmKey) -> bool {
+        let guids = |key: &VmKey| {
+            BTreeSet::from_iter(self.workloads.instances(key).iter().map(|instance| instance.guid))
+        };
+        let names = |key: &VmKey| {
+            let earlier = self.points.of(key).map(|point| &point.vm_name);
+            let present = self.vms.get(key).map(|vm| &vm.name);
+            BTreeSet::from_iter(earlier.chain(present).map(|name| name.to_lowercase()))
+        };
+
+        !guids(heir).is_disjoint(&guids(from))
+            || !names(heir).is_disjoint(&names(from))
+            || self.was_restored_from(heir, from)
+            || self.was_restored_from(from, heir)
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{VmKey, VmRole};
 
 use super::vms::{Vm, is_primary};
 use crate::facts::DiskInfo;
+use crate::workloads::evidence::Evidence;
 use crate::{Outcome, Refusal, State, levels};
 
 /// The two hosts of a migration report independently, so the new one may show the VM this much earlier
@@ -65,9 +66,41 @@ impl State {
             return Refusal::NotHeir { vm: key.clone(), why }.into();
         }
         let is_free = self.tracks_workloads() && self.failover_refusal(from).is_none();
-        if is_free && self.inherit(key, from, now) == Outcome::Done {
+        if is_free && self.inherit(key, from, Evidence::Relocation, now) == Outcome::Done {
             return Outcome::Done;
         }
+        self.pass_group_on(from, key);
+        Outcome::Done
+    }
+
+    /// After a Hyper-V Replica failover, the former primary VM becomes the replica. Its realm still
+    /// has its GUID, so it is never proven absent. `placed` is either side of the replication.
+    pub(crate) fn follow_reversed_replication(&mut self, placed: &VmKey) {
+        if !self.requires_evidence() {
+            return;
+        }
+
+        let own = VmKey { role: VmRole::Primary, ..placed.clone() };
+        let mut primaries = Vec::from_iter(self.elsewhere(&own).map(|(key, _)| key));
+        primaries.push(own);
+
+        let is_workable = |key: &VmKey| self.vms.get(key).is_some_and(Vm::is_workable);
+        let has_become_replica = |key: &&VmKey| {
+            let has_left = |vm: &Vm| vm.gone_since_ms.is_some() && vm.relocated_to.is_none();
+            self.vms.get(*key).is_some_and(has_left)
+                && is_workable(&VmKey { role: VmRole::Replica, ..(*key).clone() })
+                && self.group_of(key).is_some()
+        };
+        let from = primaries.iter().find(has_become_replica);
+        let to = primaries.iter().find(|key| is_workable(key));
+
+        if let (Some(from), Some(to)) = (from, to) {
+            self.pass_group_on(from, to);
+        }
+    }
+
+    /// Protects the VM in the new realm like the old one, whose points wait for an operator.
+    fn pass_group_on(&mut self, from: &VmKey, key: &VmKey) {
         self.keep_in_group(key, self.group_of(from).map(|(id, _)| id));
         self.stand_in(from, key);
         let paused = self.vms.get_mut(from).and_then(|old| {
@@ -77,7 +110,6 @@ impl State {
         if let Some(new) = self.vms.get_mut(key) {
             new.paused = new.paused.take().or(paused);
         }
-        Outcome::Done
     }
 }
 

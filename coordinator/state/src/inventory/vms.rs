@@ -58,6 +58,9 @@ pub struct Vm {
     /// The original beside which a restore has created this VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<VmKey>,
+    /// When a host last reported it again after it was gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned_ms: Option<u64>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -214,6 +217,7 @@ impl State {
             paused: None,
             relocated_to: None,
             restored_from: None,
+            returned_ms: None,
         });
         vm.name = s.name;
         vm.state = s.state;
@@ -233,7 +237,9 @@ impl State {
         let Some(vm) = self.vms.get_mut(key) else {
             return Refusal::UnknownVm(key.clone()).into();
         };
-        vm.gone_since_ms = None;
+        if vm.gone_since_ms.take().is_some() && self.members.level >= levels::SUCCESSION {
+            vm.returned_ms = Some(now);
+        }
         vm.relocated_to = None;
         vm.duplicate = false;
         vm.clones.remove(host);
@@ -307,11 +313,21 @@ impl State {
         vm.gone_since_ms.get_or_insert(now);
         vm.incarnation = vm.incarnation.next();
         self.bases.remove(key);
+
+        let is_unprotected_replica =
+            !is_primary(key) && !self.is_listed(key) && self.points.of(key).next().is_none();
+        if !self.drop_if_unmissed(key, now) && is_unprotected_replica && self.requires_evidence() {
+            self.retire(key, now);
+        }
         Outcome::Done
     }
 
     /// Marks a VM as gone. Everything recorded about it stays; retention decides about its points.
     pub(crate) fn vm_gone(&mut self, key: &VmKey, now: u64) -> Outcome {
+        if self.drop_if_unmissed(key, now) {
+            return Outcome::Done;
+        }
+
         // A VM that never could be backed up has left nothing. Its id was one of the agent's.
         let has_points = self.points.of(key).next().is_some();
         let is_free = self.keeps_places()

@@ -94,6 +94,7 @@ impl State {
         }
         let noted = repository.notes.iter().filter(|_| target.settings.pulls());
         kept.extend(noted.filter(|(_, note)| !note.verdict.hold.is_empty()).map(|(id, _)| *id));
+        kept.extend(self.retention.inherited.iter().copied());
         let has_expired = |id: &PointId, copy: &OffsiteCopy| {
             !copy.policies.is_empty() && !kept.contains(id) && self.copy_hold(id).is_none()
         };

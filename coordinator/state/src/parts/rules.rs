@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use imbl::OrdMap;
-use outrider_proto::ids::{CleanupTaskId, GroupId, TargetId, VmKey};
+use imbl::{OrdMap, OrdSet};
+use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, TargetId, VmKey};
 
 use super::{Handover, Scope, StatePart};
 use crate::access::enrolment::Enrolment;
@@ -134,6 +134,10 @@ pub(crate) mod merge {
                 own.insert(vm.clone(), source.clone());
             }
         }
+    }
+
+    pub(crate) fn united(points: &mut OrdSet<PointId>, other: &OrdSet<PointId>) {
+        points.extend(other.iter().copied());
     }
 
     pub(crate) fn revoked(enrolment: &mut Enrolment, other: &Enrolment) {

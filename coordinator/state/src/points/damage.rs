@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{PointId, VmKey};
-use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use super::Point;
+use crate::inventory::arguments::VmArguments;
 use crate::{Outcome, State};
 
 /// The latest report of each storage node.
@@ -150,6 +150,16 @@ impl State {
 
     /// How to repair this point, or all damaged points of the VM.
     pub fn remedy(&self, vm: &VmKey, point: Option<&Point>) -> String {
+        self.remedy_among(vm, point, &VmArguments::of(self))
+    }
+
+    /// The same for one of many VMs.
+    pub fn remedy_among(
+        &self,
+        vm: &VmKey,
+        point: Option<&Point>,
+        arguments: &VmArguments<'_>,
+    ) -> String {
         if let Some(remedy) = self.storage.missing_disk_remedy() {
             return remedy;
         }
@@ -180,9 +190,9 @@ impl State {
                  before `outrider point delete {which}`",
                 whole.id
             ),
-            (Some(vm), _) => format!(
+            (Some(_), _) => format!(
                 "back the VM up: `outrider backup run --vm {}` reads what is lost from its disks and stores it again",
-                quote(&vm.name)
+                arguments.get(vm)
             ),
             (None, Some(whole)) => {
                 format!("the VM is gone: restore recovery point {}, which is intact", whole.id)

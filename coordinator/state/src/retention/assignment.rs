@@ -13,6 +13,7 @@ use outrider_settings::retention::RetentionRule;
 
 use crate::groups::Group;
 use crate::groups::roster::MembershipIndex;
+use crate::points::Point;
 use crate::retention::policy::{KeepReason, RetentionVerdict, judge, rule_for};
 use crate::{Outcome, Refusal, State, levels};
 
@@ -38,8 +39,7 @@ impl State {
                 continue;
             };
             let verdicts = self.verdicts(vm, &policy, false, now_ms);
-            let spared =
-                verdicts.iter().filter(|(_, v)| v.is_only(&KeepReason::FormerPolicy)).count();
+            let spared = verdicts.iter().filter(|(_, v)| v.awaits_acceptance()).count();
             if spared > 0 {
                 let (points, names) = groups.entry(group).or_default();
                 *points += spared;
@@ -88,6 +88,8 @@ impl State {
                 id,
                 if doomed && foreign() {
                     RetentionVerdict::Keep(vec![KeepReason::FormerPolicy])
+                } else if doomed && self.retention.inherited.contains(&id) {
+                    RetentionVerdict::Keep(vec![KeepReason::Inherited])
                 } else {
                     verdict
                 },
@@ -116,10 +118,13 @@ impl State {
             .collect()
     }
 
-    /// Whether the VM has points that belong to another group than this one.
+    /// Whether the VM has points that belong to another group than this one, or were inherited.
     pub fn has_foreign_points(&self, vm: &VmKey, group: GroupId) -> bool {
-        self.members.level >= levels::RETENTION
-            && self.points.of(vm).any(|point| point.group != Some(group))
+        let is_foreign = |point: &Point| {
+            point.group != Some(group) || self.retention.inherited.contains(&point.id)
+        };
+
+        self.members.level >= levels::RETENTION && self.points.of(vm).any(is_foreign)
     }
 
     /// Whether the policy may expire the points of the group `former` without an operator's consent.
@@ -192,11 +197,13 @@ impl State {
         if !self.groups.contains_key(&group) {
             return Refusal::UnknownGroup(group).into();
         }
-        for vm in vms {
-            if self.group_for_new_point(vm) == Some(group) {
-                self.points.regroup(vm, Some(group), |_| true);
-            }
+
+        let members = vms.iter().filter(|vm| self.group_for_new_point(vm) == Some(group));
+        let members = BTreeSet::from_iter(members);
+        for vm in &members {
+            self.points.regroup(vm, Some(group), |_| true);
         }
+        self.accept_inherited(&members);
         Outcome::Done
     }
 

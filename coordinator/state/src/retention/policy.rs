@@ -44,6 +44,11 @@ impl RetentionVerdict {
     pub fn is_only(&self, reason: &KeepReason) -> bool {
         matches!(self, Self::Keep(reasons) if reasons == std::slice::from_ref(reason))
     }
+
+    /// Whether the point expires as soon as an operator accepts the policy of its group.
+    pub fn awaits_acceptance(&self) -> bool {
+        self.is_only(&KeepReason::FormerPolicy) || self.is_only(&KeepReason::Inherited)
+    }
 }
 
 /// Why a point is kept.
@@ -57,6 +62,8 @@ pub enum KeepReason {
     /// The point dates from before its VM joined the group, and no operator has accepted the group's
     /// policy for it.
     FormerPolicy,
+    /// The point has joined another history, and no operator has accepted that it expires there.
+    Inherited,
     /// The point is the only base backup from which some retained WAL can be replayed.
     OpensWindow,
     Newest(u32),
@@ -121,6 +128,10 @@ impl fmt::Display for KeepReason {
             Self::FormerPolicy => f.write_str(
                 "it keeps its former retention policy, because the VM changed its group; `outrider group retention accept` \
                  applies the new one",
+            ),
+            Self::Inherited => f.write_str(
+                "it was kept when the histories of two VMs were joined; `outrider group retention \
+                 accept` lets it expire",
             ),
             Self::OpensWindow => f.write_str(
                 "no other base backup leads to the WAL after it, and older base backups are kept",

@@ -1,14 +1,15 @@
-//! Passes a workload from one instance to the next, and decides what proves that they are one.
+//! Passes a workload from one instance to the next.
 
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::workload::WorkloadAction;
 
+use super::evidence::Evidence;
 use super::{Branch, Lineage, Workloads};
 use crate::inventory::vms::Vm;
 use crate::jobs::cleanup::CleanupTask;
-use crate::jobs::{RestoreKind, Work};
+use crate::jobs::{Job, Restore, RestoreKind, Work};
 use crate::offsite::OffsiteCopy;
 use crate::parts::{Handover, StatePart};
 use crate::points::imports::job_of;
@@ -120,15 +121,25 @@ impl State {
         self.take_off_the_list(key);
     }
 
-    /// A restored VM continues the workload if it has replaced the current instance, or has the
-    /// name of one that no host has. Anything else is a clone.
+    /// Decides whether the VM that a restore has created continues a workload, or is a copy.
     pub(crate) fn note_restored_vm(&mut self, id: JobId, new: &VmKey, now: u64) {
         if !self.tracks_workloads() {
             return;
         }
         self.reinstate(new);
-        let Some(job) = self.jobs.get(id) else { return };
+
+        let Some(job) = self.jobs.get(id).cloned() else { return };
         let Work::Restore(restore) = &job.work else { return };
+        if restore.options.continues.is_undecided() {
+            self.follow_name(&job, restore, new, now);
+        } else {
+            self.follow_plan(&job, restore, new, now);
+        }
+    }
+
+    /// The rule for the jobs of older releases: the VM continues the workload if it has replaced
+    /// the current instance, or has the name of one that no host has.
+    fn follow_name(&mut self, job: &Job, restore: &Restore, new: &VmKey, now: u64) {
         let (key, options) = (job.vm.clone(), &restore.options);
         let original = self.vms.get(&key).filter(|vm| vm.gone_since_ms.is_none());
         let is_beside = original.is_some() && *new != key && !options.overwrite;
@@ -155,20 +166,27 @@ impl State {
         if !may_replace || !has_name || *new == key || self.failover_refusal(&key).is_some() {
             return;
         }
-        let (disks, name) = (point.disks.clone(), restore.name.clone());
-        // An earlier instance has got the data of the current one, as in a failback.
-        if *self.workloads.current(new) == key && self.workloads.is_branch(new) {
-            let last_ms = self.points.of(new).map(|point| point.taken_ms).max();
-            let branch = self.set_aside(new, &key, &name, last_ms.unwrap_or(0), |_| true);
-            self.move_copies(new, &branch, |_| true);
-        }
+        let disks = point.disks.clone();
+        self.close_branch_of_overwritten(new, &key, &restore.name);
         if is_replaced {
             self.bases.remove(&key);
             self.replaced(&key, None);
+        } else if is_lost {
+            self.hold_abandoned_point(&key, restore.point, now);
         }
         if is_replaced || is_lost {
-            self.succeed(&key, new, now);
+            self.pass_history(&key, new, Evidence::Restore(job.id), now);
             self.follow_restored_disks(new, &disks);
+        }
+    }
+
+    /// Sets the points of an earlier instance aside that has got the data of the current one, as in
+    /// a failback.
+    pub(super) fn close_branch_of_overwritten(&mut self, key: &VmKey, current: &VmKey, name: &str) {
+        if self.workloads.current(key) == current && self.workloads.is_branch(key) {
+            let last_ms = self.points.of(key).map(|point| point.taken_ms).max();
+            let branch = self.set_aside(key, current, name, last_ms.unwrap_or(0), |_| true);
+            self.move_copies(key, &branch, |_| true);
         }
     }
 
@@ -184,8 +202,12 @@ impl State {
     /// up after that restore, they are two workloads, and only the policy is passed on.
     pub(crate) fn yield_to_restored(&mut self, key: &VmKey, now: u64) {
         let Some(new) = self.successor(key) else { return };
+        let Some((job, restore)) = self.namesake_restore(key) else { return };
+        let (job, point) = (job.id, restore.point);
+
         if self.may_yield(key, &new) {
-            self.succeed(key, &new, now);
+            self.hold_abandoned_point(key, point, now);
+            self.pass_history(key, &new, Evidence::Restore(job), now);
         } else {
             self.stand_in(key, &new);
         }
@@ -213,7 +235,7 @@ impl State {
                 self.set_aside(key, &current, &vm.name, vm.first_seen_ms, |point| {
                     point.job == job_of(point.id)
                 });
-                self.succeed(&current, key, now);
+                self.pass_history(&current, key, Evidence::Lineage, now);
             }
             None if self.workloads.is_branch(key) => {}
             None => self.succeed(key, &current, now),

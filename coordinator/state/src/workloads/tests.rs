@@ -1,5 +1,6 @@
 //! Every kind of workload meets every event that changes its instance.
 
+mod evidence;
 mod scene;
 
 use outrider_proto::rpc::StandbyOperation;
