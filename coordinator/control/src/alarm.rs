@@ -150,7 +150,7 @@ codes! {
     StandbyNotReady = "standby-not-ready",
     /// A failover or its end has stopped with neither side running.
     FailoverFailed = "failover-failed",
-    /// An original runs although its standby has taken over.
+    /// A VM runs although its standby or a restored VM has taken over.
     SplitBrain = "split-brain",
     /// The keys that open a virtual TPM exist only on its hosts.
     GuardiansUnsaved = "guardians-unsaved",

@@ -37,6 +37,8 @@ pub struct PlacementTracker {
     /// Answers of hosts to searches for VMs that no host reports.
     absence: AbsenceTracker,
     clones: CloneFilter,
+    /// VMs that were found to be duplicates. A change of the state alone can end that.
+    duplicates: BTreeSet<VmKey>,
     /// Time between the two checks of all hosts that prove that a VM no longer exists.
     grace: Duration,
     clock: u64,
@@ -85,13 +87,26 @@ impl PlacementTracker {
 
     /// Records an event and returns the changes that follow from it.
     pub fn apply(&mut self, event: FollowEvent, state: &State) -> Vec<Change> {
+        let is_review = matches!(event, FollowEvent::Review);
         let events = self.clones.filter(event, state, &self.unreachable);
-        events.into_iter().flat_map(|event| self.apply_filtered(event, state)).collect()
+        let changes = events.into_iter().flat_map(|event| self.apply_filtered(event, state));
+        let mut changes = Vec::from_iter(changes);
+
+        if is_review {
+            changes.extend(self.freed_duplicates(state));
+        }
+        for change in &changes {
+            if let Change::VmDuplicate { vm, .. } = change {
+                self.duplicates.insert(vm.clone());
+            }
+        }
+        changes
     }
 
     /// Whether [`FollowEvent::Review`] would change anything.
     pub fn needs_review(&self, state: &State) -> bool {
         self.clones.needs_review(state, &self.unreachable)
+            || !self.freed_duplicates(state).is_empty()
     }
 
     /// Calls `send` with each host that runs a clone and does not know the original's images yet.
@@ -169,7 +184,7 @@ impl PlacementTracker {
                 && key.profile().is_inventoried
                 && vm.gone_since_ms.is_none()
                 && !shown(key)
-                && vm.host.as_ref().is_some_and(lists_all)
+                && (vm.host.as_ref().is_some_and(lists_all) || may_drop_duplicate(key, state))
                 && state.at_work(key).is_none()
                 && !sought.contains(key)
         });
@@ -285,6 +300,11 @@ impl PlacementTracker {
         self.renew_claim(&key, host);
         // A planned instance is not evidence about the VM; even its name may differ.
         let known = state.vms.get(&key);
+        match known {
+            Some(vm) if vm.duplicate => _ = self.duplicates.insert(key.clone()),
+            Some(vm) if vm.host.is_some() => _ = self.duplicates.remove(&key),
+            _ => {}
+        }
         if !realized {
             if known.is_none() && is_defined(&facts, host, state) {
                 facts.traits.images = VmImages::default();
@@ -339,7 +359,7 @@ impl PlacementTracker {
         let holds = |vm: &VmKey| {
             let placed =
                 state.vms.get(vm).is_some_and(|v| v.host.is_some() && v.gone_since_ms.is_none());
-            placed || state.bases.contains_key(vm)
+            placed || state.bases.contains_key(vm) || may_drop_duplicate(vm, state)
         };
         let former = roles(key).filter(|other| other != key && holds(other));
         for other in former.collect::<Vec<_>>() {
@@ -354,6 +374,11 @@ impl PlacementTracker {
     fn gone(&mut self, host: &str, key: &VmKey, state: &State, changes: &mut Vec<Change>) {
         let reports = self.vms.entry(key.clone()).or_default();
         reports.by.remove(host);
+        if reports.by.is_empty() && may_drop_duplicate(key, state) {
+            self.duplicates.remove(key);
+            changes.push(Change::VmGone { vm: key.clone() });
+            return;
+        }
         if is_copy(state.vms.get(key), host) {
             changes.push(copy_ended(key, host));
         }
@@ -463,6 +488,11 @@ impl PlacementTracker {
 fn is_defined(facts: &VmReport, host: &str, state: &State) -> bool {
     facts.state == "off"
         && state.hosts.get(host).is_some_and(|host| !host.capabilities().lists_stopped_vms)
+}
+
+/// Whether this is a duplicate that leaves the list when it is gone. No host is recorded for it.
+fn may_drop_duplicate(key: &VmKey, state: &State) -> bool {
+    state.requires_evidence() && state.vms.get(key).is_some_and(|vm| vm.duplicate)
 }
 
 fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {

@@ -70,6 +70,7 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         AlarmCode::BackupIncomplete => {
             "have recovery points that lack a disk or restore as disks only"
         }
+        AlarmCode::SplitBrain => "run again beside the VMs that have taken their places",
         AlarmCode::WalGap => "are databases with a gap in their log",
         AlarmCode::WalFork => "are databases with a fork in their log",
         AlarmCode::WalStopped => "are databases that do not archive their log",

@@ -1,11 +1,12 @@
 //! Alarms about changes that change tracking missed. Pure.
 
-use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::inventory::arguments::VmArguments;
 
 use crate::alarm::{Alarm, AlarmCode};
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
+    let arguments = VmArguments::of(state);
     let alarms = state.comparisons.findings.iter().filter_map(|(key, finding)| {
         let name = &state.vms.get(key)?.name;
         let marked = state.points.of(key).filter(|p| state.comparisons.marked.contains_key(&p.id));
@@ -19,7 +20,7 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         let next = format!(
             "find out what writes to the disk outside the VM, then run `outrider backup run --vm {} --kind check`; the alarm ends \
              when a full comparison finds no difference",
-            quote(name)
+            arguments.get(key)
         );
         Some(Alarm::new(AlarmCode::TrackingMismatch, format!("vm/{key}"), what, next))
     });

@@ -1,4 +1,4 @@
-//! Alarms about recovery points that keep the retention policy of a former group. Pure.
+//! Alarms about recovery points that were inherited, or keep the policy of a former group. Pure.
 
 use outrider_proto::ids::GroupId;
 use outrider_proto::shell::quote;
@@ -19,12 +19,13 @@ pub fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         names.truncate(MAX_NAMED);
         names.extend((others > 0).then(|| format!("{others} more")));
         let what = format!(
-            "the retention policy of group {group:?} would expire {points} recovery points from before their VMs joined it ({}); \
-             they keep their former policy for now",
+            "the retention policy of group {group:?} would expire {points} recovery points that \
+             its VMs have from another group or another VM ({}); they are kept for now",
             names.join(", ")
         );
         let next = format!(
-            "to let them expire, run `outrider group retention accept {}`; to keep them, move the VMs back or hold the points first",
+            "to let them and inherited off-site copies expire, run `outrider group retention \
+             accept {}`; to keep them, move the VMs back or hold the points first",
             quote(group)
         );
         Some(Alarm::new(AlarmCode::RetentionUnconfirmed, format!("group/{group}"), what, next))

@@ -1,8 +1,8 @@
 //! Alarms about VMs that have changed unusually. Pure.
 
 use outrider_process::config::ByteSize;
-use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
@@ -13,6 +13,7 @@ pub const MAX_FAILING_CHECK_MS: u64 = 5 * 60_000;
 const MAX_SLOW_CHECK_MS: u64 = 60 * 60_000;
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
+    let arguments = VmArguments::of(state);
     let alarms = state.unusual_changes().map(|(held, change)| {
         let name = state.vms.get(&held.vm).map_or(&held.vm_name, |vm| &vm.name);
         let what = format!(
@@ -25,7 +26,7 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         let next = format!(
             "open some of its files. If they are encrypted, follow docs/guides/ransomware.md; if not, run `outrider vm \
              clear-change {} --expected`",
-            quote(name)
+            arguments.get(&held.vm)
         );
         // The first alarm may be acknowledged, and must not hide the next one.
         let object = if change.is_repeated {
@@ -39,6 +40,7 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
 }
 
 pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
+    let arguments = VmArguments::of(state);
     let mut alarms = Vec::new();
     for (vm, (id, _)) in &state.changes.pending {
         let Some(point) = state.points.get(id) else { continue };
@@ -60,7 +62,7 @@ pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
             "the check is repeated by itself; see `outrider status` for faults of storage. To do \
              without it, open some of the VM's files. Only if they are intact, run `outrider vm \
              clear-change {}`; if not, restore an earlier recovery point",
-            quote(name)
+            arguments.get(vm)
         );
         alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));
     }

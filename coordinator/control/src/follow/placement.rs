@@ -1,5 +1,7 @@
 //! Decides which of the hosts that claim a VM has it.
 
+use std::collections::BTreeSet;
+
 use outrider_proto::ids::VmKey;
 use outrider_state::inventory::vms::{is_placed, is_primary};
 use outrider_state::{Change, State};
@@ -114,6 +116,22 @@ impl PlacementTracker {
         })
     }
 
+    /// Places the duplicates that have taken over a history, or whose original has lost its host.
+    pub(super) fn freed_duplicates(&self, state: &State) -> Vec<Change> {
+        let is_unplaced = |key: &&VmKey| state.vms.get(*key).is_some_and(|vm| vm.host.is_none());
+        let mut changes = Vec::new();
+        for key in self.duplicates.iter().filter(is_unplaced) {
+            self.decide(key, state, &mut changes);
+        }
+
+        // Of several duplicates of one VM, the others become those of the first.
+        let mut guids = BTreeSet::new();
+        changes.retain(
+            |change| matches!(change, Change::VmPlaced { vm, .. } if guids.insert(vm.guid)),
+        );
+        changes
+    }
+
     /// The original VM is gone, so a duplicate in another realm takes its place.
     pub(super) fn release_duplicates(
         &self,
@@ -134,13 +152,17 @@ impl PlacementTracker {
     }
 }
 
-/// A VM in another realm with this GUID that is placed on a live host.
+/// A VM in another realm with this GUID that is placed on a live host, and has not passed its
+/// history on to this one.
 fn original_elsewhere(key: &VmKey, dead: Option<&str>, state: &State) -> Option<VmKey> {
     let alive =
         |host: &String| dead != Some(host.as_str()) && state.hosts.get(host).is_none_or(|h| h.up);
     let mut others = state.elsewhere(key);
-    let original = others.find(|(_, vm)| {
-        !vm.duplicate && vm.gone_since_ms.is_none() && vm.host.as_ref().is_some_and(alive)
+    let original = others.find(|(other, vm)| {
+        !vm.duplicate
+            && vm.gone_since_ms.is_none()
+            && vm.host.as_ref().is_some_and(alive)
+            && state.workloads.current(other) != key
     });
     original.map(|(other, _)| other)
 }

@@ -11,6 +11,7 @@ mod clones;
 mod relocation;
 mod replicas;
 mod standalone;
+mod succession;
 
 /// A world whose VMs are followed as by a leader.
 struct Lead {

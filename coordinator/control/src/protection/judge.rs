@@ -2,10 +2,12 @@
 //! point can be restored.
 
 mod guests;
+mod instances;
 mod lateness;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
+use std::rc::Rc;
 
 use outrider_postgres::WalArchive;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
@@ -13,6 +15,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::inventory::guests::Guest;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -43,6 +46,7 @@ pub(super) struct ProtectionEvaluator<'s> {
     present: OnceCell<HashSet<(GroupId, &'s str)>>,
     restored: OnceCell<RestoredVms<'s>>,
     copies: NewestCopies<'s>,
+    arguments: Rc<VmArguments<'s>>,
     /// The guest that runs in each VM, with its name.
     guests: BTreeMap<&'s VmKey, (&'s str, &'s Guest)>,
 }
@@ -61,6 +65,7 @@ struct Subject<'s> {
     /// The host that could have forged the newest points.
     distrusted: Option<&'s str>,
     database: Option<WalArchive>,
+    arguments: Rc<VmArguments<'s>>,
 }
 
 impl Subject<'_> {
@@ -73,9 +78,9 @@ impl Subject<'_> {
         self.newest_ms().unwrap_or(self.vm.first_seen_ms.max(group.created_ms))
     }
 
-    /// The VM as an argument of a command. A name alone means the primary VM.
+    /// The VM as an argument of a command.
     fn argument(&self) -> String {
-        if self.key.role == VmRole::Primary { quote(&self.vm.name) } else { quote(self.key) }
+        self.arguments.get(self.key)
     }
 
     fn back_up(&self) -> String {
@@ -100,6 +105,7 @@ impl<'s> ProtectionEvaluator<'s> {
             present: OnceCell::new(),
             restored: OnceCell::new(),
             copies: NewestCopies::of(state, now_ms),
+            arguments: Rc::new(VmArguments::of(state)),
             guests: state
                 .guests
                 .iter()
@@ -126,6 +132,7 @@ impl<'s> ProtectionEvaluator<'s> {
             let worst = others.remove(0);
             others.push(std::mem::replace(&mut first, worst));
         }
+        others.extend(self.beside_successor(&subject, first.condition));
         others.retain(|other| other.alarm.is_some());
         let Finding { condition, why, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
@@ -205,6 +212,7 @@ impl<'s> ProtectionEvaluator<'s> {
             damaged_ms: None,
             undated: false,
             distrusted: None,
+            arguments: Rc::clone(&self.arguments),
             database: self.state.log_key(key).map(|log| self.state.database(&log)),
         };
         let history = self.state.history(key);
@@ -263,13 +271,18 @@ impl<'s> ProtectionEvaluator<'s> {
             return Finding::new(Condition::Failing, format!("cannot be backed up: {why}"), next)
                 .alarm_if(vm.is_clone || subject.group.is_some(), AlarmCode::BackupFailing);
         }
+        if let Some(found) = self.running_duplicate(subject) {
+            return found;
+        }
         if let Some(why) = copy(key, vm, subject.group.is_some()) {
             return Finding::new(Condition::Copy, why, "");
         }
         if let Some(found) = self.dropped_out(subject) {
             return found;
         }
-        let Some((_, group)) = subject.group else { return self.ungrouped(subject) };
+        let Some((_, group)) = subject.group else {
+            return self.acting_copy(subject).unwrap_or_else(|| self.ungrouped(subject));
+        };
         if let Some(paused) = &group.paused {
             let why = format!(
                 "is not backed up: {} paused its group {:?} {}; {}",
@@ -380,7 +393,7 @@ impl<'s> ProtectionEvaluator<'s> {
     fn ungrouped(&self, subject: &Subject<'_>) -> Finding {
         let newest = self.newest(subject);
         let Some((former, group)) = self.left_group(subject.key) else {
-            let name = quote(&subject.vm.name);
+            let name = subject.argument();
             let next = format!("add it to a group: `outrider group edit GROUP --vm {name}`");
             return Finding::new(
                 Condition::Ungrouped,
@@ -406,8 +419,13 @@ impl<'s> ProtectionEvaluator<'s> {
         Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing)
     }
 
-    /// Whether the group has a VM of the same name on a host, as after a restore under a new id.
+    /// Whether the group has a VM of the same name on a host, as after a restore under a new id
+    /// by an older release.
     fn is_replaced(&self, subject: &Subject<'_>) -> bool {
+        if self.state.requires_evidence() {
+            return false;
+        }
+
         let present = self.present.get_or_init(|| {
             let vms = self.state.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_none());
             vms.filter_map(|(key, vm)| Some((self.roster.group_of(key, vm)?.0, vm.name.as_str())))

@@ -46,7 +46,11 @@ impl ProtectionEvaluator<'_> {
                     None => self.newest(subject),
                 }
             );
-            return Finding::new(Condition::Damaged, why, self.state.remedy(key, None));
+            return Finding::new(
+                Condition::Damaged,
+                why,
+                self.state.remedy_among(key, None, &self.arguments),
+            );
         }
         if let Some(host) = subject.distrusted.filter(|_| needs_point) {
             let why =

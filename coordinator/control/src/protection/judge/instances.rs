@@ -1,0 +1,139 @@
+//! Judges VMs that run in the place of another instance, or beside it.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::shell::quote;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Work};
+
+use super::{ProtectionEvaluator, Subject};
+use crate::alarm::AlarmCode;
+use crate::protection::{Condition, Finding};
+
+impl ProtectionEvaluator<'_> {
+    /// A duplicate is not backed up, so one that runs is an alarm if it or its twin is in a group.
+    pub(super) fn running_duplicate(&self, subject: &Subject<'_>) -> Option<Finding> {
+        let Subject { key, vm, .. } = *subject;
+        if !vm.duplicate || !self.runs(key, vm) || self.is_being_restored(key) {
+            return None;
+        }
+
+        let is_followed = |other: &Vm| !other.duplicate && other.gone_since_ms.is_none();
+        let (twin_key, twin) = self.state.elsewhere(key).find(|(_, other)| is_followed(other))?;
+        subject.group.or_else(|| self.roster.group_of(&twin_key, twin))?;
+
+        let (twin_state, next) = if self.runs(&twin_key, twin) {
+            if self.state.workloads.current(key) == &twin_key {
+                // `beside_successor` reports this.
+                return None;
+            }
+            let next = "turn off the one that is out of date; if this is another VM, import it \
+                        with a new id";
+            ("runs, too", next.to_owned())
+        } else {
+            let next = format!(
+                "if it takes the place of that VM, run `outrider vm inherit {} --from {}`; \
+                 otherwise turn it off, or import it with a new id",
+                quote(key),
+                quote(&twin_key)
+            );
+            let is_silent = !self.is_reachable(&twin_key, twin);
+            (if is_silent { "is on a host that does not answer" } else { "does not run" }, next)
+        };
+
+        let why = format!(
+            "runs in {:?} and is not backed up, because it has the id of VM {:?} in {:?}, which \
+             {twin_state}",
+            key.realm, twin.name, twin_key.realm
+        );
+        Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupMissing))
+    }
+
+    /// A former instance that runs while the current one does. Standbys have their own alarm.
+    pub(super) fn beside_successor(
+        &self,
+        subject: &Subject<'_>,
+        condition: Condition,
+    ) -> Option<Finding> {
+        let Subject { key, vm, .. } = *subject;
+        let current = self.state.workloads.current(key);
+        if current == key || !self.runs(key, vm) {
+            return None;
+        }
+
+        let successor = self.state.vms.get(current).filter(|other| self.runs(current, other))?;
+        let mut branches = self.state.workloads.branches_of(key);
+        if branches.any(|branch| branch.is_failed_over)
+            || self.state.failover_refusal(key).is_some()
+        {
+            return None;
+        }
+
+        let why = format!(
+            "runs again in {:?}, although VM {:?} ({current}) has taken its place and runs, too",
+            key.realm, successor.name
+        );
+        let next = format!(
+            "turn off the one that is out of date, and delete it. If that is {current}, let this \
+             one inherit its history afterwards"
+        );
+        Some(Finding::new(condition, why, next).alarm(AlarmCode::SplitBrain))
+    }
+
+    /// A restored copy in no group that runs under a name of its original, which does not run.
+    pub(super) fn acting_copy(&self, subject: &Subject<'_>) -> Option<Finding> {
+        let Subject { key, vm, .. } = *subject;
+        let original_key = self.state.workload_of(vm.restored_from.as_ref()?);
+        let original = self.state.vms.get(original_key).filter(|_| original_key != key)?;
+        let (_, group) = self.roster.group_of(original_key, original)?;
+
+        let has_its_name = original.name == vm.name
+            || self.state.points.of(original_key).any(|point| point.vm_name == vm.name);
+        if !has_its_name || !self.runs(key, vm) || self.runs(original_key, original) {
+            return None;
+        }
+
+        let why = format!(
+            "is in no protection group, so it is not backed up; it is a restored copy of VM {:?} \
+             ({original_key}) of group {:?}, which does not run",
+            original.name, group.name
+        );
+        let add = format!("outrider group edit {} --vm {}", quote(&group.name), subject.argument());
+        let mut next = format!("protect it with `{add}`");
+        if original.gone_since_ms.is_some() || !self.is_reachable(original_key, original) {
+            next += &format!(
+                "; if it takes the place of that VM, run `outrider vm inherit {} --from {}` instead",
+                quote(key),
+                quote(original_key)
+            );
+        }
+        Some(Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing))
+    }
+
+    /// The last report of a host that does not answer proves nothing.
+    fn runs(&self, key: &VmKey, vm: &Vm) -> bool {
+        vm.state == "running" && vm.gone_since_ms.is_none() && self.is_reachable(key, vm)
+    }
+
+    /// A duplicate has no host, so any host of its realm counts for it.
+    fn is_reachable(&self, key: &VmKey, vm: &Vm) -> bool {
+        self.state.hosts.iter().any(|(name, host)| {
+            let may_have_it = vm.host.as_ref().map_or(host.realm == key.realm, |own| own == name);
+            may_have_it && host.up && !self.silent_hosts.contains(name)
+        })
+    }
+
+    /// A VM that is restored with its GUID is a duplicate until its job ends.
+    fn is_being_restored(&self, key: &VmKey) -> bool {
+        let restores_it = |job: &Job| {
+            let Work::Restore(restore) = &job.work else { return false };
+            let host = self.state.hosts.get(&restore.host);
+            let point = self.state.points.get(&restore.point);
+
+            restore.options.keep_guid
+                && host.is_some_and(|host| host.realm == key.realm)
+                && point.is_some_and(|point| point.origin().guid == key.guid)
+        };
+
+        self.state.jobs.restores().any(restores_it)
+    }
+}
