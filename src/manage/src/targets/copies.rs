@@ -1,9 +1,11 @@
 //! `outrider target points`, `retrieve` and `delete`
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::Args;
 use outrider_api::targets::{OffsitePointList, Retrieval, RetrievalPlan};
+use outrider_api::text::vm_key;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_terminal::output::{self, bytes, or_dash, time};
@@ -84,16 +86,24 @@ fn print(reply: &rpc::ListCopiesReply, json: bool) {
     if json {
         return output::result(true, &OffsitePointList::from(reply));
     }
+    let mut vms_by_name: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for point in &reply.points {
+        vms_by_name.entry(&point.vm_name).or_default().insert(vm_key(point.vm.as_ref()));
+    }
     let rows = reply.points.iter().map(|p| {
         let suspect = if p.suspicion.is_empty() { "" } else { "SUSPECT, " };
         let held = if p.hold.is_empty() { "" } else { ", held" };
-        // A fabric that pulls learns no names.
-        let key = p.vm.as_ref().filter(|_| p.vm_name.is_empty());
-        let key = key.map(|vm| format!("{}/{}", vm.realm, vm.guid));
+        let key = vm_key(p.vm.as_ref());
+        let vm = match p.vm_name.as_str() {
+            // A fabric that pulls learns no names.
+            "" => key,
+            name if vms_by_name[name].len() > 1 => format!("{name} ({key})"),
+            name => name.to_owned(),
+        };
         let label = Some(p.disk_label.as_str()).filter(|label| !label.is_empty());
         [
             p.point_id.clone(),
-            or_dash(key.as_ref().unwrap_or(&p.vm_name)),
+            or_dash(&vm),
             time(p.taken_unix_ms),
             format!("{suspect}{}{held}", p.state),
             time(p.immutable_until_unix_ms),

@@ -153,9 +153,14 @@ pub(super) fn list(state: &State, target: &Target, vm: &str) -> Vec<rpc::Offsite
         letter_case::candidates(vm, listed_names.chain(copies.map(|copy| &copy.vm_name)));
     // A VM may have been renamed since.
     let keys = Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
+    // The name in a copy may have passed to another VM.
+    let had_name = |copy: &OffsiteCopy| {
+        spellings.contains(copy.vm_name.as_str())
+            && (keys.is_empty() || !state.vms.contains_key(&copy.vm))
+    };
     let is_wanted = |copy: &OffsiteCopy| {
         vm.is_empty()
-            || spellings.contains(copy.vm_name.as_str())
+            || had_name(copy)
             || keys.contains(&copy.vm)
             || vm.parse().as_ref() == Ok(&copy.vm)
     };
@@ -223,4 +228,29 @@ fn latest<'p>(
         let message = format!("the target has no recovery point of VM {vm:?}; list its points with `outrider target points`");
         status(&error_code::TARGET_REFUSED, message)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::offsite::TargetSettings;
+    use outrider_state::testing::{World, add_target, backed_up, sighting, store_copy};
+
+    use super::*;
+
+    #[test]
+    fn after_a_swap_of_names_a_name_lists_only_the_copies_of_the_vm_that_has_it_now() {
+        let mut world = World::new();
+        let target = add_target(&mut world, TargetSettings::default());
+        let (first, first_point) = backed_up(&mut world, 1, "hv1");
+        let (second, second_point) = backed_up(&mut world, 2, "hv1");
+        store_copy(&mut world, target, first_point);
+        store_copy(&mut world, target, second_point);
+
+        world.apply(Change::VmSeen(sighting(&first, "vm2").into()));
+        world.apply(Change::VmSeen(sighting(&second, "vm1").into()));
+
+        let listed = list(&world.state, &world.state.offsite.targets[&target], "vm1");
+        let ids = Vec::from_iter(listed.into_iter().map(|point| point.point_id));
+        assert_eq!(ids, [second_point.to_string()]);
+    }
 }
