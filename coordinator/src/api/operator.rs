@@ -5,6 +5,7 @@ pub mod access;
 mod alerts;
 mod groups;
 pub(crate) mod grpc;
+mod inheritance;
 mod inventory;
 mod jobs;
 mod names;

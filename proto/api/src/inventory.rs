@@ -42,6 +42,9 @@ calls! {
     /// let a VM continue the history of one that is gone
     inherit: POST "/vms/{vm}/inherit" (InheritRequest) -> InheritedHistory, Admin,
         grpc(&["Groups.InheritVm"]);
+    /// what a VM would get if it continued the history of another one; changes nothing
+    preview_inheritance: POST "/vms/{vm}/inherit/preview" (InheritRequest) -> InheritancePreview,
+        Admin, unaudited;
     /// leave a disk out of a VM's backups
     exclude_disk: POST "/vms/{vm}/exclude-disk" (DiskChoice) -> VmAnswer, Admin,
         grpc(&["Operator.ExcludeDisk"]), example(r#"{"disk": "2"}"#);
@@ -258,10 +261,10 @@ view! {
     }
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InheritRequest {
-    /// Name or id of the VM that is gone.
+    /// Name or id of the VM that is gone, or whose host does not answer.
     pub from: String,
 }
 
@@ -277,9 +280,28 @@ view! {
         name: String,
         points: u64,
         group: String,
+        /// Recovery points that do not expire until an operator accepts the group's retention.
+        kept_points: u64,
+        /// The same for off-site copies.
+        kept_copies: u64,
         copy_loss: Option<CopyLoss>,
         #[serde(flatten)]
         effect: RetentionEffect = reply.retention.as_ref().into(),
+    }
+}
+
+view! {
+    #[derive(Deserialize)]
+    InheritancePreview from |reply: rpc::InheritVmReply| {
+        name: String,
+        points: u64,
+        group: String,
+        /// Recovery points that would not expire until an operator accepts the group's retention.
+        kept_points: u64,
+        /// The same for off-site copies.
+        kept_copies: u64,
+        /// Recovery points that would expire as soon as it is accepted.
+        former_policy: u64 = reply.retention.as_ref().map_or(0, |effect| effect.former_policy),
     }
 }
 

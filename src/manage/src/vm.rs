@@ -1,13 +1,14 @@
 //! `outrider vm`
 
 mod disks;
+mod inherit;
 mod unusual_change;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use outrider_api::inventory::{ForgottenVm, InheritedHistory, StartedVm, Vm, VmAnswer};
+use outrider_api::inventory::{ForgottenVm, StartedVm, Vm, VmAnswer};
 use outrider_api::text;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
@@ -97,17 +98,12 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let a VM continue the history of one that is gone: the same VM after it moved to another cluster, or one that was restored or
-    /// rebuilt in its place. It gets the recovery points and the place in the group
-    Inherit {
-        /// Name or id
-        vm: String,
-        /// Name or id of the VM that is gone
-        #[arg(long, value_name = "VM")]
-        from: String,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    /// Let a VM continue the history of another one
+    ///
+    /// Use it after a move to another cluster, or for a VM that was restored or rebuilt in the place
+    /// of the other one. It gets the recovery points, the off-site copies and the place in the group.
+    /// None of them expires until `outrider group retention accept`.
+    Inherit(inherit::Args),
     /// Start a VM that is off, such as one that was restored without --power-on
     Start {
         /// Name or id
@@ -176,26 +172,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Inherit { vm, from, connection } => {
-            let operator = connection.open()?;
-            let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone() };
-            losses::warn_before(&operator, PlannedChange::InheritVm(request), json).await?;
-            let heir = operator.inherit_vm(rpc::InheritVmRequest { vm, from }).await?;
-            let (name, points, group) = (&heir.name, heir.points, &heir.group);
-            if json {
-                output::result(true, &InheritedHistory::from(&heir));
-            } else {
-                let place = match group.as_str() {
-                    "" => "it is in no protection group".to_owned(),
-                    group => format!("it is in the group {group:?}"),
-                };
-                eprintln!(
-                    "VM {name:?} continues that history: it has {points} recovery points now, and {place}"
-                );
-                super::group::effect::print(heir.retention.as_ref());
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Inherit(args) => inherit::run(args, json).await,
         Command::Start { vm, connection } => {
             let started = connection.open()?.start_vm(rpc::StartVmRequest { vm }).await?;
             if json {

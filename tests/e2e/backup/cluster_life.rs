@@ -104,3 +104,35 @@ async fn a_vm_that_moves_to_another_cluster_stays_in_its_group_and_keeps_its_poi
     assert_eq!(fabric.operator.points(&old).await.len(), 2);
     assert_eq!(done(&fabric, &["vm", "inherit", &new, "--from", &old])["points"], 2);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_is_imported_beside_its_stopped_original_is_an_alarm_until_it_inherits() {
+    let fabric = Fabric::start(Plan::default()).await;
+    let far = fabric.second_cluster("far", "gamma").await;
+    let made = fabric.vm("web", "alpha", 8 * MIB).await;
+    fabric.operator.group("nightly", &["web"], rpc::Policy::default()).await;
+    fabric.operator.backed_up("web", BackupKind::Full).await;
+    let old = done(&fabric, &["vm", "list"])["vms"][0]["vm"].as_str().expect("an id").to_owned();
+
+    fabric.lab.stop_vm("web").await.expect("off");
+    let disk = fabric.dir().join("exported.vhdx");
+    std::fs::copy(&fabric.seen("web").await.disks[0].chain[0], &disk).expect("copied");
+    let imported = CreateVm::new("web", "gamma", "Volume1", vec![DiskSource::CopyOf(disk)]);
+    assert_eq!(far.lab.create_vm(imported).await.expect("imported").id, made.id);
+
+    let new = format!("far/{}", made.id);
+    eventually("the alarm advises the command", async || {
+        let alarm = fabric.alarm("backup-missing").await;
+        let is_advised = alarm.next.contains(&format!("outrider vm inherit {new} --from {old}"));
+        if is_advised { Ok(()) } else { Err(format!("{alarm:?}")) }
+    })
+    .await;
+
+    let preview = done(&fabric, &["vm", "inherit", &new, "--from", &old, "--dry-run"]);
+    assert!(preview["kept_points"] == 1 && preview["group"] == "nightly", "{preview}");
+    assert!(fabric.operator.points(&new).await.is_empty());
+
+    assert_eq!(done(&fabric, &["vm", "inherit", &new, "--from", &old])["kept_points"], 1);
+    done(&fabric, &["backup", "run", "--vm", &new, "--wait"]);
+    assert_eq!(fabric.operator.points(&new).await.len(), 2);
+}

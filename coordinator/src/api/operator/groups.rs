@@ -135,38 +135,6 @@ impl OperatorService {
         let successor = successor.as_ref().map(Into::into);
         Ok(rpc::ForgetVmReply { name, points, successor, copy_loss })
     }
-
-    pub async fn inherit_vm(
-        &self,
-        r: rpc::InheritVmRequest,
-    ) -> Result<rpc::InheritVmReply, Status> {
-        let peer = self.caller.clone();
-        let (vm, from) = self
-            .read(|state| Ok((names::vm(state, &r.vm)?, names::former_vm(state, &r.from)?)))
-            .map_err(named)?;
-        // A clone continues under the id of the VM whose place it takes.
-        let heir = if self.read(|state| state.is_clone_of(&vm, &from)) { &from } else { &vm };
-        let change = Change::InheritVm { vm: vm.clone(), from: from.clone() };
-        let (mut after, at_ms) = (self.read(State::clone), self.now());
-        after.apply(Command { at_ms, change: change.clone() });
-        let retention =
-            effects::of_vms(&self.read(State::clone), &after, std::slice::from_ref(heir), at_ms);
-        let copy_loss = self.copy_loss(change.clone()).ok();
-        if self.read(|state| names::successor(state, &r.from) == Some(&vm)) {
-            self.note("confirm continued history", &r.vm).await?;
-        } else {
-            self.propose(change).await?;
-        }
-        let retention = Some(self.made_durable(retention).await);
-        tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
-        Ok(self.read(|state| rpc::InheritVmReply {
-            name: state.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
-            points: state.points.of(heir).count() as u64,
-            group: state.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
-            retention,
-            copy_loss,
-        }))
-    }
 }
 
 /// VMs that are in different groups in the two states.

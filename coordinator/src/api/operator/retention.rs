@@ -353,7 +353,8 @@ impl OperatorService {
                 vms = vec![vm];
             }
             vms = state.with_logs(vms);
-            vms.retain(|vm| state.has_foreign_points(vm, group));
+            let heirs = state.unaccepted_heirs();
+            vms.retain(|vm| state.has_foreign_points(vm, group) || heirs.contains(vm));
             Ok((group, vms))
         })?;
         let keys: Vec<String> = vms.iter().map(ToString::to_string).collect();

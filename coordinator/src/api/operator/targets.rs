@@ -229,7 +229,7 @@ impl OperatorService {
     ) -> Result<rpc::CopyLoss, Status> {
         let planned = request.change;
         let planned = planned.ok_or_else(|| settings::invalid("name exactly one change"))?;
-        self.copy_loss(self.read(|state| losses::command(state, planned))?)
+        self.copy_loss(self.planned_command(planned)?)
     }
 
     pub async fn run_target(&self, r: rpc::RunTargetRequest) -> Result<rpc::Target, Status> {

@@ -4,8 +4,8 @@ use axum::http::StatusCode;
 use outrider_api::general::Empty;
 use outrider_api::groups::PauseRequest;
 use outrider_api::inventory::{
-    DiskChoice, ForgottenVm, InheritRequest, InheritedHistory, Migration, MigrationList, StartedVm,
-    VmAnswer, VmDetails, VmOrder, VmPage, VmQuery,
+    DiskChoice, ForgottenVm, InheritRequest, InheritancePreview, InheritedHistory, Migration,
+    MigrationList, StartedVm, VmAnswer, VmDetails, VmOrder, VmPage, VmQuery,
 };
 use outrider_coordinator::api::operator::{JobFilter, host_features};
 use outrider_proto::rpc;
@@ -168,6 +168,14 @@ async fn inherit(
 ) -> ApiResult<InheritedHistory> {
     let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from };
     Ok((&call.operator().inherit_vm(request).await?).into())
+}
+
+async fn preview_inheritance(
+    call: Call,
+    InheritRequest { from }: InheritRequest,
+) -> ApiResult<InheritancePreview> {
+    let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from };
+    Ok(call.operator().preview_inheritance(&request)?)
 }
 
 async fn forget(call: Call) -> ApiResult<ForgottenVm> {

@@ -97,7 +97,7 @@ fn count<'v>(
         for (_, verdict) in verdicts.iter().filter(|(id, _)| counts(id)) {
             effect.expiring += u64::from(*verdict == RetentionVerdict::Expire);
             effect.expiring_later += u64::from(verdict.is_only(&KeepReason::LastRunFailed));
-            effect.former_policy += u64::from(verdict.is_only(&KeepReason::FormerPolicy));
+            effect.former_policy += u64::from(verdict.awaits_acceptance());
         }
     }
     effect

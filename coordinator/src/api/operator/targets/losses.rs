@@ -57,45 +57,47 @@ impl OperatorService {
         }
         Ok(message(stopped, []))
     }
-}
 
-/// The command behind a change, as far as it decides which VMs are copied.
-pub(super) fn command(state: &State, planned: PlannedChange) -> Result<Change, Status> {
-    let policy = |name: &str| {
-        let unknown = || refusal(OffsiteRefusal::UnknownPolicy(name.to_owned()));
-        state.offsite.find_policy(name).ok_or_else(unknown)
-    };
-    Ok(match planned {
-        PlannedChange::DeleteGroup(group) => {
-            let id = names::group(state, &group).map_err(named)?;
-            Change::Group(Box::new(GroupChange::Delete { id }))
-        }
-        PlannedChange::RemoveTarget(name) => {
-            let name = names::target_spelling(state, &name).map_err(named)?;
-            let target = state.offsite.find(&name);
-            let (id, _) = target.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))?;
-            TargetChange::Remove.of(id)
-        }
-        PlannedChange::RemovePolicy(name) => {
-            let name = names::copy_policy_spelling(state, &name).map_err(named)?;
-            let (id, ..) = policy(&name)?;
-            TargetChange::RemovePolicy { name }.of(id)
-        }
-        PlannedChange::MovePolicy(rpc::CopyPolicyMove { policy: name, group }) => {
-            let name = names::copy_policy_spelling(state, &name).map_err(named)?;
-            let (id, _, old) = policy(&name)?;
-            let group = Some(names::group(state, &group).map_err(named)?);
-            let settings = CopyPolicySettings { group, ..old.settings.clone() };
-            TargetChange::SetPolicy { name, settings, next_run_ms: None, points: Vec::new() }.of(id)
-        }
-        PlannedChange::ForgetVm(vm) => {
-            Change::ForgetVm { vm: names::vm_to_forget(state, &vm).map_err(named)? }
-        }
-        PlannedChange::InheritVm(r) => Change::InheritVm {
-            vm: names::vm(state, &r.vm).map_err(named)?,
-            from: names::former_vm(state, &r.from).map_err(named)?,
-        },
-    })
+    /// The command behind a change, as far as it decides which VMs are copied.
+    pub(super) fn planned_command(&self, planned: PlannedChange) -> Result<Change, Status> {
+        let state = &self.read(State::clone);
+        let policy = |name: &str| {
+            let unknown = || refusal(OffsiteRefusal::UnknownPolicy(name.to_owned()));
+            state.offsite.find_policy(name).ok_or_else(unknown)
+        };
+        Ok(match planned {
+            PlannedChange::DeleteGroup(group) => {
+                let id = names::group(state, &group).map_err(named)?;
+                Change::Group(Box::new(GroupChange::Delete { id }))
+            }
+            PlannedChange::RemoveTarget(name) => {
+                let name = names::target_spelling(state, &name).map_err(named)?;
+                let target = state.offsite.find(&name);
+                let (id, _) = target.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))?;
+                TargetChange::Remove.of(id)
+            }
+            PlannedChange::RemovePolicy(name) => {
+                let name = names::copy_policy_spelling(state, &name).map_err(named)?;
+                let (id, ..) = policy(&name)?;
+                TargetChange::RemovePolicy { name }.of(id)
+            }
+            PlannedChange::MovePolicy(rpc::CopyPolicyMove { policy: name, group }) => {
+                let name = names::copy_policy_spelling(state, &name).map_err(named)?;
+                let (id, _, old) = policy(&name)?;
+                let group = Some(names::group(state, &group).map_err(named)?);
+                let settings = CopyPolicySettings { group, ..old.settings.clone() };
+                TargetChange::SetPolicy { name, settings, next_run_ms: None, points: Vec::new() }
+                    .of(id)
+            }
+            PlannedChange::ForgetVm(vm) => {
+                Change::ForgetVm { vm: names::vm_to_forget(state, &vm).map_err(named)? }
+            }
+            PlannedChange::InheritVm(request) => {
+                let (change, _) = self.inheritance_change(&request)?;
+                change.unwrap_or(Change::Many(Vec::new()))
+            }
+        })
+    }
 }
 
 /// What stops when one state changes into the other.

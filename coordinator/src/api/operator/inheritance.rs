@@ -1,0 +1,139 @@
+//! Passes the history of a VM to another one on an operator's word, and previews that.
+
+use outrider_api::inventory::InheritancePreview;
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc;
+use outrider_state::{Change, Command, Outcome, State};
+use tonic::Status;
+
+use super::refusals::named;
+use super::retention::effects;
+use super::targets::losses;
+use super::{OperatorService, names};
+use crate::api::refused;
+
+impl OperatorService {
+    pub async fn inherit_vm(
+        &self,
+        request: rpc::InheritVmRequest,
+    ) -> Result<rpc::InheritVmReply, Status> {
+        let (change, heir) = self.inheritance_change(&request)?;
+        // A refused command is proposed, too, so that the audit log has it.
+        let tried = self.try_inheritance(change.clone(), &heir);
+        match change {
+            Some(change) => self.propose(change).await.map(drop)?,
+            None => self.note("confirm continued history", &request.vm).await?,
+        }
+        tracing::info!(operator = self.caller.name, vm = %heir, from = request.from, "a VM continues the history of another one");
+
+        // The state may have changed between the trial and the proposal.
+        let mut reply = tried.or_else(|_| self.try_inheritance(None, &heir))?;
+        let retention = reply.retention.take().unwrap_or_default();
+        reply.retention = Some(self.made_durable(retention).await);
+        Ok(reply)
+    }
+
+    pub fn preview_inheritance(
+        &self,
+        request: &rpc::InheritVmRequest,
+    ) -> Result<InheritancePreview, Status> {
+        let (change, heir) = self.inheritance_change(request)?;
+
+        Ok((&self.try_inheritance(change, &heir)?).into())
+    }
+
+    /// The command for a request, unless the history has passed on already, and the key under which
+    /// the history continues.
+    pub(super) fn inheritance_change(
+        &self,
+        request: &rpc::InheritVmRequest,
+    ) -> Result<(Option<Change>, VmKey), Status> {
+        let attached = self.leader.live().attached;
+
+        self.read(|state| {
+            let vm = names::vm(state, &request.vm).map_err(named)?;
+            let from = names::former_vm(state, &request.from).map_err(named)?;
+            if names::successor(state, &request.from) == Some(&vm) {
+                return Ok((None, vm));
+            }
+            // A clone continues under the id of the VM whose place it takes.
+            if state.is_clone_of(&vm, &from) {
+                return Ok((Some(Change::InheritVm { vm, from: from.clone() }), from));
+            }
+
+            let change = command(state, vm.clone(), from, |host| attached.contains_key(host));
+            Ok((Some(change), vm))
+        })
+    }
+
+    fn try_inheritance(
+        &self,
+        change: Option<Change>,
+        heir: &VmKey,
+    ) -> Result<rpc::InheritVmReply, Status> {
+        let before = self.read(State::clone);
+        let mut after = before.clone();
+        let at_ms = self.now();
+        let outcome = change.map(|change| after.apply(Command { at_ms, change }));
+        if let Some(Outcome::Refused(refusal)) = outcome {
+            return Err(refused(&refusal));
+        }
+
+        let inherited = &after.retention.inherited;
+        let kept_points = after.points.of(heir).filter(|point| inherited.contains(&point.id));
+        let kept_copies = after.copied_points(heir).into_iter().filter(|id| inherited.contains(id));
+
+        Ok(rpc::InheritVmReply {
+            name: after.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
+            points: after.points.of(heir).count() as u64,
+            group: after.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
+            kept_points: kept_points.count() as u64,
+            kept_copies: kept_copies.count() as u64,
+            retention: Some(effects::of_vms(&before, &after, std::slice::from_ref(heir), at_ms)),
+            copy_loss: Some(losses::between(&before, &after)),
+        })
+    }
+}
+
+/// Only the leader knows whether the host of a VM that is still listed answers.
+fn command(state: &State, vm: VmKey, from: VmKey, is_attached: impl Fn(&str) -> bool) -> Change {
+    let present = state.vms.get(&from).filter(|old| old.gone_since_ms.is_none());
+    let may_supersede = state.requires_evidence() && from.profile().is_inventoried;
+    let Some(old) = present.filter(|_| may_supersede) else {
+        return Change::InheritVm { vm, from };
+    };
+
+    let answers =
+        |host: &str| is_attached(host) && state.hosts.get(host).is_some_and(|host| host.up);
+    let is_silent = old.host.as_deref().is_some_and(|host| !answers(host));
+    Change::SupersedeVm { vm, from, is_silent }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::levels;
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn a_listed_vm_counts_as_silent_only_while_its_host_does_not_answer() {
+        let mut world = World::new();
+        let from = world.vm(1, "hv1");
+        let vm = world.vm(2, "hv2");
+        let choose = |world: &World, is_attached: bool| {
+            command(&world.state, vm.clone(), from.clone(), |_| is_attached)
+        };
+        let inherit = Change::InheritVm { vm: vm.clone(), from: from.clone() };
+        assert_eq!(choose(&world, false), inherit, "older members lack the other command");
+
+        world.apply(Change::RaiseLevel { level: levels::SUCCESSION });
+        for is_silent in [false, true] {
+            let supersede = Change::SupersedeVm { vm: vm.clone(), from: from.clone(), is_silent };
+            assert_eq!(choose(&world, !is_silent), supersede);
+        }
+
+        world.apply(Change::VmGone { vm: from.clone() });
+        assert_eq!(choose(&world, false), inherit);
+    }
+}
