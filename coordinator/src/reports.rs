@@ -1,6 +1,7 @@
 //! The protection report: what the policies were in a period, and what was done about them.
 
 pub mod document;
+mod gaps;
 pub mod history;
 pub mod monthly;
 pub mod recorder;

@@ -9,6 +9,7 @@
 mod condition;
 pub mod flaws;
 mod judge;
+pub mod obligation;
 pub mod recovery;
 mod restored;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use judge::ProtectionEvaluator;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::workload::WorkloadKind;
 use outrider_state::State;
+use outrider_state::conditions::Obligation;
 use recovery::RecoveryStatus;
 
 use crate::alarm::AlarmCode;
@@ -51,6 +53,9 @@ pub struct Protection {
     pub next: String,
     /// The alarm to raise, if an operator must act.
     pub alarm: Option<AlarmCode>,
+    pub obligation: Obligation,
+    /// Whether it has missed no run, and its newest point has no flaw, whatever its condition.
+    pub is_up_to_date: bool,
     /// Further problems. Their alarms stay active while the condition hides them.
     others: Vec<Finding>,
 }

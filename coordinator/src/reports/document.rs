@@ -6,15 +6,15 @@ use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 use outrider_api::access::AuditEntry;
 use outrider_api::reports::{
-    NO_COORDINATOR, NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore,
-    VmProtection,
+    NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore, VmProtection,
 };
 use outrider_api::text;
 use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
 
 pub const MEDIA_TYPE: &str = "text/html; charset=utf-8";
-const MAX_SUMMARY_EXCEPTIONS: usize = 10;
+const MAX_SUMMARY_ITEMS: usize = 10;
+const EVENTS_TITLE: &str = "Events, which by themselves are not gaps";
 const STYLE: &str = "body{font:14px/1.4 system-ui,sans-serif;margin:2em}table{border-collapse:collapse;width:100%}\
 th,td{border-bottom:1px solid #ccc;padding:.3em .6em;text-align:left;vertical-align:top;white-space:pre-line}\
 tr{break-inside:avoid}@page{size:landscape}";
@@ -32,6 +32,9 @@ fn verdict(report: &ProtectionReport) -> String {
     let ProtectionReport { scheduled, throughout, since_first_backup: newer, .. } = *report;
     let share = |count| format!("{count} of {scheduled} scheduled workloads");
     match (scheduled.saturating_sub(throughout + newer), report.missed_objectives) {
+        _ if scheduled == 0 && report.vms.iter().any(|vm| vm.awaits_first_run) => {
+            "No gaps, but no workload has had its first run yet.".to_owned()
+        }
         _ if scheduled == 0 => "Not protected: no workload was on a schedule.".to_owned(),
         (gaps @ 1.., _) => format!("Not fully protected: {} had gaps.", share(gaps)),
         (_, missed @ 1..) => format!("No gaps, but {missed} missed a recovery objective."),
@@ -44,10 +47,6 @@ fn verdict(report: &ProtectionReport) -> String {
 
 /// All that an auditor has to look at, one line each.
 fn exceptions(report: &ProtectionReport) -> Vec<String> {
-    let during = |gap: &ProtectionGap| {
-        let length = duration(gap.to_unix_ms.saturating_sub(gap.from_unix_ms));
-        format!("from {} to {} UTC ({length})", time(gap.from_unix_ms), time(gap.to_unix_ms))
-    };
     let mut all = Vec::new();
     if report.from_unix_ms > report.asked_from_unix_ms {
         all.push(format!(
@@ -57,15 +56,13 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
     }
     let unknown = |ms| format!("Conditions were not recorded before {} UTC", time(ms));
     all.extend(report.recorded_from_unix_ms.map(unknown));
-    all.extend(report.outages.iter().map(|gap| format!("No coordinator ran {}", during(gap))));
     for failed in report.restores.iter().filter(|restore| restore.failure.is_some()) {
         let [ended, name, kind, ..] = restore(failed);
         all.push(format!("{name}: a {kind} failed at {ended} UTC"));
     }
     for vm in &report.vms {
         let mut add = |what: String| all.push(format!("{}: {what}", label(vm)));
-        for gap in vm.gaps.iter().filter(|it| ![NO_COORDINATOR, NOT_RECORDED].contains(&&*it.cause))
-        {
+        for gap in vm.gaps.iter().filter(|gap| gap.cause != NOT_RECORDED) {
             add(format!("{} {}", cause(gap), during(gap)));
         }
         for gap in &vm.missed_objectives {
@@ -74,11 +71,29 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
         for target in &vm.stopped_copies {
             add(format!("no longer copied to off-site target {target}"));
         }
-        if vm.throughout.is_none() {
+        if vm.throughout.is_none() && !vm.awaits_first_run {
             add("not on a schedule".to_owned());
         }
     }
     all
+}
+
+/// Routine work, one line each. What it has cost is among the exceptions.
+fn events(report: &ProtectionReport) -> Vec<String> {
+    let outages =
+        report.outages.iter().map(|outage| format!("No coordinator ran {}", during(outage)));
+    let mut lines = Vec::from_iter(outages);
+    for vm in &report.vms {
+        for event in &vm.events {
+            lines.push(format!("{}: {} {}", label(vm), cause(event), during(event)));
+        }
+    }
+    lines
+}
+
+fn during(gap: &ProtectionGap) -> String {
+    let length = duration(gap.to_unix_ms.saturating_sub(gap.from_unix_ms));
+    format!("from {} to {} UTC ({length})", time(gap.from_unix_ms), time(gap.to_unix_ms))
 }
 
 fn cause(gap: &ProtectionGap) -> &str {
@@ -90,16 +105,27 @@ fn totals(report: &ProtectionReport) -> String {
     format!("Workloads: {total}; on a schedule: {scheduled}, with a proven restore: {proven}.")
 }
 
-/// The verdict and the first exceptions, for a mail or a terminal.
+/// The verdict, and the first exceptions and events, for a mail or a terminal.
 pub fn summary(report: &ProtectionReport) -> Vec<String> {
-    let all = exceptions(report);
     let mut lines = vec![verdict(report)];
-    lines.extend(all.iter().take(MAX_SUMMARY_EXCEPTIONS).map(|line| format!("- {line}")));
-    if all.len() > MAX_SUMMARY_EXCEPTIONS {
-        let more = all.len() - MAX_SUMMARY_EXCEPTIONS;
-        lines.push(format!("- and {more} more: the HTML report has all"));
+    lines.extend(first_items(&exceptions(report)));
+
+    let events = events(report);
+    if !events.is_empty() {
+        lines.push(format!("{EVENTS_TITLE}:"));
+        lines.extend(first_items(&events));
     }
     lines.push(totals(report));
+    lines
+}
+
+fn first_items(all: &[String]) -> Vec<String> {
+    let mut lines =
+        Vec::from_iter(all.iter().take(MAX_SUMMARY_ITEMS).map(|line| format!("- {line}")));
+    if all.len() > MAX_SUMMARY_ITEMS {
+        let more = all.len() - MAX_SUMMARY_ITEMS;
+        lines.push(format!("- and {more} more: the HTML report has all"));
+    }
     lines
 }
 
@@ -111,6 +137,7 @@ pub fn outcome(vm: &VmProtection) -> String {
         (Some(true), _) => "throughout".to_owned(),
         (Some(false), _) if causes.is_empty() => "NO".to_owned(),
         (Some(false), _) => format!("NO: {}", causes.join(", ")),
+        (None, _) if vm.awaits_first_run => "awaits its first run".to_owned(),
         (None, _) => "not scheduled".to_owned(),
     }
 }
@@ -120,6 +147,7 @@ pub fn render(report: &ProtectionReport) -> String {
     let title =
         format!("Backup report, {} to {} UTC", time(report.from_unix_ms), time(report.to_unix_ms));
     let windows = Vec::from_iter(report.vms.iter().flat_map(windows));
+    let events = events(report);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -132,6 +160,10 @@ pub fn render(report: &ProtectionReport) -> String {
                 p {
                     "Outrider " (site.version) ", fabric " (site.fabric) " at " (site.address) ". Hosts: " (site.hosts)
                     "; storage nodes: " (site.storage_nodes) "; replicas: " (site.replicas) ". Created " (created) ". All times are UTC."
+                }
+                @if !events.is_empty() {
+                    h2 { (EVENTS_TITLE) }
+                    ul { @for line in &events { li { (line) } "\n" } }
                 }
                 h2 { "Policies as of " (created) }
                 (table(["Group", "Schedule", "Retention", "Lock", "Off-site copies",

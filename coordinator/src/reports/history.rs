@@ -6,23 +6,22 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use outrider_api::reports::{NO_COORDINATOR, NOT_RECORDED, ProtectionGap, ReportDay, VmProtection};
+use outrider_api::reports::{ProtectionGap, ReportDay, VmProtection};
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
-use outrider_state::conditions::{ConditionHistory, ProtectionClass};
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::log::StorageJobKind;
 use outrider_state::jobs::{JobEnd, JobStage, Work};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
 
+use super::gaps::{outages, with_verdict};
 use super::recorder::{MAX_SILENCE_MS, until_now};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-const MAX_GAPS: usize = 20;
 
 /// The period with its VMs, those that need attention first.
 pub(super) struct ProtectionHistory {
@@ -96,7 +95,9 @@ impl ProtectionHistory {
             with_verdict(record, &history, key, &period)
         });
         // Forgetting a workload does not hide its gaps.
-        records.extend(forgotten.filter(|it| it.succeeded + it.failed > 0 || !it.gaps.is_empty()));
+        records.extend(forgotten.filter(|vm| {
+            vm.succeeded + vm.failed > 0 || !vm.gaps.is_empty() || !vm.events.is_empty()
+        }));
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
         let is_older = |vm: &Vm| vm.first_seen_ms + MAX_SILENCE_MS < history.first_ms;
         let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
@@ -223,67 +224,6 @@ fn record(
     }
 }
 
-/// Adds what was recorded of the workload. It owes protection from the moment in the period at
-/// which it first was protected or at risk, for as long as it is listed.
-fn with_verdict(
-    mut record: VmProtection,
-    history: &ConditionHistory,
-    key: &VmKey,
-    period: &Range<u64>,
-) -> VmProtection {
-    use ProtectionClass::{AtRisk, Pending, Protected, Unlisted};
-    let mut spans = history.spans(key);
-    spans.retain(|(time, verdict)| {
-        time.start <= period.end && time.end > period.start && verdict.class != Unlisted
-    });
-    let (mut gaps, mut owed) = (Vec::new(), None::<Range<u64>>);
-    for (time, verdict) in &spans {
-        let is_still_pending = verdict.class == Pending && time.end > period.end;
-        let time = time.start.max(period.start)..time.end.min(period.end);
-        for objective in &verdict.missed {
-            add_gap(&mut record.missed_objectives, &time, objective);
-        }
-        if owed.is_some() || matches!(verdict.class, Protected | AtRisk) || is_still_pending {
-            owed.get_or_insert(time.clone()).end = time.end;
-            if verdict.class != Protected {
-                add_gap(&mut gaps, &time, &verdict.condition);
-            }
-        }
-    }
-    if history.first_ms > period.end {
-        add_gap(&mut gaps, owed.insert(period.clone()), NOT_RECORDED);
-    }
-    if let Some(owed) = owed {
-        gaps.extend(outages(history, &owed));
-        let is_whole = owed.start == period.start;
-        record.throughout = Some(gaps.is_empty() && is_whole);
-        record.protected_since_unix_ms = (gaps.is_empty() && !is_whole).then_some(owed.start);
-    }
-    (record.had_gap, record.gaps) = (Some(!gaps.is_empty()), gaps);
-    for gaps in [&mut record.gaps, &mut record.missed_objectives] {
-        gaps.sort_by_key(|gap| std::cmp::Reverse(gap.to_unix_ms - gap.from_unix_ms));
-        gaps.truncate(MAX_GAPS);
-        gaps.sort_by_key(|gap| gap.from_unix_ms);
-    }
-    record
-}
-
-/// Extends a gap of the same cause that ends where this one begins.
-fn add_gap(gaps: &mut Vec<ProtectionGap>, time: &Range<u64>, cause: &str) {
-    let (from_unix_ms, to_unix_ms) = (time.start, time.end);
-    match gaps.iter_mut().find(|gap| gap.to_unix_ms == from_unix_ms && gap.cause == cause) {
-        Some(gap) => gap.to_unix_ms = to_unix_ms,
-        None => gaps.push(ProtectionGap { from_unix_ms, to_unix_ms, cause: cause.to_owned() }),
-    }
-}
-
-fn outages(history: &ConditionHistory, period: &Range<u64>) -> Vec<ProtectionGap> {
-    let mut gaps = Vec::new();
-    let all = history.outages.iter().map(|&(from, to)| from.max(period.start)..to.min(period.end));
-    all.filter(|time| !time.is_empty()).for_each(|time| add_gap(&mut gaps, &time, NO_COORDINATOR));
-    gaps
-}
-
 /// The longest time within `from..to` in which no recovery point was made.
 fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
     made.retain(|at| (from..to).contains(at));
@@ -294,6 +234,7 @@ fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_api::reports::{NO_COORDINATOR, RETIRED};
     use outrider_state::Change;
     use outrider_state::conditions::ConditionUpdate;
     use outrider_state::groups::{BackupPolicy, Group};
@@ -302,21 +243,30 @@ mod tests {
     use super::*;
     use crate::reports::recorder::replay;
 
+    const HOUR_MS: u64 = DAY_MS / 24;
+
     /// A VM in a daily group, with its first backup on day 100.
     struct Site(World, VmKey);
 
     impl Site {
         fn new() -> Self {
+            let mut site = Self::without_backup();
+            site.back_up([100], true);
+            site
+        }
+
+        fn without_backup() -> Self {
             let mut world = World::new();
             world.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
             world.now = 100 * DAY_MS;
             let vm = world.vm(1, "hv1");
-            let group = world.group_with("daily", &vm);
-            let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
-            world.apply(Change::EditGroup { group, policy: Box::new(policy) });
             let mut site = Self(world, vm);
             site.observe();
-            site.back_up([100], true);
+
+            let group = site.0.group_with("daily", &site.1);
+            let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
+            site.0.apply(Change::EditGroup { group, policy: Box::new(policy) });
+            site.observe();
             site
         }
 
@@ -325,13 +275,18 @@ mod tests {
             state.conditions = until_now(state, &ProtectionOverview::of(state, *now), *now);
         }
 
+        /// Lets time pass under a running leader.
+        fn wait_until(&mut self, at_ms: u64) {
+            for update in replay(self.0.state.clone(), at_ms) {
+                self.0.apply(Change::RecordConditions(update));
+            }
+            self.0.now = at_ms;
+        }
+
         fn back_up(&mut self, days: impl IntoIterator<Item = u64>, succeeds: bool) {
             for day in days {
-                let (world, at_ms) = (&mut self.0, day * DAY_MS + 1_000);
-                for update in replay(world.state.clone(), at_ms) {
-                    world.apply(Change::RecordConditions(update));
-                }
-                world.now = at_ms;
+                self.wait_until(day * DAY_MS + 1_000);
+                let world = &mut self.0;
                 let (job, epoch) = world.leased(&self.1, "hv1");
                 if succeeds {
                     world.commit(job, epoch);
@@ -367,6 +322,8 @@ mod tests {
         assert_eq!(month.protected_since_unix_ms.map(|ms| ms / DAY_MS), Some(100));
         assert_eq!(site.report(101..999).throughout, Some(true));
         site.0.apply(Change::VmGone { vm: site.1.clone() });
+        site.observe();
+        site.wait_until(105 * DAY_MS);
         let gone = site.report(101..999);
         assert_eq!((gone.throughout, gone.protected_since_unix_ms), (Some(false), None));
     }
@@ -404,18 +361,60 @@ mod tests {
     }
 
     #[test]
-    fn time_without_a_coordinator_is_a_gap_unless_the_clock_was_ahead() {
-        let mut site = Site::new();
-        site.back_up([101], true);
-        let at_ms = site.0.now;
-        site.0.now += 3_600_000;
-        site.observe();
-        let found = site.report(101..999);
-        assert_eq!((found.throughout, &*found.condition), (Some(false), "protected"));
-        assert_eq!(days(&found.gaps), [(NO_COORDINATOR, 101..101)]);
-        site.0.now = at_ms;
-        site.0.apply(Change::RecordConditions(ConditionUpdate { at_ms, ..Default::default() }));
-        assert_eq!(site.report(101..999).throughout, Some(true));
+    fn time_without_a_coordinator_is_a_gap_only_from_a_missed_run_on() {
+        for (outage_hours, is_gap) in [(1, false), (29, false), (31, true)] {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            let at_ms = site.0.now;
+            site.0.now += outage_hours * HOUR_MS;
+
+            // The backup that catches up is faster than the leader's first look.
+            let (job, epoch) = site.0.leased(&site.1, "hv1");
+            site.0.commit(job, epoch);
+            site.observe();
+            let found = site.report(101..999);
+            assert_eq!((found.throughout, &*found.condition), (Some(!is_gap), "protected"));
+            assert_eq!(
+                days(&found.gaps),
+                Vec::from_iter(is_gap.then_some((NO_COORDINATOR, 102..102)))
+            );
+            assert_eq!(site.0.state.conditions.outages.len(), 1);
+
+            // It was no outage if the clock was ahead.
+            site.0.now = at_ms;
+            site.0.apply(Change::RecordConditions(ConditionUpdate { at_ms, ..Default::default() }));
+            assert_eq!(site.report(101..999).throughout, Some(true));
+        }
+    }
+
+    #[test]
+    fn an_outage_is_a_gap_if_it_misses_the_objective_or_an_older_release_recorded_it() {
+        let changes: [fn(&mut Site); 2] = [
+            |site| site.group().objectives.max_point_age_ms = HOUR_MS,
+            |site| site.0.state.conditions.obligations_since_ms = Some(102 * DAY_MS),
+        ];
+        for change in changes {
+            let mut site = Site::new();
+            site.back_up([101], true);
+            change(&mut site);
+            site.0.now += 2 * HOUR_MS;
+            site.observe();
+            assert_eq!(days(&site.report(101..999).gaps), [(NO_COORDINATOR, 101..101)]);
+        }
+    }
+
+    #[test]
+    fn a_new_vm_has_a_gap_only_if_it_misses_its_first_run() {
+        let mut site = Site::without_backup();
+        site.wait_until(101 * DAY_MS);
+        let new = site.report(100..999);
+        assert!(new.awaits_first_run && new.gaps.is_empty() && new.throughout.is_none());
+        assert_eq!(days(&new.events), [("never-backed-up", 100..101)]);
+
+        site.wait_until(102 * DAY_MS);
+        let missed = site.report(100..999);
+        assert!(!missed.awaits_first_run);
+        assert_eq!(days(&missed.gaps), [("never-backed-up", 101..102)]);
     }
 
     #[test]
@@ -427,72 +426,75 @@ mod tests {
         site.group().policy.every_ms = 0;
         site.back_up([105], true);
         let found = site.report(101..999);
-        assert_eq!(days(&found.gaps), [("on-demand", 103..105)]);
+        assert_eq!(days(&found.gaps), [("on-demand", 104..105)]);
         assert_eq!(days(&found.missed_objectives), [("copy", 101..103)]);
     }
 
     #[test]
-    fn a_vm_may_be_between_two_hosts_for_a_moment() {
-        for (absent_ms, is_gap) in [(2_000, false), (90_000, true)] {
-            let mut site = Site::new();
-            site.back_up([101], true);
-            for gone_since_ms in [Some(site.0.now), None] {
-                site.0.state.vms[&site.1].gone_since_ms = gone_since_ms;
-                site.observe();
-                site.0.now += absent_ms;
-            }
-            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
-        }
-    }
-
-    #[test]
-    fn a_pause_is_a_gap_from_a_minute_on() {
-        for (paused_ms, is_gap) in [(59_000, false), (60_000, true)] {
-            let mut site = Site::new();
-            site.back_up([101], true);
-            for by in [Some("ann".to_owned()), None] {
+    fn a_pause_or_an_absence_is_an_event_until_it_misses_a_run() {
+        type Switch = fn(&mut Site, bool);
+        let switches: [(&str, Switch); 2] = [
+            ("paused", |site, is_on| {
+                let by = is_on.then(|| "ann".to_owned());
                 site.0.apply(Change::PauseVm { vm: site.1.clone(), by });
+            }),
+            ("gone", |site, is_on| {
+                site.0.state.vms[&site.1].gone_since_ms = is_on.then_some(site.0.now);
+            }),
+        ];
+        let lengths = [(59_000, 0, 0), (60_000, 1, 0), (29 * HOUR_MS, 1, 0), (32 * HOUR_MS, 1, 1)];
+        for (cause, switch) in switches {
+            for (length_ms, events, gaps) in lengths {
+                let mut site = Site::new();
+                site.back_up([101], true);
+                switch(&mut site, true);
                 site.observe();
-                site.0.now += paused_ms;
+                site.wait_until(site.0.now + length_ms);
+                switch(&mut site, false);
+
+                let found = site.report(101..999);
+                let count =
+                    |list: &[ProtectionGap]| list.iter().filter(|gap| gap.cause == cause).count();
+                assert_eq!((count(&found.events), count(&found.gaps)), (events, gaps), "{found:?}");
+                assert_eq!(found.throughout, Some(gaps == 0), "{cause} for {length_ms} ms");
             }
-            let expected = Vec::from_iter(is_gap.then_some(("paused", 101..101)));
-            assert_eq!(days(&site.report(101..999).gaps), expected);
         }
     }
 
     #[test]
-    fn a_deleted_vm_has_no_gap_if_it_is_forgotten_before_its_alarm() {
-        for (gone_days, is_gap) in [(2, false), (5, true)] {
+    fn forgetting_a_deleted_vm_ends_its_gap_but_hides_no_earlier_one() {
+        for (deleted_day, earlier_gaps) in [(102, vec![]), (104, vec![("late", 102..104)])] {
             let mut site = Site::new();
             site.back_up([101], true);
+            site.wait_until(deleted_day * DAY_MS);
             site.0.apply(Change::VmGone { vm: site.1.clone() });
             site.observe();
-            site.0.now += gone_days * DAY_MS;
-            for update in replay(site.0.state.clone(), site.0.now) {
-                site.0.apply(Change::RecordConditions(update));
-            }
+            site.wait_until(110 * DAY_MS);
             assert_eq!(site.report(101..999).had_gap, Some(true));
+
             site.0.state.vms.remove(&site.1);
-            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
+            let retired = site.report(101..999);
+            assert_eq!(days(&retired.gaps), earlier_gaps);
+            assert_eq!(days(&retired.events), [(RETIRED, deleted_day..110)]);
         }
     }
 
     #[test]
-    fn storage_that_is_away_for_seconds_is_no_gap() {
-        for (away_ms, is_gap) in [(7_000, false), (90_000, true)] {
+    fn storage_that_is_away_between_two_runs_is_an_event() {
+        for (away_ms, events) in [(7_000, 0), (90_000, 1)] {
             let mut site = Site::new();
             site.back_up([101], true);
             let World { state, now, .. } = &mut site.0;
             let overview = ProtectionOverview::new(state, &["s1".into()], *now);
             state.conditions = until_now(state, &overview, *now);
             *now += away_ms;
-            assert_eq!(site.report(101..999).had_gap, Some(is_gap));
+            let found = site.report(101..999);
+            assert_eq!((found.had_gap, found.events.len()), (Some(false), events));
         }
     }
 
     #[test]
     fn a_vm_in_a_new_and_stricter_group_is_late_only_when_it_misses_a_run() {
-        const HOUR_MS: u64 = DAY_MS / 24;
         let mut site = Site::new();
         site.back_up([101], true);
         site.0.now += 10 * HOUR_MS;

@@ -1,10 +1,13 @@
 //! Records the verdicts of [`outrider_control::protection`] when they change.
 
+use outrider_api::reports::NO_COORDINATOR;
 use outrider_control::Controllers;
+use outrider_control::protection::obligation::missed_unobserved;
 use outrider_control::protection::{Condition, Protection, ProtectionOverview};
 use outrider_process::runtime::blocking;
+use outrider_proto::ids::VmKey;
 use outrider_state::conditions::{
-    ConditionHistory, ConditionUpdate, ProtectionClass, ProtectionVerdict,
+    ConditionHistory, ConditionUpdate, Obligation, ProtectionClass, ProtectionVerdict,
 };
 use outrider_state::{Change, State, levels};
 
@@ -58,18 +61,39 @@ impl ConditionRecorder {
             state.conditions.record(update.clone(), 0);
         }
         let update = pending(&state, &overview, now.unix_ms);
-        if !update.changed.is_empty() || now.unix_ms >= last_ms + HEARTBEAT_INTERVAL_MS {
+        if has_news(&update) || now.unix_ms >= last_ms + HEARTBEAT_INTERVAL_MS {
             updates.push(update);
         }
-        for mut update in updates {
-            // The next round finds the others.
-            update.changed.truncate(MAX_CHANGES_PER_ENTRY);
+        for update in updates.into_iter().flat_map(log_entries) {
             if let Err(error) = leader.propose(Change::RecordConditions(update)).await {
                 return tracing::debug!(%error, "conditions were not recorded; will retry");
             }
         }
         self.0 = Some((term, now.monotonic, state));
     }
+}
+
+fn has_news(update: &ConditionUpdate) -> bool {
+    !update.changed.is_empty() || !update.obligations.is_empty()
+}
+
+/// Bounds the size of each entry. The next round finds the changes that are left out, but could not
+/// find what an outage has cost.
+fn log_entries(mut update: ConditionUpdate) -> Vec<ConditionUpdate> {
+    update.changed.truncate(MAX_CHANGES_PER_ENTRY);
+    update.obligations.truncate(MAX_CHANGES_PER_ENTRY);
+
+    let mut entries = Vec::new();
+    for missed in std::mem::take(&mut update.missed_in_outage).chunks(MAX_CHANGES_PER_ENTRY) {
+        entries.push(ConditionUpdate {
+            at_ms: update.at_ms,
+            follows_outage: std::mem::take(&mut update.follows_outage),
+            missed_in_outage: missed.to_vec(),
+            ..ConditionUpdate::default()
+        });
+    }
+    entries.push(update);
+    entries
 }
 
 /// The history up to this moment, so that a report never disagrees with the status.
@@ -84,16 +108,25 @@ pub(super) fn replay(mut state: State, to_ms: u64) -> Vec<ConditionUpdate> {
     let from_ms = state.conditions.last_ms;
     let steps = (1..=REPLAY_STEPS).filter_map(|step| {
         let at_ms = from_ms + (to_ms - from_ms) * step / REPLAY_STEPS;
-        let found = pending(&state, &ProtectionOverview::of(&state, at_ms), at_ms);
-        let update = ConditionUpdate { follows_outage: false, ..found };
+        let update = changes(&state, &ProtectionOverview::of(&state, at_ms), at_ms);
         state.conditions.record(update.clone(), 0);
-        (step == REPLAY_STEPS || !update.changed.is_empty()).then_some(update)
+        (step == REPLAY_STEPS || has_news(&update)).then_some(update)
     });
     steps.collect()
 }
 
 /// What the history lacks.
 fn pending(state: &State, overview: &ProtectionOverview, now_ms: u64) -> ConditionUpdate {
+    let mut update = changes(state, overview, now_ms);
+    if now_ms > state.conditions.last_ms + MAX_SILENCE_MS {
+        update.follows_outage = true;
+        update.missed_in_outage = missed_in_outage(state, now_ms);
+    }
+    update
+}
+
+/// How the workloads differ from their records.
+fn changes(state: &State, overview: &ProtectionOverview, now_ms: u64) -> ConditionUpdate {
     let (history, unlisted) = (&state.conditions, ProtectionVerdict::default());
     let listed = state.vms.iter().filter_map(|(key, vm)| match overview.vms.get(key) {
         Some(found) if is_reported(vm, found) => Some((key, verdict(state, found))),
@@ -109,17 +142,64 @@ fn pending(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Conditi
     });
     ConditionUpdate {
         at_ms: now_ms.max(history.last_ms),
-        follows_outage: now_ms > history.last_ms + MAX_SILENCE_MS,
         changed: changed.map(|(key, verdict)| (key.clone(), verdict)).collect(),
+        obligations: changed_obligations(state, overview),
+        ..ConditionUpdate::default()
     }
 }
 
+fn changed_obligations(
+    state: &State,
+    overview: &ProtectionOverview,
+) -> Vec<(VmKey, Option<Obligation>)> {
+    if state.members.level < levels::OBLIGATIONS {
+        return Vec::new();
+    }
+
+    let recorded = &state.conditions.obligations;
+    let mut changed = Vec::new();
+    for (key, found) in &overview.vms {
+        if recorded.get(key) != Some(&found.obligation) && state.vms.contains_key(key) {
+            changed.push((key.clone(), Some(found.obligation)));
+        }
+    }
+    for key in recorded.keys().filter(|key| !state.vms.contains_key(*key)) {
+        changed.push((key.clone(), None));
+    }
+    changed
+}
+
+/// The workloads that were up to date when an outage began, and did not stay so.
+fn missed_in_outage(state: &State, now_ms: u64) -> Vec<(VmKey, u64, ProtectionVerdict)> {
+    let mut missed = Vec::new();
+    for (key, verdicts) in &state.conditions.vms {
+        let Some((_, last)) = verdicts.last().filter(|(_, last)| last.is_harmless()) else {
+            continue;
+        };
+        let Some(since_ms) = missed_unobserved(state, key, now_ms) else { continue };
+
+        // A VM that was deleted may still turn out to be retired.
+        let cause = if last.is_absent() { last.condition.as_str() } else { NO_COORDINATOR };
+        let verdict = ProtectionVerdict {
+            class: ProtectionClass::AtRisk,
+            condition: cause.to_owned(),
+            missed: last.missed.clone(),
+            ..ProtectionVerdict::default()
+        };
+        missed.push((key.clone(), since_ms, verdict));
+    }
+    missed
+}
+
 fn verdict(state: &State, found: &Protection) -> ProtectionVerdict {
-    let group = found.group.and_then(|id| state.groups.get(&id));
+    let is_excused = found.is_up_to_date
+        && found.condition != Condition::Protected
+        && state.members.level >= levels::OBLIGATIONS;
     let class = match found.condition {
         Condition::Protected => ProtectionClass::Protected,
-        _ if group.is_none_or(|group| group.policy.every_ms == 0) => ProtectionClass::Unscheduled,
+        _ if found.obligation.schedule.is_none() => ProtectionClass::Unscheduled,
         Condition::Never if found.alarm.is_none() => ProtectionClass::Pending,
+        _ if is_excused && found.newest_ms.is_none() => ProtectionClass::Pending,
         _ => ProtectionClass::AtRisk,
     };
     let missed = found.recovery.missed.iter().map(|it| it.as_str().to_owned()).collect();
@@ -132,5 +212,6 @@ fn verdict(state: &State, found: &Protection) -> ProtectionVerdict {
         condition: found.condition.as_str().to_owned(),
         missed,
         is_transient,
+        is_excused,
     }
 }

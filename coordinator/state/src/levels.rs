@@ -143,6 +143,8 @@ pub const JOB_LOG: u32 = 10;
 pub const REPORTS: u32 = 10;
 /// Since this level, the state has the history of conditions.
 pub const CONDITIONS: u32 = 11;
+/// Since this level, that history has the run that each workload owes.
+pub const OBLIGATIONS: u32 = 12;
 /// Since this level, a test restore can follow each backup.
 const TESTS_AFTER_BACKUPS: u32 = 11;
 /// Since this level, groups have recovery objectives.
@@ -284,6 +286,7 @@ pub fn level_of(change: &Change) -> u32 {
         }
         Change::Group(change) => of_group_change(change).max(GROUPS),
         Change::LogJobs(_) => JOB_LOG,
+        Change::RecordConditions(update) if update.needs_obligations() => OBLIGATIONS,
         Change::RecordConditions(_) => CONDITIONS,
         Change::SaveReport { .. } => REPORTS,
         Change::ForgetVm { .. } => FORGETTING,

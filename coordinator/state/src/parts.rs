@@ -126,6 +126,8 @@ parts! {
         last_ms:               same      kept      own       all       no;
         outages:               same      kept      own       all       no;
         vms:                   moved     kept      own       by_vm     no;
+        obligations:           moved     removed   own       by_vm     no;
+        obligations_since_ms:  same      kept      own       all       no;
     }
     Guardians {
         vms:                   copied    removed   own       by_vm     no;

@@ -20,6 +20,8 @@ async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
     }
     let (mail_server, mails) = server(smtp);
     let mut fabric = started(quick("1s")).await;
+    // The outage misses this objective even if the month ends before the next run.
+    done(&fabric, &["group", "edit", "g", "--max-point-age", "1m"]);
     let point = back_up(&fabric).await;
     let taken =
         jiff::Timestamp::from_millisecond(point.taken_unix_ms.cast_signed()).expect("a time");

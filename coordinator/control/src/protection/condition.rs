@@ -115,7 +115,7 @@ impl Condition {
             Self::DisksOnly => "disks-only",
             Self::Incomplete => "incomplete",
             Self::Gone => outrider_state::conditions::GONE,
-            Self::Off => "off",
+            Self::Off => outrider_state::conditions::OFF,
             Self::Paused => "paused",
             Self::Ungrouped => "no-group",
             Self::OnDemand => "on-demand",

@@ -13,6 +13,7 @@ use outrider_postgres::WalArchive;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::conditions::Obligation;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::arguments::VmArguments;
@@ -22,7 +23,8 @@ use outrider_state::jobs::{Job, JobEnd, JobStage};
 use outrider_state::points::{Point, order};
 use outrider_state::standby::Standby;
 
-use super::recovery::NewestCopies;
+use super::obligation::ScheduledWorkload;
+use super::recovery::{NewestCopies, Objective};
 use super::restored::RestoredVms;
 use super::{Condition, Finding, MAX_CLOCK_SKEW_MS, Protection, flaws};
 use crate::alarm::AlarmCode;
@@ -65,17 +67,13 @@ struct Subject<'s> {
     /// The host that could have forged the newest points.
     distrusted: Option<&'s str>,
     database: Option<WalArchive>,
+    obligation: Obligation,
     arguments: Rc<VmArguments<'s>>,
 }
 
 impl Subject<'_> {
     fn newest_ms(&self) -> Option<u64> {
         self.newest.map(|(_, taken_ms)| taken_ms)
-    }
-
-    /// Since when the VM has had no backup that the group could have made.
-    fn waits_since_ms(&self, group: &Group) -> u64 {
-        self.newest_ms().unwrap_or(self.vm.first_seen_ms.max(group.created_ms))
     }
 
     /// The VM as an argument of a command.
@@ -126,6 +124,7 @@ impl<'s> ProtectionEvaluator<'s> {
             Condition::Gone | Condition::Off | Condition::Copy => Vec::new(),
             _ => self.restorability(&subject),
         };
+        let is_up_to_date = self.is_up_to_date(&subject, &first, &others);
         if matches!(first.condition, Condition::Protected | Condition::OnDemand)
             && !others.is_empty()
         {
@@ -142,8 +141,21 @@ impl<'s> ProtectionEvaluator<'s> {
             recovery.restored_ms = None;
         }
         let kind = self.state.kind_of(key);
-        let mut protection =
-            Protection { kind, condition, group, newest_ms, recovery, why, next, alarm, others };
+        let mut obligation = subject.obligation;
+        obligation.run.take_if(|_| condition == Condition::Copy);
+        let mut protection = Protection {
+            kind,
+            condition,
+            group,
+            newest_ms,
+            recovery,
+            why,
+            next,
+            alarm,
+            obligation,
+            is_up_to_date,
+            others,
+        };
         if let Some(database) = &subject.database {
             let windows = [database.windows(""), self.state.offsite_windows(key)].concat();
             protection.add_windows(windows, self.now_ms);
@@ -171,6 +183,7 @@ impl<'s> ProtectionEvaluator<'s> {
                 Finding::new(vm.condition, why, next.join("; ")).alarm(AlarmCode::ObjectiveMissed),
             );
         }
+        vm.is_up_to_date &= !missed.contains(&Objective::Point);
         vm.recovery.missed = missed;
     }
 
@@ -214,6 +227,7 @@ impl<'s> ProtectionEvaluator<'s> {
             distrusted: None,
             arguments: Rc::clone(&self.arguments),
             database: self.state.log_key(key).map(|log| self.state.database(&log)),
+            obligation: Obligation::default(),
         };
         let history = self.state.history(key);
         let times = order::taken_by(&history);
@@ -229,6 +243,17 @@ impl<'s> ProtectionEvaluator<'s> {
                 break;
             }
         }
+
+        let (committed_ms, newest_ms) =
+            subject.newest.map_or((0, 0), |(point, taken_ms)| (point.committed_ms, taken_ms));
+        // A duplicate that runs may have the data for which its twin's group is scheduled.
+        let group = group.or_else(|| {
+            let mut twins = vm.duplicate.then(|| self.state.elsewhere(key))?;
+            twins.find_map(|(twin_key, twin)| self.roster.group_of(&twin_key, twin))
+        });
+        let workload =
+            ScheduledWorkload { state: self.state, key, vm, group, newest_ms, committed_ms };
+        subject.obligation = workload.obligation(self.now_ms);
         subject
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::model::OmittedDisk;
+use outrider_state::conditions::ConditionUpdate;
 use outrider_state::groups::calendar::Schedule;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
 use outrider_state::groups::{BackupPolicy, NewGroup};
@@ -236,16 +237,92 @@ fn a_vm_that_drops_out_by_itself_is_an_alarm_and_one_that_an_edit_excludes_is_no
     assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![]), "an operator has confirmed it");
 }
 
+/// Records the run that the VM owes, as the leader does each second.
+fn observe(w: &mut World, vm: &VmKey) -> Condition {
+    let found = seen(w, vm);
+    let obligations = vec![(vm.clone(), Some(found.obligation))];
+    let update = ConditionUpdate { at_ms: w.now, obligations, ..ConditionUpdate::default() };
+    w.apply(Change::RecordConditions(update));
+    found.condition
+}
+
+/// Replaces the schedule of a group from now on.
+fn reschedule(w: &mut World, id: GroupId, rule: &str, every_ms: u64) {
+    let schedule = Schedule { rules: vec![rule.to_owned()], from_ms: w.now, ..Schedule::default() };
+    let group = w.state.groups.get_mut(&id).expect("the group");
+    group.schedule = Some(schedule);
+    group.policy.every_ms = every_ms;
+    group.next_run_ms = crate::schedule::timing::next_run(group, w.now);
+}
+
 #[test]
 fn a_schedule_that_starts_anew_all_the_time_does_not_hide_an_old_point() {
-    let (mut w, vm, id) = protected();
-    for (passed, condition) in [(DAY, Condition::Protected), (7 * HOUR, Condition::Late)] {
-        w.now += passed;
-        let group = w.state.groups.get_mut(&id).expect("the group");
-        let rules = vec!["every 24h".to_owned()];
-        group.schedule = Some(Schedule { rules, from_ms: w.now - MINUTE, ..Schedule::default() });
-        group.next_run_ms = Some(w.now - MINUTE + DAY);
-        assert_eq!(seen(&w, &vm).condition, condition);
+    // The first case postpones a run that is due, and the second one never lets any become due.
+    for (passed, protected_steps) in [(&[DAY, 7 * HOUR][..], 1), (&[20 * HOUR; 3][..], 2)] {
+        let (mut w, vm, id) = protected();
+        observe(&mut w, &vm);
+        for (step, passed) in passed.iter().enumerate() {
+            w.now += passed;
+            reschedule(&mut w, id, "every 24h", DAY);
+            let expected =
+                if step < protected_steps { Condition::Protected } else { Condition::Late };
+            assert_eq!(observe(&mut w, &vm), expected, "step {step}");
+        }
+    }
+}
+
+#[test]
+fn a_changed_schedule_makes_a_vm_late_only_when_it_misses_a_new_run() {
+    // The point is of midnight, and the schedule changes at 10:00.
+    let cases = [
+        ("daily at 01:00", DAY, 31 * HOUR),
+        ("daily at 09:00", DAY, 39 * HOUR),
+        ("every 1h", HOUR, 11 * HOUR + 30 * MINUTE),
+    ];
+    for (rule, every_ms, late_after_ms) in cases {
+        let (mut w, vm, id) = protected();
+        observe(&mut w, &vm);
+        w.now = 100 * DAY + 10 * HOUR;
+        reschedule(&mut w, id, rule, every_ms);
+        assert_eq!(observe(&mut w, &vm), Condition::Protected, "{rule}");
+
+        w.now = 100 * DAY + late_after_ms - MINUTE;
+        assert_eq!(observe(&mut w, &vm), Condition::Protected, "{rule}");
+        w.now += 2 * MINUTE;
+        assert_eq!(observe(&mut w, &vm), Condition::Late, "{rule}");
+
+        reschedule(&mut w, id, "every 30days", 30 * DAY);
+        assert_eq!(observe(&mut w, &vm), Condition::Late, "a missed run stays missed");
+    }
+}
+
+#[test]
+fn a_vm_owes_no_run_from_before_it_joined_its_group() {
+    let (mut w, vm, daily) = protected();
+    let hourly = group(&mut w, "hourly", &[], HOUR);
+    observe(&mut w, &vm);
+    w.now += 10 * HOUR;
+    observe(&mut w, &vm);
+
+    edit(&mut w, hourly, GroupEdit { add: [vm.clone()].into(), ..GroupEdit::default() });
+    assert_ne!(seen(&w, &vm).group, Some(daily));
+    assert_eq!(observe(&mut w, &vm), Condition::Protected);
+    w.now += 2 * HOUR;
+    assert_eq!(observe(&mut w, &vm), Condition::Late);
+}
+
+#[test]
+fn a_run_is_owed_again_when_its_point_is_damaged() {
+    let (mut w, vm, _) = protected();
+    w.now += DAY;
+    back_up(&mut w, &vm);
+    w.now += 7 * HOUR;
+    assert_eq!(observe(&mut w, &vm), Condition::Protected);
+
+    let newest = w.state.latest(&vm).expect("backed up").id;
+    w.apply(Change::Damage { node: "s1".into(), points: vec![(newest, 1)] });
+    for _ in 0..2 {
+        assert_eq!(observe(&mut w, &vm), Condition::Damaged);
     }
 }
 

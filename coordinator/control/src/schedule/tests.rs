@@ -409,7 +409,7 @@ fn a_calendar_runs_at_its_times_within_its_window_and_not_while_the_group_is_pau
     let found = w.state.groups.get_mut(&id).expect("made");
     found.next_run_ms = timing::next_run(found, sunday);
     assert_eq!(found.next_run_ms, Some(sunday + 20 * HOUR));
-    assert_eq!(timing::last_run(found, sunday + DAY + 21 * HOUR), Some(sunday + 22 * HOUR));
+    assert_eq!(timing::first_run_after(found, sunday + 21 * HOUR), Some(sunday + 22 * HOUR));
     assert_eq!(run(&w, sunday + 20 * HOUR), Some((BackupKind::Full, sunday + 22 * HOUR)));
     w.state.groups.get_mut(&id).expect("made").paused =
         Some(outrider_state::groups::change::PauseRecord { by: "op".into(), since_ms: 0 });

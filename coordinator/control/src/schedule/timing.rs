@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use outrider_state::facts::BackupKind;
-use outrider_state::groups::calendar::{Calendar, PlannedRun, Schedule};
+use outrider_state::groups::calendar::{Calendar, PlannedRun};
 use outrider_state::groups::{Group, NO_MORE_RUNS};
 
 const MINUTE_MS: u64 = 60_000;
@@ -82,11 +82,18 @@ pub fn next_interval(from_ms: u64, every_ms: u64, now_ms: u64) -> u64 {
     from_ms.saturating_add(every_ms.saturating_mul(passed.saturating_add(1)))
 }
 
-/// The first run after `after_ms` that the group's calendar would have had, if it was set only later.
-pub fn backdated_run(group: &Group, after_ms: u64) -> Option<u64> {
-    let schedule = group.schedule.as_ref().filter(|schedule| schedule.from_ms > after_ms)?;
-    let backdated = Schedule { from_ms: after_ms, ..schedule.clone() };
-    Calendar::new(&backdated).ok()?.next(after_ms).map(|run| run.at_ms)
+/// The first run after `after_ms`, if the group's present schedule applied then. That may be past.
+pub fn first_run_after(group: &Group, after_ms: u64) -> Option<u64> {
+    if group.schedule.is_some() {
+        return next_run(group, after_ms);
+    }
+
+    let next_ms = group.next_run_ms?;
+    let every_ms = group.policy.every_ms.max(1);
+    if next_ms <= after_ms {
+        return Some(next_interval(next_ms, every_ms, after_ms));
+    }
+    Some(next_ms - (next_ms - after_ms - 1) / every_ms * every_ms)
 }
 
 /// The runs of a group before `until_ms`, at most `most`.
@@ -104,21 +111,6 @@ pub fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<Pl
         .take(most)
         .map(|at_ms| PlannedRun { at_ms, kind: BackupKind::Incremental })
         .collect()
-}
-
-/// The last run that was due at or before `at_ms`.
-pub fn last_run(group: &Group, at_ms: u64) -> Option<u64> {
-    let (next, every) = (group.next_run_ms?, group.policy.every_ms.max(1));
-    if let Some(schedule) = &group.schedule {
-        // The policy holds the longest time between two runs, so this period contains at least one.
-        let from = at_ms.saturating_sub(every.saturating_add(MINUTE_MS));
-        let runs = Calendar::new(schedule).ok()?.runs(from, at_ms.saturating_add(1), usize::MAX);
-        return runs.last().map(|run| run.at_ms);
-    }
-    if next <= at_ms {
-        return Some(next + (at_ms - next) / every * every);
-    }
-    next.checked_sub((next - at_ms).div_ceil(every).checked_mul(every)?)
 }
 
 /// Formats a duration in its largest units: `3days 4h`, `12m`.
@@ -144,6 +136,7 @@ pub fn span(ms: u64) -> String {
 mod tests {
     use outrider_state::Change;
     use outrider_state::groups::BackupPolicy;
+    use outrider_state::groups::calendar::Schedule;
     use outrider_state::testing::World;
 
     use super::*;

@@ -146,6 +146,7 @@ fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
             (_, Some(_)) => "no, only since its first backup",
             (Some(true), _) => "yes",
             (Some(false), _) => "no",
+            (None, _) if vm.awaits_first_run => "awaits its first run",
             (None, _) => "not scheduled",
         };
         [

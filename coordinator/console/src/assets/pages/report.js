@@ -19,8 +19,9 @@ const PERIODS = [7, 30, 90];
 /** Of each list in an answer. */
 const MAX_ROWS = 1000;
 
-function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, missed_objectives: missed, total }) {
+function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, missed_objectives: missed, total, vms }) {
   if (total === 0) return ["plain", t("noVms")];
+  if (scheduled === 0 && vms.some((vm) => vm.awaits_first_run)) return ["plain", t("report.noRunYet")];
   if (scheduled === 0) return ["warn", t("noneScheduled")];
   const bad = scheduled - throughout - newer;
   if (bad > 0) return ["bad", t("someGaps", { bad, n: scheduled })];
@@ -35,37 +36,50 @@ function chart(/** @type {Api.ReportDay[]} */ days) {
 }
 
 function kept(/** @type {Api.VmProtection} */ vm) {
+  if (vm.awaits_first_run) return badge("plain", t("report.awaitsRun"));
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
   if (vm.throughout) return badge("good", t("throughout"));
   if (vm.protected_since_unix_ms) return badge("plain", t("protectedSince", { time: moment(vm.protected_since_unix_ms) }));
   return badge("bad", t("report.gaps"));
 }
 
+const row = (who, level, what, gap) => ({ who, what: badge(level, what), from: gap.from_unix_ms, to: gap.to_unix_ms });
+const workload = (/** @type {Api.VmProtection} */ vm) => [vmName(vm.vm, vm.name), kindTag(vm)];
+
+function cause(/** @type {Api.ProtectionGap} */ gap) {
+  if (gap.cause === "no-coordinator") return t("report.outage");
+  return gap.cause === "retired" ? t("report.retired") : word("condition", gap.cause || "late");
+}
+
 /** What concerns the whole fabric comes first, and only once. */
-function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, outages = [], restores, from_unix_ms, to_unix_ms, recorded_from_unix_ms: recorded }) {
-  const row = (who, level, what, gap) => ({ who, what: badge(level, what), from: gap.from_unix_ms, to: gap.to_unix_ms });
-  const ofVm = (/** @type {Api.VmProtection} */ vm) => {
-    const who = () => [vmName(vm.vm, vm.name), kindTag(vm)];
-    return [
-      ...vm.gaps.filter((gap) => !["no-coordinator", "not-recorded"].includes(gap.cause)).map((gap) => row(who(), "bad", word("condition", gap.cause || "late"), gap)),
-      ...(vm.missed_objectives ?? []).map((gap) => row(who(), "warn", `${word("coverage", gap.cause)}: ${t("recovery.missed")}`, gap)),
-      ...vm.stopped_copies.map((target) => row(who(), "warn", t("report.stopped", { target }), {})),
-      vm.throughout === null && row(who(), "warn", t("notScheduled"), {}),
-    ];
-  };
+function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, restores, from_unix_ms, to_unix_ms, recorded_from_unix_ms: recorded }) {
+  const ofVm = (/** @type {Api.VmProtection} */ vm) => [
+    ...vm.gaps.filter((gap) => gap.cause !== "not-recorded").map((gap) => row(workload(vm), "bad", cause(gap), gap)),
+    ...(vm.missed_objectives ?? []).map((gap) => row(workload(vm), "warn", `${word("coverage", gap.cause)}: ${t("recovery.missed")}`, gap)),
+    ...vm.stopped_copies.map((target) => row(workload(vm), "warn", t("report.stopped", { target }), {})),
+    vm.throughout === null && !vm.awaits_first_run && row(workload(vm), "warn", t("notScheduled"), {}),
+  ];
   const rows = [
     recorded && row(t("anyState"), "warn", t("report.unrecorded"), { from_unix_ms, to_unix_ms: Math.min(recorded, to_unix_ms) }),
-    ...outages.map((gap) => row(t("anyState"), "bad", t("report.outage"), gap)),
     ...vms.flatMap(ofVm),
     ...restores.filter((one) => one.failure !== null).map((one) => row(one.vm_name, "bad", `${restoreKind(one)}: ${t("state.failed")}`, { from_unix_ms: one.ended_unix_ms - one.took_ms, to_unix_ms: one.ended_unix_ms })),
   ].filter(Boolean);
+  return timeSection(t("report.exceptions"), rows);
+}
+
+function eventSection(/** @type {Api.ProtectionReport} */ { vms, outages = [] }) {
+  const ofVm = (/** @type {Api.VmProtection} */ vm) => (vm.events ?? []).map((event) => row(workload(vm), "plain", cause(event), event));
+  return timeSection(t("report.events"), [...outages.map((outage) => row(t("anyState"), "plain", t("report.outage"), outage)), ...vms.flatMap(ofVm)]);
+}
+
+function timeSection(label, rows) {
   const columns = [
     { title: t("workload"), main: true, cell: (one) => one.who },
     { title: t("condition"), text: true, cell: (one) => one.what },
     { title: t("timeSpan"), cell: (one) => one.from && t("period", { from: moment(one.from), to: moment(one.to) }) },
     { title: t("report.length"), number: true, cell: (one) => one.from && duration(one.to - one.from) },
   ];
-  return section(t("report.exceptions"), columns, rows.slice(0, MAX_ROWS));
+  return section(label, columns, rows.slice(0, MAX_ROWS));
 }
 
 function restoreKind(/** @type {Api.ReportedRestore} */ one) {
@@ -171,6 +185,7 @@ export const report = definePage({
       isCut && h("p", null, badge("warn", t("report.cut", { n: MAX_ROWS }))),
       exceptionSection(data),
       data.total > 0 && [chart(data.days), vmSections(data)],
+      eventSection(data),
       policySection(data),
       restoreSection(data),
       changeSection(data),
