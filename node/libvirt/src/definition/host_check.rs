@@ -1,7 +1,8 @@
 //! Compares a domain's requirements with this host: what a backup stores of them, and what a restore
 //! has to do without.
 
-use std::path::PathBuf;
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::NewVm;
 use outrider_hypervisor::requirements::{StartRequirements, required};
@@ -52,7 +53,7 @@ impl Host {
         .await)
     }
 
-    /// The files and volumes of the original's XML that this host lacks.
+    /// The files, volumes and addresses of the original's XML that this host lacks.
     pub(crate) async fn absent_sources(
         &self,
         xml: &str,
@@ -60,8 +61,12 @@ impl Host {
     ) -> Result<Vec<Requirement>, LibvirtError> {
         let mut absent = Vec::new();
         for requirement in requirements(xml, is_restored(new))? {
-            if matches!(requirement, Requirement::Path { .. } | Requirement::Volume { .. })
-                && self.check(&requirement, new).await?.is_some()
+            if matches!(
+                requirement,
+                Requirement::Path { .. }
+                    | Requirement::Volume { .. }
+                    | Requirement::ConsoleAddress(_)
+            ) && self.check(&requirement, new).await?.is_some()
             {
                 absent.push(requirement);
             }
@@ -92,6 +97,12 @@ impl Host {
             Requirement::Secret(id, _) => return self.check_secret(id, &new.config).await,
             // An adapter without its network was disconnected.
             Requirement::Network(_) | Requirement::Remote(_) => return Ok(None),
+            Requirement::ConsoleAddress(address) => {
+                let address = address.clone();
+                let is_local = blocking(move || UdpSocket::bind((address, 0)).is_ok()).await;
+                let remedy = "change the address in the domain's <graphics>";
+                return Ok((!is_local).then(|| required(kind, name, remedy)));
+            }
             Requirement::Boot(file) => Ok(Some(file.path.clone())),
             Requirement::Path { path, .. } => Ok(Some(path.clone())),
             // A pool lists a deleted file until it is refreshed.
@@ -118,8 +129,14 @@ impl Host {
         };
         match path {
             Ok(Some(path)) if path.has_root() && !path.starts_with(&new.folder) => {
+                let remedy = if path.parent() == Some(Path::new("/sys/class/net")) {
+                    "--switch cannot map a macvtap adapter: give that host an interface of this \
+                     name, or connect the VM to a bridge or network instead"
+                } else {
+                    "provide it on that host"
+                };
                 let exists = blocking(move || path.exists()).await;
-                Ok((!exists).then(|| required(kind, name, "provide it on that host")))
+                Ok((!exists).then(|| required(kind, name, remedy)))
             }
             Ok(_) => Ok(None),
             Err(error) if error.code().is_some() => {

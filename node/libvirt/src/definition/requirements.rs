@@ -1,5 +1,6 @@
 //! What a domain's XML needs of its host. Pure.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use outrider_hypervisor::requirements::BootFile;
@@ -37,6 +38,8 @@ pub(crate) enum Requirement {
     Remote(String),
     Network(String),
     Filter(String),
+    /// An address of one host, on which the graphical console listens.
+    ConsoleAddress(String),
     Secret(SecretId, SecretPurpose),
     /// Emulator, architecture, machine type and accelerator.
     Machine([Option<String>; 4]),
@@ -76,6 +79,7 @@ impl Requirement {
             Self::Capability { kind, value, .. } => (kind, (*value).to_owned()),
             Self::Remote(address) => ("network disk", address.clone()),
             Self::Network(name) => ("network", name.clone()),
+            Self::ConsoleAddress(address) => ("console address", address.clone()),
             Self::Filter(name) => ("network filter", name.clone()),
             Self::Secret(SecretId::Uuid(uuid), _) => ("secret", uuid.to_string()),
             Self::Secret(SecretId::Usage(_, name), _) => ("secret", name.clone()),
@@ -83,6 +87,16 @@ impl Requirement {
                 ("machine type", machine.clone().unwrap_or_default())
             }
         }
+    }
+
+    /// The address of a `<listen>`, unless every host has it.
+    pub(crate) fn of_listener(listener: Node<'_, '_>) -> Option<Self> {
+        let address = listener.attribute("address")?;
+        let is_everywhere = address == "localhost"
+            || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+
+        (listener.attribute("type") == Some("address") && !is_everywhere)
+            .then(|| Self::ConsoleAddress(address.into()))
     }
 
     /// The file, device, volume or address of a `<disk>`.
@@ -199,6 +213,7 @@ fn of_device_part(node: Node<'_, '_>) -> Option<Requirement> {
         ("interface", "direct", "source") => {
             path("network interface", &format!("/sys/class/net/{}", get("dev")?))
         }
+        ("graphics", _, "listen") => Requirement::of_listener(node),
         ("interface", _, "filterref") => Some(Requirement::Filter(get("filter")?.into())),
         ("filesystem", _, "source") => path("shared folder", get("dir")?),
         (_, _, "rom") => path("option ROM", get("file").filter(|file| file.starts_with('/'))?),

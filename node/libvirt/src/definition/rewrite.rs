@@ -70,6 +70,7 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
         return Err(LibvirtError::DiskNotInDefinition { slot: slot.clone() });
     }
     children(devices, "interface").for_each(|interface| rewriter.interface(interface));
+    children(devices, "graphics").for_each(|graphics| rewriter.console_address(graphics));
     if !new.keep_guid {
         devices.children().for_each(|device| rewriter.separate_from_original(device));
         for passed in children(root, "commandline") {
@@ -235,6 +236,25 @@ impl Rewriter<'_> {
             xml = xml.replacen("<source network=", &format!("<source {group}network="), 1);
         }
         self.edits.replace(node, xml);
+    }
+
+    /// QEMU does not start with another host's address. Listening on all addresses instead could
+    /// expose the console.
+    fn console_address(&mut self, graphics: Node<'_, '_>) {
+        for listener in children(graphics, "listen") {
+            let Some(address) = Requirement::of_listener(listener) else { continue };
+            if (self.request.exists)(&address) {
+                continue;
+            }
+
+            self.edits.remove_attribute(graphics, "listen");
+            self.edits.set_attribute(listener, "address", "127.0.0.1");
+
+            let (kind, name) = address.label();
+            let remedy = "the console listens on 127.0.0.1 instead";
+            self.notes.push(format!("this host lacks the {kind} {name}: {remedy}"));
+            self.effects.missing.push(adapted(kind, &name, remedy));
+        }
     }
 
     /// Keeps a copy away from the files, sockets, ports and devices of the original.
@@ -437,6 +457,32 @@ mod tests {
             let xml = rewrite(xml, &request).expect("rewritten").xml;
             assert_eq!(Domain::parse(&xml).expect("a domain").nvram.as_deref(), Some(nvram));
             assert_eq!(xml.matches("<nvram").count(), 1, "{xml}");
+        }
+    }
+
+    #[test]
+    fn a_console_on_an_address_that_the_host_lacks_listens_on_loopback() {
+        let graphics = "<graphics type='vnc' port='5911' listen='192.0.2.7'>\
+                        <listen type='address' address='192.0.2.7'/></graphics>";
+        let xml = SAMPLE.replace("<graphics type='vnc' port='5911' autoport='no'/>", graphics);
+
+        for has_address in [true, false] {
+            let request = RewriteRequest {
+                new: &restore(),
+                vm: VmGuid::random(),
+                nvram: Path::new("/new/nvram.fd"),
+                host: &host(),
+                substitute: &|_| None,
+                exists: &|needed| has_address || !matches!(needed, Requirement::ConsoleAddress(_)),
+            };
+            let plan = rewrite(&xml, &request).expect("rewritten");
+
+            assert_eq!(plan.xml.contains("192.0.2.7"), has_address, "{}", plan.xml);
+            assert_eq!(
+                plan.xml.contains("<listen type='address' address='127.0.0.1'"),
+                !has_address
+            );
+            assert_eq!(plan.notes.concat().contains("192.0.2.7"), !has_address);
         }
     }
 
