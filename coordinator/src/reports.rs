@@ -154,6 +154,7 @@ fn leads_back(step: Step) -> bool {
             | Step::Rebuild
             | Step::WriteAhead
             | Step::StopStandby
+            | Step::Unregister
             | Step::WriteBack
             | Step::RestoreOriginal
             | Step::StartOriginal

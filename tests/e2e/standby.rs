@@ -1,5 +1,6 @@
 //! Standby VMs between two simulated Hyper-V clusters. Disks are compared with the clusters' own copies.
 
+mod cluster_changes;
 mod faults;
 mod switches;
 mod workload;
@@ -180,7 +181,10 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     refuses(fabric, "standby failback --vm web", "is not failed over");
 
     fabric.write("web", MIB, 3).await;
-    follow("Fail over");
+    let repeated = format!("standby failover --planned --dry-run{}", " --vm web".repeat(3000));
+    let plans = run(fabric, &repeated)["plans"].take();
+    assert!(plans[1].is_null() && plans[0].to_string().contains("\"downtime\""), "{plans}");
+    follow("Fail over for maintenance");
     let active = sites.standby().await;
     assert!(content(&active) == content(&fabric.seen("web").await));
     assert_eq!(
@@ -215,7 +219,10 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     sites.assert_follows(5).await;
     assert_eq!(fabric.operator.points("web").await.len(), 8);
 
-    follow("Undo or commit");
+    run(fabric, "standby failover --vm web --planned");
+    follow("Undo a failover");
+    run(fabric, "standby failover --vm web --planned");
+    follow("Make a failover permanent");
     reaches(fabric, "permanent").await;
     assert_eq!(
         (sites.running().await, sites.on_its_host("")["standbys"].to_string()),

@@ -117,6 +117,8 @@ pub enum WaitReason {
     Turn(String),
     #[error("pauses after the restores that came first, as was asked for")]
     Pause,
+    #[error("the VM is being failed over or back: the job starts when that has ended")]
+    Switch,
 }
 
 /// A retry time that is farther ahead than any back-off was set by a leader whose clock was wrong.

@@ -1,8 +1,12 @@
 //! Gives the VMs of a standby policy their standbys, keeps these current, and drives their operations.
 
+pub mod downtime;
+mod peers;
 pub mod plan;
 pub mod status;
 mod steps;
+#[cfg(test)]
+mod switch_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -27,7 +27,7 @@ impl Leader {
         let (live, obstacle) = (self.live(), |text| PlanItem::new(PlanItem::OBSTACLE, text));
         let outline = self.with_term(|_, cx| plan::outline(vm, operation, &live, cx));
         let Some((mut items, jobs)) = outline.flatten() else {
-            return vec![obstacle("its state has just changed: try again".to_owned())];
+            return vec![obstacle("the standby's state has just changed: try again".to_owned())];
         };
         for job in jobs {
             let Some(mut preview) = self.preview_restore(&job, false, deadline, false).await else {

@@ -111,6 +111,10 @@ pub struct Job {
     /// Whether the job keeps to the backup window of its group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
+    /// Whether it is the last backup of a VM that was shut down for a failover or failback. It waits
+    /// for no slot and no bandwidth limit, and runs no hooks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_urgent: bool,
     /// The dedup domain whose keys the job works with. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<DomainId>,
@@ -230,7 +234,7 @@ impl Job {
 
     /// Whether it takes a slot. A WAL file must not wait while the server's disk fills.
     pub fn is_limited(&self) -> bool {
-        self.work.kind().is_limited() && !self.vm.is_log()
+        self.work.kind().is_limited() && !self.vm.is_log() && !self.is_urgent
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -389,6 +393,14 @@ impl Jobs {
     pub(crate) fn next_number(&mut self) -> u64 {
         self.created += 1;
         self.created
+    }
+
+    /// Moves a pending job to the front of the queue.
+    pub(crate) fn make_urgent(&mut self, id: JobId) {
+        if let Some(job) = self.get(id) {
+            let urgent_job = Job { is_urgent: true, ..job.clone() };
+            self.all.insert(urgent_job);
+        }
     }
 
     pub(crate) fn insert(&mut self, job: Job) {

@@ -95,6 +95,9 @@ pub const CLONES: u32 = 7;
 pub const CLUSTER_NODES: u32 = 11;
 /// Since this level, a switch of sides is checked first, and a failback writes in place.
 pub const SWITCH_PLANS: u32 = 11;
+/// Since this level, the last backup of a switch is urgent and bound to the planned disks, a group
+/// turns back after its shutdown, a failed switch is remembered, and a failback follows its VM.
+pub const SAFE_SWITCHES: u32 = 12;
 /// Since this level, a clone cannot take the place of a VM while its backup has a checkpoint.
 pub const CLONE_CHECKPOINTS: u32 = 10;
 /// Since this level, the state records comparisons of recovery points with their source disks.

@@ -3,6 +3,7 @@
 
 mod failover;
 mod operation;
+mod outcome;
 mod rejected;
 mod steps;
 mod stored;
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
 pub(crate) use self::failover::{ORIGINAL_SUFFIX, STANDBY_SUFFIX};
-pub use self::operation::{Operation, OperationLog, WITHDRAWN};
+pub use self::operation::{Operation, OperationLog};
+pub use self::outcome::{INTERRUPTION_WATCH_MS, WITHDRAWN};
 pub use self::steps::Step;
 pub use self::stored::*;
 use crate::jobs::NewJob;
@@ -59,6 +61,13 @@ pub struct Standby {
     pub last_test: Option<StandbyResult>,
     /// The last one that was not routine.
     pub last_operation: Option<StandbyResult>,
+    /// When a switch ended that may have left both sides off. A later switch that starts a side
+    /// clears it, and so does a side that has outlasted [`INTERRUPTION_WATCH_MS`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interrupted_ms: Option<u64>,
+    /// Why it did not start in a failover. It stays until the standby has started or passed a test.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_failure: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -99,7 +108,7 @@ pub enum Advance {
     /// Its job has ended, or it needs none.
     EndStep,
     Fail(String),
-    /// Ends it between two steps, because of another VM.
+    /// Ends it because of another VM, but first restarts a side that it has stopped.
     Withdraw(String),
 }
 
@@ -173,6 +182,23 @@ impl State {
         self.members.level >= levels::SWITCH_PLANS
     }
 
+    /// See [`levels::SAFE_SWITCHES`].
+    pub fn has_safe_switches(&self) -> bool {
+        self.members.level >= levels::SAFE_SWITCHES
+    }
+
+    /// The host to which a standby has moved since it took over, unless that is its own.
+    pub fn moved_standby_host(&self, standby: &Standby) -> Option<&String> {
+        let vm = self.vms.get(standby.active()?).filter(|vm| vm.gone_since_ms.is_none())?;
+        vm.host.as_ref().filter(|host| **host != standby.host)
+    }
+
+    /// Whether a standby's host was removed from the fabric, and no other host has its VM.
+    pub fn is_standby_lost(&self, standby: &Standby) -> bool {
+        let is_followed = self.has_safe_switches() && self.moved_standby_host(standby).is_some();
+        !self.hosts.contains_key(&standby.host) && !is_followed
+    }
+
     /// Whether the coordinators and the hosts of both sides know all steps.
     pub fn plans_switches(&self, original: &VmKey, standby: &Standby) -> bool {
         let hosts = self.vms.get(original).and_then(|vm| vm.host.as_ref()).into_iter();
@@ -240,7 +266,7 @@ impl State {
                 });
             }
             StandbyChange::Forget(vm) => {
-                self.end_operation(&vm, "its standby was forgotten", now);
+                self.end_operation(&vm, "the standby was removed", now);
                 self.standbys.vms.remove(&vm);
             }
             StandbyChange::Report { vm, host, report } => {

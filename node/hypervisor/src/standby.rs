@@ -28,6 +28,8 @@ pub struct DiskAtRest {
     pub is_shared: bool,
     /// Whether [`StandbyHost::grow_disk`] works for it.
     pub can_grow: bool,
+    /// Whether its change tracking outlasts a shutdown. If not, the next backup reads all of it.
+    pub keeps_tracking: bool,
     /// Opens it.
     pub access: Arc<dyn DiskAccess>,
 }

@@ -358,7 +358,12 @@ fn context(
         &agent.pool
     };
     let bandwidth = agent.bandwidth.clone();
-    let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores);
+    let is_urgent = matches!(
+        &message.work,
+        Some(Work::Backup(work) | Work::ExtendedBackup(work)) if work.is_urgent
+    );
+    let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores)
+        .with_urgency(is_urgent);
     Ok(JobContext {
         source: agent.source.clone(),
         coordinator: agent.coordinator.clone(),

@@ -51,6 +51,7 @@ async fn check(
             Ok(items) => answer.items = items,
             Err(error) => answer.obstacles.push(error.to_string()),
         }
+        answer.items.extend(standby::missing_hook(&agent.commands, &config.name, work));
         return Ok(());
     }
     let reader = reader(agent, request)?;

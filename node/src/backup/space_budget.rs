@@ -22,6 +22,11 @@ pub(super) async fn wait(
     known: &rpc::AskReply,
 ) -> Result<bool, JobError> {
     let BackupAttempt { context, message, vm, work, .. } = attempt;
+    // The VM is off, so its checkpoint does not grow.
+    if work.is_urgent {
+        return Ok(false);
+    }
+
     let own = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
     let mut backoff =
         Backoff::new(context.times.busy_first, MAX_POLL_INTERVAL, Backoff::any_seed());

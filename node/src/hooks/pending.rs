@@ -64,6 +64,10 @@ impl HostHooks {
         Self { table, ..Self::default() }
     }
 
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.table.contains_key(name)
+    }
+
     /// Waits until no other task runs a hook for this VM.
     pub(crate) async fn of<'a>(
         &'a self,

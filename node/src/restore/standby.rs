@@ -34,7 +34,7 @@ use outrider_proto::rpc::{StandbyAction, StandbyWork};
 pub(super) use self::failover::failback_manifest;
 pub use self::local::{LocalStandbys, running_original};
 use self::open::OpenStandby;
-pub(crate) use self::plan::preview;
+pub(crate) use self::plan::{missing_hook, preview};
 use self::record::{Phase, RecordFile};
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
@@ -54,7 +54,8 @@ struct Host<'a> {
 fn support(hypervisor: &Arc<dyn Hypervisor>) -> Result<&dyn StandbyHost, JobError> {
     hypervisor.standby_host().ok_or_else(|| {
         JobError::HostUnsuitable(
-            "this host's hypervisor keeps no standbys: use Hyper-V or libvirt".into(),
+            "this host's hypervisor does not support standbys: choose a Hyper-V or libvirt host"
+                .into(),
         )
     })
 }
@@ -96,8 +97,8 @@ async fn carry_out(
 ) -> Result<String, JobError> {
     use StandbyAction::{
         Activate, Announce, CheckReturn, CheckShutdown, CheckStandby, ConfirmIdle, ConfirmOff,
-        Deactivate, Fence, Release, Remove, Resync, ShutDown, Start, Test, Unspecified, Update,
-        Verify, WriteAhead, WriteBack,
+        Deactivate, Fence, Release, Remove, Resync, ShutDown, Start, Test, Unregister, Unspecified,
+        Update, Verify, WriteAhead, WriteBack,
     };
     let host = Host {
         hypervisor: &context.hypervisor,
@@ -108,6 +109,7 @@ async fn carry_out(
         (work.options.clone().unwrap_or_default(), parse("StandbyWork", "guid", &work.guid)?);
     context.lease.wait_to_mutate().await?;
     context.phase("running");
+    let hook_warning = missing_hook(&context.commands, &context.host, work).map(|item| item.text);
     match work.action() {
         ShutDown => {
             Box::pin(check_failback(context, reader, work)).await?;
@@ -117,11 +119,13 @@ async fn carry_out(
                 .map(|()| String::new());
         }
         Fence => return host.fence(side).await.map(|()| String::new()),
-        Announce => return Ok(format!("it was started on host {} itself", context.host)),
+        Unregister => return Box::pin(host.unregister_moved(side)).await.map(|()| String::new()),
+        Announce => return Ok(format!("the standby was started on host {} itself", context.host)),
         CheckStandby | CheckShutdown | CheckReturn | ConfirmOff => {
             let items =
                 Box::pin(host.plan(&context.host, &vm.to_string(), Some(reader), work)).await?;
             outcome.warnings = plan::enforce(items)?;
+            outcome.warnings.extend(hook_warning);
             return Ok(String::new());
         }
         WriteAhead | WriteBack => {
@@ -150,7 +154,7 @@ async fn carry_out(
             )));
         }
     };
-    let mut standby = OpenStandby { host, file, record, notes: Vec::new() };
+    let mut standby = OpenStandby { host, file, record, notes: Vec::from_iter(hook_warning) };
     if let Some(policy) = &work.policy {
         let switches = policy.switches.iter().cloned();
         standby.record.switches =
@@ -165,20 +169,12 @@ async fn carry_out(
         ConfirmIdle => standby.confirm_idle().await.map(|()| String::new()),
         Release => return standby.release().await.map(|()| String::new()),
         Remove => return Box::pin(standby.remove(options.force)).await.map(|()| String::new()),
-        ShutDown
-        | Start
-        | Unspecified
-        | Announce
-        | CheckReturn
-        | CheckShutdown
-        | CheckStandby
-        | ConfirmOff
-        | Fence
-        | WriteAhead
-        | WriteBack
-        | StandbyAction::Unregister => Err(JobError::HostUnsuitable(
-            "this agent is older than the coordinators: upgrade it".into(),
-        )),
+        ShutDown | Start | Unspecified | Announce | CheckReturn | CheckShutdown | CheckStandby
+        | ConfirmOff | Fence | WriteAhead | WriteBack | Unregister => {
+            Err(JobError::HostUnsuitable(
+                "this agent is older than the coordinators: upgrade it".into(),
+            ))
+        }
     };
     // Only what is on disk counts.
     let Some(record) = standby.file.read().await? else { return result };

@@ -34,6 +34,8 @@ pub struct LimitedStore {
     lease: Lease,
     /// Whether the job is a restore. Others fetch only pages and manifests.
     restores: bool,
+    /// Whether a VM is off until this backup ends. Its data is then only counted.
+    is_urgent: bool,
     /// Average size of the last records fetched: their size is known only afterwards.
     record_size: AtomicU64,
 }
@@ -53,8 +55,15 @@ impl LimitedStore {
             bandwidth,
             lease,
             restores,
+            is_urgent: false,
             record_size: AtomicU64::new(INITIAL_RECORD_ESTIMATE),
         }
+    }
+
+    /// Exempts the last backup of a failover or failback from limits and pauses.
+    #[must_use]
+    pub fn with_urgency(self, is_urgent: bool) -> Self {
+        Self { is_urgent, ..self }
     }
 
     /// Runs a request for this many records within the limit.
@@ -113,7 +122,7 @@ impl WriteBackend for LimitedStore {
 
     async fn put(&self, record: Record) -> Result<(), BackendError> {
         let bytes = record.bytes().len() as u64;
-        if record.header().kind == Kind::Data {
+        if record.header().kind == Kind::Data && !self.is_urgent {
             self.share.pass(bytes, &self.lease).await;
             self.bandwidth.backups.pass(bytes, &self.lease).await;
         } else {
@@ -135,7 +144,7 @@ impl ChunkStore for LimitedStore {
     }
 
     async fn resumed(&self) -> bool {
-        self.bandwidth.backups.resumed(&self.lease).await
+        !self.is_urgent && self.bandwidth.backups.resumed(&self.lease).await
     }
 
     fn claims(&self) -> Vec<rpc::WindowClaim> {
@@ -237,6 +246,20 @@ mod tests {
         let waiting = waits.wait_for(|text| !text.is_empty());
         let text = tokio::time::timeout(DEADLINE, waiting).await.expect("in time").expect("alive");
         text.clone()
+    }
+
+    #[tokio::test]
+    async fn the_last_backup_of_a_switch_passes_a_pause() {
+        let host = Host::new("time_zone = \"UTC\"\nwindows = [{ hours = \"thu\", limit = 0 }]");
+        let (store, _lease) = host.store(false);
+        let store = Arc::into_inner(store).expect("the only owner").with_urgency(true);
+
+        let backup = async {
+            assert!(!store.resumed().await);
+            store.put(data(1)).await.expect("stored");
+        };
+        tokio::time::timeout(DEADLINE, backup).await.expect("it does not wait for Friday");
+        assert!(host.memory.holds(&data(1).id()));
     }
 
     #[tokio::test]

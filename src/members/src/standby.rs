@@ -44,11 +44,11 @@ pub(super) enum Command {
     },
     /// Boot standbys together in isolation, and discard what they write
     Test(StartArgs),
-    /// Run standbys in the place of their originals
+    /// Start standbys in place of their originals
     Failover(FailoverArgs),
-    /// Go back to the originals, with all that the standbys have written
+    /// Copy the standbys' changes to the originals, and start the originals
     Failback(FailbackArgs),
-    /// Go back to the originals as they are; what the standbys have written is kept only as recovery points
+    /// Start the originals without the standbys' changes, which are kept only as recovery points
     Undo(SwitchArgs),
     /// Make a failover permanent
     Commit {
@@ -64,11 +64,11 @@ pub(super) enum Command {
     Verify(Selection),
     /// Discard what was changed in standbys outside Outrider
     Resync(Selection),
-    /// Delete standbys; a policy builds them anew
+    /// Delete standbys; their group's standby policy builds new ones
     Remove {
         #[command(flatten)]
         selection: Selection,
-        /// Also if they were changed outside Outrider, or lack files
+        /// Delete them even if they were changed outside Outrider, or lack files
         #[arg(long)]
         force: bool,
     },

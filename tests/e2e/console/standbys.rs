@@ -43,6 +43,7 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     picture(&browser, "standby-actions");
     browser.press("Continue").await;
     browser.shows("nothing is lost").await;
+    browser.shows("Downtime").await;
     assert_eq!(browser.script("return document.activeElement.name"), Ok("confirm".into()));
     picture(&browser, "failover-dialog");
     is_open_to_all(&browser, "the plan of a failover");
@@ -59,6 +60,6 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     browser.shows("Ready").await;
     browser.press(VM).await;
     browser.press("Fail over").await;
-    browser.shows("it lacks what was written after").await;
+    browser.shows("the standby lacks what was written after").await;
     picture(&browser, "standby-plan");
 }

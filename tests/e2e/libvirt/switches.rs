@@ -83,6 +83,8 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     site.outrider("standby enable gold --to-host kvm2 --switch *=default");
     let said = site.outrider("standby failover --vm web --planned --turn-off");
     assert!(said.contains("not encrypted"), "{said}");
+    // The raw volume and the image with an internal snapshot.
+    assert_eq!(said.matches("must read all of").count(), 2, "{said}");
     let moved = second.virsh("dumpxml --inactive web");
     assert!(settings.iter().all(|it| moved.contains(it)), "{moved}");
     assert_eq!([autostart(first), autostart(second)], ["", &before.1]);
@@ -96,6 +98,14 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
         guest_write(second, disk, &format!("-P 1{disk} {}k 300k", random.random_range(0..3000)));
     }
     let written = contents(&site).await;
+
+    let transient = format!("{IMAGES}/transient.qcow2");
+    second.run(&["qemu-img", "create", "-f", "qcow2", &transient, "4M"]);
+    second.virsh(&format!("attach-disk web {transient} vde --subdriver qcow2"));
+    let refused = cli(&site.fabric, &["standby", "failback", "--vm=web", "--turn-off"]);
+    assert!(refused.stdout.contains("keep disk vde after a shutdown"), "{refused:?}");
+    assert_eq!(second.virsh("domstate web"), "running");
+    second.virsh("destroy web; start web");
 
     first.virsh("net-destroy default");
     let refused = cli(&site.fabric, &["standby", "failback", "--vm=web", "--dry-run"]);

@@ -106,7 +106,7 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     assert_eq!(sites.running().await, [false, true]);
     assert!(content(&fabric.seen("web").await) != own);
     let plan = run(fabric, "standby undo --vm web --dry-run").to_string();
-    assert!(plan.contains("its own data back"), "{plan}");
+    assert!(plan.contains("the original's data from before the failback"), "{plan}");
     first.start_vm("web").await.expect("started");
     reaches(fabric, "split-brain").await;
     run(fabric, "standby undo --vm web");

@@ -98,6 +98,12 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
     match (work, &job.work) {
         (WireWork::Backup(mut backup), _) => {
             backup.excluded_disks = excluded(&job.vm).collect();
+            if job.is_urgent {
+                // The VM is off, so a hook has no guest to prepare.
+                backup.before_command.clear();
+                backup.after_command.clear();
+                backup.is_urgent = true;
+            }
             // A stray volume makes a machine incomplete. Only a group can ask to fail instead.
             backup.require_all_disks &= state.kind_of(&job.vm).profile().has_definition
                 || state.group_of(&job.vm).is_some();
@@ -293,6 +299,25 @@ mod tests {
         assert!(!allowed(|it| it.w.state.members.level -= 1));
         assert!(!allowed(|it| it.w.state.hosts.get_mut("hv1").unwrap().version = "0.2.0".into()));
         assert!(!allowed(|it| it.detach_storage("s1")));
+    }
+
+    #[test]
+    fn the_last_backup_of_a_switch_runs_no_hooks() {
+        let mut w = World::new();
+        let vm = w.vm(1, "hv1");
+        let id = w.backup(&vm).expect("created");
+        let mut policy = BackupPolicy::default();
+        policy.options.before_command = "flush".into();
+        policy.options.after_command = "resume".into();
+
+        for is_urgent in [false, true] {
+            let job = Job { is_urgent, ..w.state.jobs.get(id).expect("there").clone() };
+            let offered = with_vm_settings(work(&job.work, &policy, &w.state), &job, &w.state);
+            let WireWork::Backup(backup) = offered else { panic!("{offered:?}") };
+
+            let hooks = [backup.before_command, backup.after_command].concat();
+            assert_eq!((hooks.is_empty(), backup.is_urgent), (is_urgent, is_urgent));
+        }
     }
 
     #[test]

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::GroupId;
+use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
+use outrider_state::standby::Operation;
 
 use super::{LeaderFacts, WaitReason};
 use crate::settings::JobLimits;
@@ -26,6 +27,8 @@ pub(super) struct Load<'s> {
     /// Jobs that exchange data with the storage nodes.
     storage: usize,
     groups: BTreeMap<Option<GroupId>, usize>,
+    /// VMs that a switch has shut down. Its steps would have to wait for a backup of them.
+    switching: BTreeSet<&'s VmKey>,
 }
 
 impl<'s> Load<'s> {
@@ -38,7 +41,13 @@ impl<'s> Load<'s> {
             volumes: BTreeMap::new(),
             storage: 0,
             groups: BTreeMap::new(),
+            switching: BTreeSet::new(),
         };
+        for (original, standby) in &state.standbys.vms {
+            if standby.operation.as_ref().is_some_and(Operation::is_in_downtime) {
+                load.switching.insert(standby.active().unwrap_or(original));
+            }
+        }
         for (job, lease) in state.jobs.running() {
             load.add(job, &lease.host);
         }
@@ -84,6 +93,12 @@ impl<'s> Load<'s> {
     ) -> Result<(), WaitReason> {
         if !job.is_limited() {
             return Ok(());
+        }
+        if self.state.has_safe_switches()
+            && matches!(job.work, Work::Backup { .. })
+            && self.switching.contains(&job.vm)
+        {
+            return Err(WaitReason::Switch);
         }
         if self.is_full(limits) {
             return Err(WaitReason::FabricBusy);

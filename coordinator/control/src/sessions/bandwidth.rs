@@ -22,7 +22,7 @@ pub(super) fn limits(state: &State) -> BTreeMap<&str, rpc::BandwidthLimits> {
     }
     let members = MembershipIndex::of(state);
     let backups = state.jobs.running().filter(|(job, _)| matches!(job.work, Work::Backup { .. }));
-    let backups = backups.filter_map(|(job, lease)| {
+    let backups = backups.filter(|(job, _)| !job.is_urgent).filter_map(|(job, lease)| {
         Some((job, lease, members.group_of(&job.vm, state.vms.get(&job.vm)?)?))
     });
     let backups: Vec<_> = backups.collect();

@@ -3,6 +3,7 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyOperation as Kind};
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::jobs::{NewJob, Work};
@@ -11,12 +12,17 @@ use outrider_state::points::unusual_change::UnusualChange;
 use outrider_state::retention::moment;
 use outrider_state::standby::{Advance, Operation, PresentDisk, Standby, Step};
 
+use super::downtime;
 use super::steps::{CurrentStep, present, running_original};
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
 
-pub(super) const HELD: &str = "the original has changed unusually, and the standby keeps the \
-    point before that; if the data is sound, run `outrider vm clear-change`";
+pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM's data, and has \
+    stopped updating the standby: if the data is sound, run `outrider vm clear-change`; if not, \
+    turn the VM off, and fail over with --unplanned";
+
+/// The first release whose agents unregister a standby that has moved to their host.
+const FIRST_VERSION_WITH_MOVES: (u32, u32) = (0, 5);
 
 /// VMs that go off within this time were shut down together, for example by a UPS.
 const GROUP_SHUTDOWN_MS: u64 = 15 * 60_000;
@@ -50,8 +56,9 @@ pub(super) fn infection(state: &State, standby: &Standby) -> Option<String> {
     let (clean, change) = state.change_on_disks(&failover.active)?;
     (change.noticed_ms >= failover.since_ms).then(|| {
         format!(
-            "the standby has changed unusually since point {}: `undo`, or fail over to that point; \
-             if the data is sound, run `outrider vm clear-change`",
+            "the standby's data has changed unusually since recovery point {}: fail over to that \
+             point with --unplanned --point, or run `outrider standby undo`; if the data is sound, \
+             run `outrider vm clear-change`",
             clean.id
         )
     })
@@ -77,53 +84,124 @@ pub fn obstacle(
     key: &VmKey,
     operation: &Operation,
 ) -> Option<String> {
-    let (standby, Operation { kind, options, .. }) = (&state.standbys.vms[key], operation);
-    let unusable = |name: &String| match state.hosts.get(name)?.supports(HostFeature::Standbys) {
-        true => (!live.attached.contains_key(name)).then(|| {
-            format!(
-                "the agent on host {name} is not connected; start it, or run \
-                 `outrider host remove` if the host is lost"
-            )
-        }),
-        false => Some(format!("the agent on host {name} is too old; upgrade it")),
+    let standby = &state.standbys.vms[key];
+    let is_forced = operation.options.force;
+    if let Some(why) = unusable_host(state, live, &standby.host) {
+        return Some(why);
+    }
+    if let Some(why) = moved_standby_obstacle(state, live, key, operation) {
+        return Some(why);
+    }
+
+    let has_excluded_disk = |vm: &VmKey| {
+        let mut disks = state.vms.get(vm).into_iter().flat_map(|vm| &vm.disks);
+        disks.any(|disk| state.excluded_disks(vm).iter().any(|excluded| excluded.id == disk.id))
     };
-    let hypervisor = |host: &String| state.hosts.get(host).map(|it| &it.hypervisor);
-    let (to_host, moved) = (&options.to_host, standby.active().and_then(|it| host_of(state, it)));
-    let has_excluded_disk = |key: &VmKey| {
-        let mut disks = state.vms.get(key).into_iter().flat_map(|vm| &vm.disks);
-        disks.any(|disk| state.excluded_disks(key).iter().any(|it| it.id == disk.id))
-    };
-    unusable(&standby.host).or_else(|| match (kind, host_of(state, key)) {
-        (Kind::UnplannedFailover, _) if options.force && state.plans_switches(key, standby) => None,
-        (Kind::UnplannedFailover, _) => running_original(state, live, key, options.force),
-        _ if !matches!(kind, Kind::PlannedFailover | Kind::Failback | Kind::Undo) => None,
-        _ if moved.is_some_and(|it| *it != standby.host) => {
-            Some(format!("it has moved; move it back to host {}", standby.host))
-        }
-        (Kind::PlannedFailover, _) if state.unusual_change_of(key).is_some() => Some(HELD.into()),
-        (Kind::Failback, _) if standby.active().is_some_and(has_excluded_disk) => Some(
-            "one of its disks is in no backup; run `outrider vm include-disk`, or detach it".into(),
-        ),
-        (_, Some(host)) if to_host.is_empty() => unusable(host),
-        (_, Some(host)) => unusable(host).or_else(|| {
-            Some(format!("host {host} has the original; fail back without --to-host, or remove it"))
-        }),
-        (Kind::PlannedFailover, None) => {
-            Some("no host has the original; use `outrider standby failover --unplanned`".into())
-        }
-        _ if to_host.is_empty() => Some(
-            "no host has the original; rebuild it with `outrider standby failback --to-host \
-             HOST`, or keep the standby with `commit`"
+    match operation.kind {
+        Kind::UnplannedFailover if is_forced && state.plans_switches(key, standby) => None,
+        Kind::UnplannedFailover => running_original(state, live, key, is_forced),
+        Kind::PlannedFailover if state.unusual_change_of(key).is_some() => Some(HELD.into()),
+        Kind::Failback if standby.active().is_some_and(has_excluded_disk) => Some(
+            "one of its disks is excluded from backups, and would not be copied back: run \
+             `outrider vm include-disk`, or detach the disk"
                 .into(),
         ),
-        _ if *to_host == standby.host
-            || hypervisor(to_host) != hypervisor(&standby.host)
+        Kind::PlannedFailover | Kind::Failback | Kind::Undo => {
+            original_obstacle(state, live, key, operation)
+        }
+        _ => None,
+    }
+}
+
+/// A host that was removed from the fabric is no obstacle, because no step waits for it.
+fn unusable_host(state: &State, live: &LeaderFacts, name: &str) -> Option<String> {
+    if !state.hosts.get(name)?.supports(HostFeature::Standbys) {
+        Some(format!("the agent on host {name} is too old for standbys: upgrade it"))
+    } else if !live.attached.contains_key(name) {
+        Some(format!(
+            "the agent on host {name} is not connected: start it, or, if the host is lost, run \
+             `outrider host remove {} --force`",
+            quote(name)
+        ))
+    } else {
+        None
+    }
+}
+
+/// Why the failover of a standby that has moved to another host cannot be ended there.
+fn moved_standby_obstacle(
+    state: &State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    operation: &Operation,
+) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let host = state.moved_standby_host(standby)?;
+    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
+    if !chooses_point && !matches!(operation.kind, Kind::Failback | Kind::Undo) {
+        return None;
+    }
+
+    let is_upgraded = state.has_safe_switches()
+        && state.agent_version(host).is_none_or(|version| version >= FIRST_VERSION_WITH_MOVES);
+    if !is_upgraded {
+        Some(format!(
+            "the VM has moved to host {host}: upgrade the coordinators and that agent, or move \
+             the VM back to host {}",
+            standby.host
+        ))
+    } else if chooses_point && !state.hosts.contains_key(&standby.host) {
+        Some(format!(
+            "only host {} could bring it to another recovery point, and that host was removed: run \
+             `outrider standby commit`, and then `outrider restore --overwrite`",
+            standby.host
+        ))
+    } else {
+        unusable_host(state, live, host)
+    }
+}
+
+/// Why the original cannot be shut down, started or rebuilt.
+fn original_obstacle(
+    state: &State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    operation: &Operation,
+) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let to_host = &operation.options.to_host;
+    let standby_host = state.moved_standby_host(standby).unwrap_or(&standby.host);
+    let hypervisor = |name: &String| state.hosts.get(name).map(|host| &host.hypervisor);
+
+    match host_of(state, key) {
+        Some(host) if to_host.is_empty() => unusable_host(state, live, host),
+        Some(host) => unusable_host(state, live, host).or_else(|| {
+            Some(format!(
+                "the original still exists on host {host}: fail back without --to-host, or delete \
+                 the original first"
+            ))
+        }),
+        None if operation.kind == Kind::PlannedFailover => Some(
+            "no host reports the original, so it cannot be shut down and backed up: use \
+             `outrider standby failover --unplanned`"
+                .into(),
+        ),
+        None if to_host.is_empty() => Some(
+            "no host reports the original: rebuild it with `outrider standby failback --to-host \
+             HOST`, or keep the standby with `outrider standby commit`"
+                .into(),
+        ),
+        None if [&standby.host, standby_host].contains(&to_host)
+            || hypervisor(to_host) != hypervisor(standby_host)
             || !state.knows_plans(to_host) =>
         {
-            Some("--to-host needs another host with its hypervisor and a current agent".into())
+            Some(format!(
+                "the original cannot be rebuilt on host {to_host}: choose a host other than the \
+                 standby's, with the same hypervisor and an agent of this release"
+            ))
         }
-        _ => unusable(to_host),
-    })
+        None => unusable_host(state, live, to_host),
+    }
 }
 
 /// The point that an unplanned failover starts from.
@@ -138,14 +216,21 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
     let since_ms = standby.failover.as_ref().map_or(u64::MAX, |it| it.since_ms);
     let is_of_original = change.is_some_and(|(_, it)| it.noticed_ms < since_ms);
     let unusual = |(clean, _): (&Point, &UnusualChange)| {
-        format!("its data has changed unusually since point {}", clean.id)
+        format!("the VM's data has changed unusually since recovery point {}", clean.id)
     };
     match (operation.kind, started_point(state, standby, operation)) {
         (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
             warnings.extend(state.change_before(point).map(unusual));
-            warnings.extend(state.suspicion(point).map(|it| format!("its point is suspect: {it}")));
+            warnings.extend(
+                state
+                    .suspicion(point)
+                    .map(|it| format!("the standby's recovery point is suspect: {it}")),
+            );
             if state.is_unassessed(point) {
-                warnings.push("its point is still being checked for an unusual change".into());
+                warnings.push(
+                    "the standby's recovery point is still being checked for an unusual change"
+                        .into(),
+                );
             }
             if let lacking @ 1.. = point.missing_disks().len() + point.excluded_disks.len() {
                 warnings.push(format!("the standby lacks {lacking} of the original's disks"));
@@ -156,7 +241,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         }
         (Kind::Failback, _) => warnings.extend(state.change_on_disks(side).map(unusual)),
         (Kind::Commit, _) if present(state, key).is_some_and(|it| it.state != "off") => {
-            let text = "the original may be running, and its last writes are in no point: turn \
+            let text = "the original may be running, and its last changes are in no backup: turn \
                         it off, and back it up before you delete it";
             warnings.push(text.to_owned());
         }
@@ -165,7 +250,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                 it.consistency == Consistency::Off && it.committed_ms >= standby.turned_off_ms
             };
             let text =
-                "the original's last writes are in no point: back it up before you delete it";
+                "the original's last changes are in no backup: back it up before you delete it";
             warnings.extend(
                 (!state.latest(key).or(start).is_some_and(is_last)).then(|| text.to_owned()),
             );
@@ -179,14 +264,31 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
     if operation.kind == Kind::Failback
         && present(state, key).is_some_and(|it| it.state == "running")
     {
-        let text = "the original has been running, too: its own writes stay only as a point";
+        let text = "the original has been running, too: the failback overwrites its changes, and \
+                    keeps them only in a recovery point";
         warnings.push(text.to_owned());
     }
-    if !state.hosts.contains_key(&standby.host)
+    if state.is_standby_lost(standby)
         && let Some(last) = standby.active().and_then(|it| state.latest(it))
     {
         let since = moment(last.taken_ms);
-        warnings.push(format!("the standby's host is lost, with what it wrote after {since}"));
+        warnings
+            .push(format!("the standby's host is lost, and so are the VM's changes after {since}"));
+    }
+    if matches!(operation.kind, Kind::Failback | Kind::Undo)
+        && !state.hosts.contains_key(&standby.host)
+        && let Some(host) = state.moved_standby_host(standby)
+    {
+        warnings.push(format!(
+            "host {} kept the standby, and was removed: afterwards, delete the standby's files on \
+             host {host}, and name another host with `outrider standby edit`",
+            standby.host
+        ));
+    }
+    if operation.kind == Kind::PlannedFailover
+        && let Some(why) = &standby.start_failure
+    {
+        warnings.push(format!("the standby did not start in its last failover: {why}"));
     }
     warnings
 }
@@ -207,8 +309,9 @@ pub fn outline(
     let warnings = admitted.unwrap_or_else(|| warnings(state, original, operation)).into_iter();
     items.extend(warnings.map(|it| PlanItem::new(PlanItem::WARNING, it)));
     if !state.plans_switches(original, standby) {
-        let text = "until the coordinators and both hosts are upgraded, the hosts check nothing \
-                    first, and a failback replaces the original as `restore --overwrite` does";
+        let text = "upgrade the coordinators and both hosts: until then, the hosts check nothing \
+                    before the shutdown, and a failback replaces the original as `restore \
+                    --overwrite` does";
         items.push(PlanItem::new(PlanItem::WARNING, text));
         return Some((items, jobs));
     }
@@ -216,14 +319,25 @@ pub fn outline(
         && let Some(last) = standby.last_update.as_ref().filter(|it| !it.failure.is_empty())
         && last.operation() == Kind::Update
     {
-        let text = format!("its last update failed {}; then back the VM up", last.failure);
+        let text = format!(
+            "the standby's last update failed {}; correct that, and back up the VM",
+            last.failure
+        );
         items.push(PlanItem::new(PlanItem::OBSTACLE, text));
     }
     items.extend(disks(state, original, operation));
+    items.extend(downtime::full_reads(state, original, operation));
     for &step in &steps {
         let current = CurrentStep { original, standby, operation, step, live, cx };
         match step {
             Step::CheckOriginal if steps.contains(&Step::Rebuild) => {}
+            Step::StopStandby if !steps.contains(&Step::CheckStandby) => {
+                if let Some(host) = standby.active().and_then(|active| host_of(state, active)) {
+                    let work = current.work(host, StandbyAction::CheckShutdown, None);
+                    jobs.push(cx.ids.new_job(original.clone(), None, |_| work));
+                }
+            }
+            Step::Activate if state.moved_standby_host(standby).is_some() => {}
             Step::Activate if !steps.contains(&Step::CheckStandby) => {
                 let work = current.work(&standby.host, StandbyAction::Activate, None);
                 jobs.push(cx.ids.new_job(original.clone(), None, |_| work));
@@ -263,6 +377,14 @@ fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             PlanItem::new("disk", text)
         }));
     }
+    if !operation.options.to_host.is_empty() {
+        let text = format!(
+            "all disks are rebuilt in the default folder of host {}: if they belong on other \
+             volumes, move them with the hypervisor's tools after the failback",
+            operation.options.to_host
+        );
+        items.push(PlanItem::new(PlanItem::WARNING, text));
+    }
     let standby = &state.standbys.vms[key];
     if let Some(start) =
         state.standby_point(standby).filter(|_| !operation.options.to_host.is_empty())
@@ -271,8 +393,9 @@ fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             present_disks(state, standby).into_iter().skip(start.disks.len())
         {
             let text = format!(
-                "the rebuilt original lacks a disk, so the failback stops before the shutdown: \
-                 then attach an empty one of {size_bytes} bytes for {slot}, and repeat it"
+                "the rebuilt original will lack the standby's new disk {slot}, so the failback \
+                 will stop before the shutdown: attach an empty one of {size_bytes} bytes then, and \
+                 repeat the failback"
             );
             items.push(PlanItem::new(PlanItem::WARNING, text));
         }
@@ -305,8 +428,12 @@ pub fn probe(vm: &VmKey, host: &str, live: &LeaderFacts, cx: &Context<'_>) -> Op
 fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
     let (standby, home) = (&state.standbys.vms[key], host_of(state, key));
     let (name, home) = (&standby.name, home.unwrap_or(&operation.options.to_host));
-    let last = || Some("a last backup, after the shutdown".to_owned());
-    let set_aside = format!("what the standby wrote stays only as points of \"{name} (standby)\"");
+    let last = || Some("a last backup, which is taken after the shutdown".to_owned());
+    let set_aside = format!(
+        "the changes since the failover are discarded, and kept only as recovery points of \
+ \"{name} (standby)\""
+    );
+    let standby_host = state.moved_standby_host(standby).unwrap_or(&standby.host);
     let (host, point, data) = match operation.kind {
         Kind::PlannedFailover => (&standby.host, last(), "nothing is lost".to_owned()),
         Kind::UnplannedFailover if standby.failover.is_none() || operation.point.is_some() => {
@@ -314,26 +441,35 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
                 Some(point) => (point.id.to_string(), point.taken_ms),
                 None => (standby.report.point_id.clone(), standby.report.taken_unix_ms),
             };
-            let mut lost = format!("it lacks what was written after {}", moment(taken_ms));
+            let mut lost = format!("the standby lacks what was written after {}", moment(taken_ms));
             if standby.failover.is_some() {
-                lost += "; the standby is shut down, and its data stays only as recovery points";
+                lost += "; the running standby is shut down, and its changes are kept only as \
+                         recovery points";
             }
             (&standby.host, Some(id), lost)
         }
-        Kind::UnplannedFailover => (&standby.host, None, "the standby starts as it is".into()),
-        Kind::Failback if !state.hosts.contains_key(&standby.host) => {
+        Kind::UnplannedFailover => (standby_host, None, "the standby starts as it is".into()),
+        Kind::Failback if state.is_standby_lost(standby) => {
             let point = standby.active().and_then(|it| state.latest(it));
-            (home, point.map(|it| it.id.to_string()), "the standby's last backup".to_owned())
+            (
+                home,
+                point.map(|it| it.id.to_string()),
+                "the original gets the data of the standby's last backup".to_owned(),
+            )
         }
         Kind::Failback => {
-            let kept = format!("the original's own data stays as points of \"{name} (original)\"");
-            (home, last(), format!("nothing of the standby is lost; {kept}"))
+            let kept = format!(
+                "the original's present data is kept as recovery points of \"{name} (original)\""
+            );
+            (home, last(), format!("the original gets all changes of the standby; {kept}"))
         }
         Kind::Undo if standby.failover.is_some() => {
             (home, standby.overwritten.map(|it| it.to_string()), set_aside)
         }
         Kind::Undo => (home, None, "the original starts as it is".into()),
-        Kind::Commit => (&standby.host, None, "nothing is deleted; no failback can follow".into()),
+        Kind::Commit => {
+            (standby_host, None, "nothing is deleted, but you can no longer fail back".into())
+        }
         _ => return Vec::new(),
     };
     let lines = [("host", Some(host.clone())), ("point", point), ("data", Some(data))];

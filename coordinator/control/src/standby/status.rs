@@ -4,15 +4,14 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::points::Point;
-use outrider_state::standby::{Standby, StandbyResult, Step, WITHDRAWN};
+use outrider_state::standby::{INTERRUPTION_WATCH_MS, Standby, StandbyResult, Step};
 
-use super::steps::present;
+use super::steps::{LOST_HOST_MS, present};
 use crate::alarm::{Alarm, AlarmCode};
 
 pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
-/// So long after a failed failover, a VM that is off is taken to be off on purpose.
-const INTERRUPTION_MS: u64 = 24 * 3_600_000;
 
 /// The state of a standby that needs an operator, what is wrong, and the remedy.
 type Problem = (&'static str, String, String);
@@ -20,20 +19,23 @@ type Problem = (&'static str, String, String);
 /// All standbys, and the VMs that should have one.
 pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> Vec<rpc::Standby> {
     let group = |vm| state.group_of(vm).map(|(_, it)| it.name.clone()).unwrap_or_default();
+    let arguments = VmArguments::of(state);
     let mut all = Vec::new();
     for (key, standby) in &state.standbys.vms {
         let lag_ms = lag_ms(state, key, standby, now_ms);
-        let (shown, problem, remedy) =
-            problem(state, key, standby, lag_ms, now_ms).unwrap_or_else(|| {
-                let shown = match &standby.failover {
-                    Some(failover) if failover.is_permanent => "permanent",
-                    None if !is_attached(&standby.host) => "unreachable",
-                    None if standby.to_verify.is_some() => "verifying",
-                    _ => standby.report.phase().name(),
-                };
-                let (what, next) = left_behind(state, standby).unwrap_or_default();
-                (shown, what, next)
-            });
+        let listed_side = standby.active().filter(|active| state.vms.contains_key(*active));
+        let name = arguments.get(listed_side.unwrap_or(key));
+        let subject = Subject { state, vm: key, standby, name: &name, now_ms };
+        let (shown, problem, remedy) = subject.problem(lag_ms).unwrap_or_else(|| {
+            let shown = match &standby.failover {
+                Some(failover) if failover.is_permanent => "permanent",
+                None if !is_attached(&standby.host) => "unreachable",
+                None if standby.to_verify.is_some() => "verifying",
+                _ => standby.report.phase().name(),
+            };
+            let (what, next) = left_behind(state, standby).unwrap_or_default();
+            (shown, what, next)
+        });
         // The points of a standby that has run do not list the disks that it never had.
         let excluded = |point: &Point| {
             let lacking = state
@@ -57,7 +59,11 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             id: it.id.to_string(),
             operation: it.kind.into(),
             step: match it.steps.front() {
-                Some(step) if it.is_shared && it.job.is_none() && *step == it.shutdown() => {
+                Some(step)
+                    if it.is_shared
+                        && it.job.is_none()
+                        && (*step == it.shutdown() || *step == it.start()) =>
+                {
                     "waiting for the other VMs".to_owned()
                 }
                 step => step.map(describe).unwrap_or_default(),
@@ -101,7 +107,7 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             ..rpc::Standby::default()
         };
         if super::suitable_hosts(state, key, vm, policy).next().is_none() {
-            "its policy names no other host with the VM's hypervisor"
+            "the standby policy names no other host with the same hypervisor as the VM"
                 .clone_into(&mut shown.problem);
             shown.remedy =
                 format!("run `outrider standby edit {} --to-host HOST`", quote(&shown.group));
@@ -135,7 +141,9 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         state.workloads.branches_of(key).find(|branch| branch.is_failed_over && !is_known)?;
         let name = &running(key).and(running(current))?.name;
         let host = super::plan::host_of(state, key)?;
-        let what = format!("VM {name:?} continues as {current}, but its original runs on {host}");
+        let what = format!(
+            "VM {name:?} was failed over to {current}, but its original is running on host {host}"
+        );
         let next = format!(
             "turn one of them off; to keep the original, delete the other one and run \
              `outrider vm inherit {} --from {}`",
@@ -152,7 +160,9 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
                 && present(state, key).is_some_and(|it| it.state == "running")
         })?;
         let (name, host) = (&vm.name, vm.host.as_ref()?);
-        let what = format!("VM {name:?} was rebuilt, but one with its UUID runs on {host}, too");
+        let what = format!(
+            "VM {name:?} was rebuilt, but the lost original is running on host {host}, too"
+        );
         let next = "turn the lost original off, and delete it: it may start with its host";
         Some(Alarm::new(AlarmCode::SplitBrain, format!("vm/{key}"), what, next))
     });
@@ -173,9 +183,11 @@ fn left_behind(state: &State, standby: &Standby) -> Option<(String, String)> {
         other.last_operation.iter().any(|it| it.id == own.id && it.failure.is_empty())
             && other.active().is_some() != standby.active().is_some()
     })?;
-    let what =
-        format!("{:?} has switched without it: its {kind} failed {}", other.name, own.failure);
-    Some((what, format!("remove the cause and repeat the {kind}, or switch the others back")))
+    let what = format!(
+        "VM {:?} of its group has switched without it, because the {kind} of this VM failed {}",
+        other.name, own.failure
+    );
+    Some((what, format!("correct the problem and repeat the {kind}, or move the other VMs back")))
 }
 
 /// How long the standby has lacked a recovery point of its VM.
@@ -192,146 +204,235 @@ fn lag_ms(state: &State, vm: &VmKey, standby: &Standby, now_ms: u64) -> u64 {
         .unwrap_or(0)
 }
 
-fn problem(
-    state: &State,
-    vm: &VmKey,
-    standby: &Standby,
-    lag_ms: u64,
+/// A standby that is being judged.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    state: &'a State,
+    /// The original.
+    vm: &'a VmKey,
+    standby: &'a Standby,
+    /// How an advised command names the VM.
+    name: &'a str,
     now_ms: u64,
-) -> Option<Problem> {
-    let name = quote(&standby.name);
-    let failed = |result: &Option<StandbyResult>| {
-        result
-            .as_ref()
-            .filter(|it| !it.failure.is_empty())
-            .map(|it| format!("its {} failed {}", it.operation(), it.failure))
-    };
-    let runs = |vm| present(state, vm).is_some_and(|it| it.state == "running");
-    if standby.failover.is_some() && runs(vm) {
-        let host = present(state, vm).and_then(|it| it.host.as_deref()).unwrap_or_default();
-        let what = format!(
-            "it has taken over, but the original runs on host {host}, too, and is not backed up"
-        );
-        if standby.active().is_none() {
-            return Some(("split-brain", what, "turn the original off, and delete it".into()));
+}
+
+impl Subject<'_> {
+    /// The most serious problem of a standby.
+    fn problem(&self, lag_ms: u64) -> Option<Problem> {
+        let Self { standby, .. } = *self;
+        if let Some(problem) = self.switch_problem() {
+            return Some(problem);
         }
-        return Some((
-            "split-brain",
-            what,
-            format!(
-                "turn the original off; `outrider standby failback --vm {name}` keeps the standby's data, and `outrider standby undo --vm {name}` the original's"
-            ),
-        ));
+        if standby.failover.is_some() {
+            return None;
+        }
+
+        // What the host reports of a standby that has run is outdated until it was compared.
+        if standby.to_verify.is_some() {
+            return self.failed_start();
+        }
+        self.copy_problem()
+            .or_else(|| self.lag_problem(lag_ms))
+            .or_else(|| self.failed_start())
+            .or_else(|| self.failed_test())
     }
-    let is_switch = standby.last_operation.as_ref().is_some_and(|it| {
-        // The second update of a planned failover follows a backup of the stopped original.
-        let during = it.began_unix_ms..=it.ended_unix_ms;
-        let stopped_nothing = it.operation() == StandbyOperation::PlannedFailover
-            && it.failure.starts_with(&format!("while {}", Step::Update.describe()))
-            && !state.points.of(vm).any(|point| during.contains(&point.committed_ms));
-        let before = [Step::CheckOriginal, Step::CheckStandby, Step::BackUpAhead, Step::Update];
-        let was_refused = it.operation() == StandbyOperation::PlannedFailover
-            && it.stopped_unix_ms == 0
-            && state.plans_switches(vm, standby)
-            && before
-                .iter()
-                .any(|step| it.failure.starts_with(&format!("while {}", step.describe())));
-        it.operation() != StandbyOperation::Remove
-            && it.started_unix_ms == 0
-            && !was_refused
-            && !it.failure.starts_with(WITHDRAWN)
-            && !stopped_nothing
-            && now_ms.abs_diff(it.ended_unix_ms) < INTERRUPTION_MS
-    });
-    let is_idle = standby.operation.as_ref().is_none_or(|it| it.kind.is_routine());
-    if let Some(what) = failed(&standby.last_operation)
-        .filter(|_| is_switch && is_idle && !runs(standby.active().unwrap_or(vm)))
-    {
-        let next = format!(
-            "remove the cause and repeat it; `outrider standby undo --vm {name}` starts the original, and `outrider standby failover --unplanned --vm {name}` the standby"
-        );
-        return Some(("interrupted", format!("neither side runs: {what}"), next));
-    }
-    if is_idle
-        && !state.hosts.contains_key(&standby.host)
-        && standby.active().is_some_and(|it| !runs(it))
-    {
-        let next = format!("`outrider standby failback --vm {name}` starts from its last backup");
-        return Some(("interrupted", "it was lost with its host after a failover".into(), next));
-    }
-    if is_idle && standby.overwritten.is_some() && standby.active().is_some() {
-        let what = "a failback has partly written the original, which must stay off".to_owned();
-        let next = format!("repeat `outrider standby failback --vm {name}`, or `undo` or `commit`");
-        return Some(("failed-over", what, next));
-    }
-    if standby.failover.is_some() || standby.to_verify.is_some() {
-        return None;
-    }
-    let (detail, policy) = (&standby.report.detail, state.standby_policy(vm));
-    match standby.report.phase() {
-        StandbyPhase::Changed => {
-            let next = format!(
-                "`outrider standby resync --vm {name}` discards the changes, and `outrider standby failover --unplanned --force --vm {name}` takes over with its data"
+
+    /// Both sides are running, neither is, or the original is half written.
+    fn switch_problem(&self) -> Option<Problem> {
+        let Self { state, vm, standby, .. } = *self;
+        let name = self.name;
+        if standby.failover.is_some() && is_running(state, vm) {
+            let host = super::plan::host_of(state, vm)?;
+            let what = format!(
+                "the standby has taken over, but the original is running on host {host}, too, and \
+                 is not backed up"
             );
-            Some(("changed", format!("{detail}, so it is no longer updated"), next))
+            let next = match standby.active() {
+                None => "turn the original off, and delete it".to_owned(),
+                Some(_) => format!(
+                    "turn the original off; then keep the standby's data with `outrider standby \
+                     failback --vm {name}`, or the original's with `outrider standby undo \
+                     --vm {name}`"
+                ),
+            };
+            return Some(("split-brain", what, next));
         }
-        StandbyPhase::Broken => Some((
-            "broken",
-            detail.clone(),
-            format!(
-                "remove the cause on host {}, or build it anew with `outrider standby remove --vm {name}`",
-                standby.host
-            ),
-        )),
-        _ if policy.is_none() => Some((
-            "detached",
-            "no standby policy covers the VM any more".into(),
-            format!(
-                "run `outrider standby remove --vm {name}`, or `outrider standby enable` for its group"
-            ),
-        )),
-        _ if super::plan::host_of(state, vm) == Some(&standby.host) => Some((
-            "same-host",
-            format!("the original is on host {}, too", standby.host),
-            format!("move it away, or run `outrider standby remove --vm {name}` for another host"),
-        )),
-        _ if state
+
+        if standby.operation.as_ref().is_some_and(|operation| !operation.kind.is_routine()) {
+            return self.stalled_switch();
+        }
+        if self.is_interrupted() {
+            let cause = failure_of(standby.last_operation.as_ref())
+                .unwrap_or_else(|| "a failover or failback has failed".to_owned());
+            let undo = format!("`outrider standby undo --vm {name}`");
+            let start = format!("`outrider standby failover --unplanned --vm {name}`");
+            let next = match standby.active() {
+                None => format!("start the original with {undo}, or the standby with {start}"),
+                Some(_) => format!(
+                    "start the standby with {start}, or the original, without the standby's \
+                     changes, with {undo}"
+                ),
+            };
+            let what = format!("neither the original nor the standby is running: {cause}");
+            return Some(("interrupted", what, next));
+        }
+
+        // The remaining problems are those of a standby that has taken over.
+        let active = standby.active()?;
+        if state.is_standby_lost(standby) && !is_running(state, active) {
+            let what =
+                "the VM was failed over, and was then lost with the standby's host".to_owned();
+            let next = format!(
+                "run `outrider standby failback --vm {name}`, which starts the original with the \
+                 data of the last backup"
+            );
+            return Some(("interrupted", what, next));
+        }
+        let what = "a failback has overwritten a part of the original's disks, so the original \
+                    must stay off";
+        let next = format!(
+            "repeat `outrider standby failback --vm {name}`, or end the failover with `undo` or \
+             `commit`"
+        );
+        standby.overwritten.map(|_| ("failed-over", what.to_owned(), next))
+    }
+
+    /// A switch that has shut a side down, and whose next job no host takes.
+    fn stalled_switch(&self) -> Option<Problem> {
+        let Self { state, vm, standby, now_ms, .. } = *self;
+        let operation =
+            standby.operation.as_ref().filter(|operation| operation.is_in_downtime())?;
+        let job = state.jobs.get(operation.job?)?;
+        let is_stalled = job.lease().is_none()
+            && !job.has_ended()
+            && now_ms.abs_diff(job.created_ms) > LOST_HOST_MS
+            && !is_running(state, standby.active().unwrap_or(vm));
+
+        is_stalled.then(|| {
+            let what = format!("the VM is off, and its {} makes no progress", operation.kind);
+            ("interrupted", what, format!("`outrider job show {}` says what it waits for", job.id))
+        })
+    }
+
+    /// Whether a failed switch has left both sides off.
+    fn is_interrupted(&self) -> bool {
+        let Self { state, vm, standby, now_ms, .. } = *self;
+        let side = standby.active().unwrap_or(vm);
+        if is_running(state, side) {
+            return false;
+        }
+
+        if let Some(since_ms) = standby.interrupted_ms {
+            let gone_ms = state.vms.get(side).map_or(Some(now_ms), |side| side.gone_since_ms);
+            return gone_ms.is_none_or(|ms| ms.saturating_sub(since_ms) < INTERRUPTION_WATCH_MS);
+        }
+
+        // Older coordinators record only the result.
+        let has_started_nothing = |last: &StandbyResult| {
+            let kind = last.operation();
+            let is_unplanned =
+                matches!(kind, StandbyOperation::UnplannedFailover | StandbyOperation::Undo);
+            !last.failure.is_empty()
+                && last.started_unix_ms == 0
+                && (last.stopped_unix_ms > 0 || is_unplanned)
+                && now_ms.abs_diff(last.ended_unix_ms) < INTERRUPTION_WATCH_MS
+        };
+        standby.last_operation.as_ref().is_some_and(has_started_nothing)
+    }
+
+    /// What keeps an idle standby from being updated or started.
+    fn copy_problem(&self) -> Option<Problem> {
+        let Self { state, vm, standby, .. } = *self;
+        let name = self.name;
+        let host = &standby.host;
+        let detail = &standby.report.detail;
+        let is_held = state
             .unusual_change_of(vm)
             .and(super::wanted_point(state, vm, standby))
-            .is_some_and(|it| it.id.to_string() == standby.report.point_id) =>
-        {
-            Some((
-                "held",
-                "it can start, but is not updated because of an unusual change".into(),
+            .is_some_and(|point| point.id.to_string() == standby.report.point_id);
+
+        Some(match standby.report.phase() {
+            StandbyPhase::Changed => (
+                "changed",
+                format!("the standby is no longer updated, because {detail}"),
                 format!(
-                    "once the VM's newest point is sound, run `outrider vm clear-change {name}`"
+                    "discard the changes with `outrider standby resync --vm {name}`, or start the \
+                     standby with them: `outrider standby failover --unplanned --force --vm {name}`"
                 ),
-            ))
-        }
-        _ => {
-            let is_late = policy.is_some_and(|it| lag_ms > it.max_lag_ms);
-            let late = failed(&standby.last_update).or_else(|| {
-                is_late.then(|| {
-                    "it lags behind the backups for longer than its policy allows".to_owned()
-                })
-            });
-            let late = late.map(|what| {
-                (
-                    "lagging",
-                    what,
-                    format!(
-                        "check host {}, and run `outrider standby update --vm {name}`",
-                        standby.host
-                    ),
-                )
-            });
-            late.or_else(|| {
-                Some((
-                    "test-failed",
-                    failed(&standby.last_test)?,
-                    format!("remove the cause, and run `outrider standby test --vm {name}`"),
-                ))
-            })
-        }
+            ),
+            StandbyPhase::Broken => (
+                "broken",
+                detail.clone(),
+                format!(
+                    "correct the problem on host {host}, or have the standby built anew with \
+                     `outrider standby remove --vm {name}`"
+                ),
+            ),
+            _ if state.standby_policy(vm).is_none() => (
+                "detached",
+                "the VM's group has no standby policy, so the standby is no longer updated".into(),
+                format!(
+                    "run `outrider standby remove --vm {name}`, or `outrider standby enable` for \
+                     the group"
+                ),
+            ),
+            _ if super::plan::host_of(state, vm) == Some(host) => (
+                "same-host",
+                format!("the original is on host {host}, too, so one failure would take both"),
+                format!(
+                    "move the original to another host, or have the standby built elsewhere with \
+                     `outrider standby remove --vm {name}`"
+                ),
+            ),
+            _ if is_held => (
+                "held",
+                "Outrider has detected an unusual change of the VM, and has stopped updating the \
+                 standby; you can still fail over to its current recovery point"
+                    .into(),
+                format!("if the VM's newest data is sound, run `outrider vm clear-change {name}`"),
+            ),
+            _ => return None,
+        })
     }
+
+    fn lag_problem(&self, lag_ms: u64) -> Option<Problem> {
+        let Self { state, vm, standby, .. } = *self;
+        let is_late = state.standby_policy(vm).is_some_and(|policy| lag_ms > policy.max_lag_ms);
+        let what = match failure_of(standby.last_update.as_ref()) {
+            Some(failure) => failure,
+            None if is_late => {
+                "the standby lags behind the backups by more than --max-lag".to_owned()
+            }
+            None => return None,
+        };
+
+        let next = format!(
+            "check host {}, and run `outrider standby update --vm {}`",
+            standby.host, self.name
+        );
+        Some(("lagging", what, next))
+    }
+
+    fn failed_start(&self) -> Option<Problem> {
+        let why = self.standby.start_failure.as_ref()?;
+        let what = format!("the standby did not start in its last failover: {why}");
+        Some(("start-failed", what, self.test_again()))
+    }
+
+    fn failed_test(&self) -> Option<Problem> {
+        Some(("test-failed", failure_of(self.standby.last_test.as_ref())?, self.test_again()))
+    }
+
+    fn test_again(&self) -> String {
+        format!("correct the problem, and run `outrider standby test --vm {}`", self.name)
+    }
+}
+
+fn failure_of(result: Option<&StandbyResult>) -> Option<String> {
+    let result = result.filter(|result| !result.failure.is_empty())?;
+    Some(format!("the {} failed {}", result.operation(), result.failure))
+}
+
+fn is_running(state: &State, vm: &VmKey) -> bool {
+    present(state, vm).is_some_and(|vm| vm.state == "running")
 }

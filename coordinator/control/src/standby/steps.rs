@@ -10,15 +10,14 @@ use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
 use outrider_state::points::Point;
 use outrider_state::standby::{
     Advance, Operation, Standby, StandbyChange, StandbyJob, StandbyPolicy, StandbyWork, Step,
-    WITHDRAWN,
 };
 
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
 
 /// While both sides are off, a step waits no longer for a host that is not connected.
-const LOST_HOST_MS: u64 = 120_000;
-/// So long, an original that no host has is taken to be migrating.
+pub(super) const LOST_HOST_MS: u64 = 120_000;
+/// The time that the inventory gets to show where a VM has gone.
 const MIGRATION_MS: u64 = 60_000;
 
 pub(super) fn advance(
@@ -30,21 +29,7 @@ pub(super) fn advance(
     let operation = standby.operation.as_ref()?;
     let current =
         CurrentStep { original: vm, standby, operation, step: *operation.steps.front()?, live, cx };
-    let by = match operation.job {
-        Some(job) => match cx.state.jobs.get(job).filter(|it| !it.has_ended()) {
-            Some(job) => {
-                Advance::Fail(format!("host {} is not connected", current.lost_host(job)?))
-            }
-            None => Advance::EndStep,
-        },
-        None => match current.failed_peer() {
-            Some(name) => Advance::Withdraw(format!(
-                "{name:?} cannot switch with it; remove that cause, or add --partial"
-            )),
-            None if current.waits() => return None,
-            None => current.begin().unwrap_or_else(Advance::Fail),
-        },
-    };
+    let by = current.next()?;
     Some(StandbyChange::Advance {
         vm: vm.clone(),
         id: operation.id,
@@ -65,15 +50,15 @@ pub(super) fn running_original(
     if live.failing_inventories.contains(host) {
         return (!force).then(|| {
             format!(
-                "VM {:?} was last {} on host {host}, which cannot list its VMs now: make sure \
-                 that it is off, and add --force or stop that agent",
+                "host {host} cannot list its VMs now, and last reported VM {:?} as {}: make sure \
+                 that the VM is off, and add --force",
                 vm.name, vm.state
             )
         });
     }
     Some(format!(
-        "VM {:?} is {} on host {host}, whose agent is connected: turn it off, or make a \
-         planned failover; if it is off already, --force asks its hypervisor",
+        "VM {:?} is {} on host {host}: use --planned, or turn the VM off first; if you are sure \
+         that it is off, add --force, which asks the hypervisor again",
         vm.name, vm.state
     ))
 }
@@ -92,6 +77,39 @@ pub(super) struct CurrentStep<'a> {
 }
 
 impl CurrentStep<'_> {
+    /// `None` while the step has to wait, or its job is at work.
+    fn next(&self) -> Option<Advance> {
+        let Some(id) = self.operation.job else {
+            return match self.withdrawal() {
+                Some(withdrawal) => Some(withdrawal),
+                None if self.waits() => None,
+                None => Some(self.begin().unwrap_or_else(Advance::Fail)),
+            };
+        };
+        let Some(job) = self.cx.state.jobs.get(id).filter(|job| !job.has_ended()) else {
+            return Some(Advance::EndStep);
+        };
+
+        // A last backup can take hours, and the VM would be off in vain.
+        if job.is_urgent
+            && self.operation.is_in_downtime()
+            && let Some(withdrawal) = self.withdrawal()
+        {
+            return Some(withdrawal);
+        }
+
+        let host = self.lost_host(job)?;
+        Some(Advance::Fail(format!("the agent on host {host} is not connected: start it")))
+    }
+
+    fn withdrawal(&self) -> Option<Advance> {
+        let name = self.failed_peer()?;
+        Some(Advance::Withdraw(format!(
+            "VM {name:?} cannot switch with it, so no VM was moved: correct the problem of that \
+             VM, or add --partial to move the others"
+        )))
+    }
+
     /// The side that the step works on.
     fn side(&self) -> &VmKey {
         match (self.step, self.standby.active()) {
@@ -100,7 +118,9 @@ impl CurrentStep<'_> {
                 | Step::BackUpAhead
                 | Step::StopStandby
                 | Step::BackUpStandby
-                | Step::Deactivate,
+                | Step::Unregister
+                | Step::Deactivate
+                | Step::Activate,
                 Some(active),
             ) => active,
             (Step::Fence, _)
@@ -112,120 +132,81 @@ impl CurrentStep<'_> {
         }
     }
 
-    fn lost_host<'j>(&self, job: &'j Job) -> Option<&'j str> {
-        let (Work::Standby(work), log) = (&job.work, &self.operation.log) else { return None };
+    /// The host for which a job has waited too long while both sides are off.
+    fn lost_host<'j>(&'j self, job: &'j Job) -> Option<&'j str> {
+        let log = &self.operation.log;
+        let host = match &job.work {
+            Work::Standby(work) => &work.host,
+            _ => self.cx.state.vms.get(&job.vm)?.host.as_ref()?,
+        };
         let is_lost = job.lease().is_none()
-            && !self.live.attached.contains_key(&work.host)
+            && !self.live.attached.contains_key(host)
             && self.cx.now.unix_ms.abs_diff(job.created_ms) > LOST_HOST_MS;
-        // A side that may have started rules the other one out.
-        let starts = matches!(self.step, Step::Activate | Step::StartOriginal);
-        (is_lost && !starts && log.stopped_ms > 0 && log.failure.is_none()).then_some(&work.host)
-    }
 
-    /// Those that have begun together with this one, and are still running.
-    fn peers(&self) -> impl Iterator<Item = &Operation> {
-        let all = self.cx.state.standbys.vms.values().filter_map(|it| it.operation.as_ref());
-        all.filter(|it| it.id == self.operation.id)
-    }
-
-    /// The VM that keeps all from switching. Once another one has gone down, the rest follow it.
-    fn failed_peer(&self) -> Option<&str> {
-        if !self.operation.needs_all || self.operation.log.failure.is_some() {
-            return None;
-        }
-        let (id, mut failed) = (self.operation.id.to_string(), None);
-        for standby in self.cx.state.standbys.vms.values() {
-            let running = standby.operation.as_ref().filter(|it| it.id == self.operation.id);
-            let ended = standby.last_operation.as_ref().filter(|it| it.id == id);
-            match (running, ended) {
-                (Some(it), _) if it.log.failure.is_none() => {
-                    let mut ahead = it.steps.iter().skip(usize::from(it.job.is_some()));
-                    ahead.find(|step| **step == it.shutdown())?;
-                }
-                (None, Some(it)) if it.failure.is_empty() => return None,
-                (None, Some(it)) if it.failure.starts_with(WITHDRAWN) => {}
-                (None, None) => {}
-                _ => failed = Some(standby.name.as_str()),
-            }
-        }
-        failed
+        // A side that may have started rules the other one out, and an unregistered one cannot start.
+        let can_restart = !matches!(self.step, Step::Activate | Step::StartOriginal)
+            && log.unregistered_ms.is_none();
+        (is_lost && can_restart && log.stopped_ms > 0 && log.failure.is_none()).then_some(host)
     }
 
     fn waits(&self) -> bool {
         let state = self.cx.state;
+        let is_recent = |at_ms: u64| self.cx.now.unix_ms.abs_diff(at_ms) < MIGRATION_MS;
+
         // The host of a cancelled job may still be starting a side.
         let is_open = state
             .jobs
             .open()
             .any(|(job, _)| job.vm == *self.original && matches!(job.work, Work::Standby(_)));
-        // No VM of a group goes down while another one is still being prepared, and they go
-        // down in the reverse of their start order.
-        let prepares = |it: &Operation| {
-            let is_its_turn = it.order > self.operation.order;
-            it.steps.iter().skip(usize::from(!is_its_turn)).any(|step| *step == it.shutdown())
-        };
-        // Nor is an original written to before all have passed their checks.
-        let is_unchecked = |it: &Operation| it.steps.contains(&Step::CheckOriginal);
-        let gone_ms = state.vms.get(self.original).and_then(|vm| vm.gone_since_ms);
         let is_migrating = self.operation.kind == Kind::PlannedFailover
             && self.operation.steps.contains(&Step::StopOriginal)
-            && gone_ms.is_some_and(|ms| self.cx.now.unix_ms.abs_diff(ms) < MIGRATION_MS);
-        is_open
-            || is_migrating
-            || self.operation.needs_all
-                && self.step == Step::StopOriginal
-                && self.peers().any(is_unchecked)
-            || self.step == self.operation.shutdown() && self.peers().any(prepares)
-            || match self.step {
-                Step::StopOriginal
-                | Step::StopStandby
-                | Step::Deactivate
-                | Step::BackUpOriginal
-                | Step::BackUpStandby
-                | Step::BackUpAhead
-                | Step::CheckStandby
-                | Step::Rebuild
-                | Step::WriteAhead
-                | Step::WriteBack
-                | Step::Revert
-                | Step::RestoreOriginal => {
-                    state.jobs.active(self.side()).is_some_and(|job| job.lease().is_some())
-                }
-                Step::Activate | Step::StartOriginal | Step::Test => self.waits_for_turn(),
-                Step::Update | Step::Resync if self.operation.kind != Kind::UnplannedFailover => {
-                    state.unassessed_point(self.original).is_some()
-                }
-                Step::CheckOriginal if self.operation.kind == Kind::Failback => {
-                    self.standby.active().is_some_and(|it| state.unassessed_point(it).is_some())
-                }
-                Step::EndTest => self.peers().any(|it| it.steps.contains(&Step::Test)),
-                _ => false,
-            }
-    }
+            && state.vms.get(self.original).and_then(|vm| vm.gone_since_ms).is_some_and(is_recent);
+        let is_still_listed = self.step == Step::Deactivate
+            && self.operation.log.unregistered_ms.is_some_and(is_recent)
+            && present(state, self.side()).is_some();
+        if is_open || is_migrating || is_still_listed || self.waits_for_peers() {
+            return true;
+        }
 
-    fn waits_for_turn(&self) -> bool {
-        let (Operation { id, order, delay_ms, .. }, now_ms) = (self.operation, self.cx.now.unix_ms);
-        let text = id.to_string();
-        let is_starting = |it: &Operation| {
-            it.log.started_ms == 0 || now_ms.abs_diff(it.log.started_ms) < *delay_ms
-        };
-        self.peers().any(|it| it.order < *order && is_starting(it))
-            || self.cx.state.standbys.vms.values().any(|other| {
-                other.results().any(|it| {
-                    it.id == text
-                        && it.order < *order
-                        && now_ms.abs_diff(it.ended_unix_ms) < *delay_ms
-                })
-            })
+        match self.step {
+            Step::StopOriginal
+            | Step::StopStandby
+            | Step::Unregister
+            | Step::Deactivate
+            | Step::BackUpOriginal
+            | Step::BackUpStandby
+            | Step::BackUpAhead
+            | Step::CheckStandby
+            | Step::Rebuild
+            | Step::WriteAhead
+            | Step::WriteBack
+            | Step::Revert
+            | Step::RestoreOriginal => {
+                state.jobs.active(self.side()).is_some_and(|job| job.lease().is_some())
+            }
+            Step::Update | Step::Resync if self.operation.kind != Kind::UnplannedFailover => {
+                state.unassessed_point(self.original).is_some()
+            }
+            Step::CheckOriginal if self.operation.kind == Kind::Failback => {
+                self.standby.active().is_some_and(|active| state.unassessed_point(active).is_some())
+            }
+            _ => false,
+        }
     }
 
     pub(super) fn begin(&self) -> Result<Advance, String> {
         let Self { original, standby, operation, step, live, cx } = *self;
         let (state, side) = (cx.state, self.side());
         let host_of_side = present(state, side).and_then(|vm| vm.host.as_ref());
-        let is_lost = !state.hosts.contains_key(&standby.host);
+        let is_host_removed = !state.hosts.contains_key(&standby.host);
+        let moved_host = state.moved_standby_host(standby);
         let is_deleted = host_of_side.is_none() && operation.kind != Kind::Failback;
-        let host_of_side = host_of_side.ok_or_else(|| format!("no host has VM {:?}", standby.name));
+        let host_of_side = host_of_side.ok_or_else(|| {
+            format!(
+                "no host reports VM {:?}: check that it exists, and that its agent runs",
+                standby.name
+            )
+        });
         let at_standby = |action, point| self.work(&standby.host, action, point);
         let is_forced = operation.kind == Kind::UnplannedFailover && operation.options.force;
         if operation.kind == Kind::Failback
@@ -236,7 +217,10 @@ impl CurrentStep<'_> {
         }
         let work = match step {
             Step::StopStandby | Step::BackUpStandby if is_deleted => return Ok(Advance::EndStep),
-            Step::Deactivate | Step::ConfirmIdle | Step::Release if is_lost => {
+            Step::Deactivate if moved_host.is_some() => {
+                return Err("the VM has moved to another host meanwhile: try again".into());
+            }
+            Step::Deactivate | Step::ConfirmIdle | Step::Release if is_host_removed => {
                 return Ok(Advance::EndStep);
             }
             Step::Update
@@ -263,11 +247,16 @@ impl CurrentStep<'_> {
                     .map_or(state.standby_point(standby), |id| state.points.get(&id));
                 at_standby(
                     StandbyAction::Verify,
-                    Some(held.ok_or("its recovery point was deleted")?),
+                    Some(held.ok_or(
+                        "the standby's recovery point was deleted: run `outrider standby resync`",
+                    )?),
                 )
             }
             Step::Test => at_standby(StandbyAction::Test, None),
-            Step::CheckStandby => at_standby(StandbyAction::CheckStandby, self.point(None).ok()),
+            Step::CheckStandby => match moved_host {
+                Some(host) => self.work(host, StandbyAction::CheckShutdown, None),
+                None => at_standby(StandbyAction::CheckStandby, self.point(None).ok()),
+            },
             Step::Announce => at_standby(StandbyAction::Announce, None),
             Step::CheckOriginal if operation.kind == Kind::PlannedFailover => {
                 self.work(host_of_side?, StandbyAction::CheckShutdown, None)
@@ -278,7 +267,7 @@ impl CurrentStep<'_> {
             Step::WriteAhead => {
                 self.work(host_of_side?, StandbyAction::WriteAhead, self.returned_point()?)
             }
-            Step::WriteBack if !is_lost => {
+            Step::WriteBack if !state.is_standby_lost(standby) => {
                 self.work(host_of_side?, StandbyAction::WriteBack, Some(self.point(None)?))
             }
             Step::Revert | Step::WriteBack => {
@@ -296,12 +285,16 @@ impl CurrentStep<'_> {
                 let is_confirmed = is_forced && state.plans_switches(original, standby);
                 match running_original(state, live, original, is_forced).filter(|_| !is_confirmed) {
                     Some(why) => return Err(why),
-                    None => at_standby(StandbyAction::Activate, None),
+                    None => match moved_host {
+                        Some(host) => self.work(host, StandbyAction::Start, None),
+                        None => at_standby(StandbyAction::Activate, None),
+                    },
                 }
             }
-            Step::Deactivate if host_of_side.as_ref().is_ok_and(|it| **it != standby.host) => {
-                return Err(format!("it has moved: move it back to host {}", standby.host));
-            }
+            Step::Unregister => match moved_host {
+                Some(host) => self.work(host, StandbyAction::Unregister, None),
+                None => return Ok(Advance::EndStep),
+            },
             Step::Deactivate => at_standby(StandbyAction::Deactivate, None),
             Step::ConfirmIdle | Step::EndTest => at_standby(StandbyAction::ConfirmIdle, None),
             Step::Release => at_standby(StandbyAction::Release, None),
@@ -320,11 +313,14 @@ impl CurrentStep<'_> {
                 self.work(host_of_side?, StandbyAction::ShutDown, None)
             }
             Step::StartOriginal if standby.failover.is_some() => {
-                return Err("its host has started the standby meanwhile".into());
+                return Err(
+                    "the standby was started on its host meanwhile, so the original stays off"
+                        .into(),
+                );
             }
             Step::StartOriginal => self.work(host_of_side?, StandbyAction::Start, None),
             Step::BackUpAhead if host_of_side.is_err() => {
-                return Err(format!("no host has VM {side}"));
+                return host_of_side.map(|_| Advance::EndStep);
             }
             Step::BackUpAhead | Step::BackUpOriginal | Step::BackUpStandby => Work::Backup {
                 kind: BackupKind::Incremental,
@@ -344,7 +340,7 @@ impl CurrentStep<'_> {
     fn point<'s>(&'s self, default: Option<&'s Point>) -> Result<&'s Point, String> {
         let found = self.operation.point.map_or(default, |id| self.cx.state.points.get(&id));
         found.ok_or_else(|| {
-            "its recovery point was deleted, or there is none yet: back the VM up".to_owned()
+            "the VM has no recovery point, or the chosen one was deleted: back up the VM".to_owned()
         })
     }
 
@@ -354,11 +350,11 @@ impl CurrentStep<'_> {
         let point = match (self.operation.kind, standby.overwritten) {
             (Kind::Failback, _) => {
                 let newest = standby.active().and_then(|it| state.latest(it));
-                newest.ok_or("the standby has no recovery point: back it up")?
+                newest.ok_or("the standby has no recovery point: back up the VM, and try again")?
             }
             (_, Some(id)) => state.points.get(&id).ok_or(
-                "a failback has written to the original, whose own last point was deleted: \
-                 undelete that, or fail back",
+                "a failback has overwritten the original, and the recovery point with its earlier \
+                 data was deleted: run `outrider point undelete`, or complete the failback",
             )?,
             (_, None) => return Ok(None),
         };
@@ -371,7 +367,7 @@ impl CurrentStep<'_> {
         let shared = self.standby.active().map(|it| state.history(it)).unwrap_or_default();
         let own = shared.iter().rfind(|it| it.origin() == self.original).copied();
         let point = own.or(state.latest(self.original)).or(shared.last().copied());
-        let point = point.ok_or("it has no recovery point: back it up")?;
+        let point = point.ok_or("the VM has no recovery point: back it up, and try again")?;
         let options = RestoreOptions {
             keep_guid: Some(point.origin()) != self.standby.active(),
             discard_saved_state: true,
@@ -397,7 +393,11 @@ impl CurrentStep<'_> {
             .and_then(|id| self.cx.state.points.get(&id))
             .ok_or("the backup of the original was deleted")?;
         if replaced.domain != point.domain {
-            return Err("the two sides have different keys: put them into one group".into());
+            return Err(
+                "the original and the standby were backed up with different keys: put them \
+                        into the same group"
+                    .into(),
+            );
         }
         let options = RestoreOptions {
             keep_guid: true,
@@ -424,9 +424,13 @@ impl CurrentStep<'_> {
         let common = common.into_iter().flat_map(|it| it.disks.iter());
         let work = StandbyWork {
             common_slots: common.map(|it| it.slot.clone()).collect(),
-            start_action: if is_current { standby.report.start_action } else { 0 },
+            start_action: if is_current && step != Step::Activate {
+                standby.report.start_action
+            } else {
+                0
+            },
             present_disks: Vec::new(),
-            required_hook: String::new(),
+            required_hook: self.required_hook().unwrap_or_default(),
             keeps_autostart: is_current && step == operation.shutdown(),
             is_dormant: is_current
                 && operation.kind.is_routine()
@@ -447,6 +451,14 @@ impl CurrentStep<'_> {
             is_urgent: !self.operation.kind.is_routine(),
         };
         Work::Standby(Box::new(StandbyJob { host: host.to_owned(), step: self.step, work }))
+    }
+
+    /// The hook that the host of the new side needs for the VM's backups.
+    fn required_hook(&self) -> Option<String> {
+        let state = self.cx.state;
+        let options = &state.policy_of(self.standby.active().unwrap_or(self.original))?.options;
+        let is_required = options.command_failure_fails && state.has_safe_switches();
+        is_required.then(|| options.before_command.clone())
     }
 }
 

@@ -1,11 +1,12 @@
 //! Standby policies, and operations on standbys.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
 use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
-use outrider_control::standby::{plan, status, uncovered, without_standby};
+use outrider_control::standby::{downtime, plan, status, uncovered, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::letter_case;
 use outrider_proto::model::{HostFeature, parse};
@@ -24,7 +25,8 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 const PLANS_AT_ONCE: usize = 4;
 
-const DORMANT: &str = "starts only when it is named, because its original is gone or was off";
+const DORMANT: &str =
+    "is skipped, because its original was deleted or was off: name it with --vm to fail it over";
 
 /// What a request comes to. VMs that are left out have their names and the reasons.
 struct Selection {
@@ -96,7 +98,7 @@ impl OperatorService {
         if needs_all(&request) && !operations.is_empty() && !refusals.is_empty() {
             let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message())).join("; ");
             return Err(Status::failed_precondition(format!(
-                "no VM was switched: {reasons}; --partial switches the others"
+                "no VM was moved: {reasons}; add --partial to move the other VMs"
             )));
         }
         refusals.extend(dormant);
@@ -128,9 +130,21 @@ impl OperatorService {
         let plans = futures::stream::iter(operations).map(|(vm, operation)| async move {
             let name = self.read(|state| Some(state.standbys.vms.get(&vm)?.name.clone()));
             let items = self.leader.plan_switch(&vm, &operation, deadline).await;
-            StandbyPlan::new(name.unwrap_or_default(), items)
+            let downtime_ms =
+                self.read(|state| downtime::estimate_ms(state, &vm, &operation, &items));
+            (name.unwrap_or_default(), items, downtime_ms)
         });
-        let mut plans: Vec<_> = plans.buffered(PLANS_AT_ONCE).collect().await;
+        let outlines: Vec<_> = plans.buffered(PLANS_AT_ONCE).collect().await;
+
+        // VMs that move together wait for the slowest one.
+        let longest_ms = outlines.iter().filter_map(|(_, _, downtime_ms)| *downtime_ms).max();
+        let mut plans = Vec::new();
+        for (name, mut items, own_ms) in outlines {
+            let downtime_ms = if needs_all { own_ms.and(longest_ms) } else { own_ms };
+            items.extend(downtime_ms.map(downtime::plan_item));
+            plans.push(StandbyPlan::new(name, items));
+        }
+
         let left_out = |(name, why): (String, Status)| {
             StandbyPlan::new(name, vec![PlanItem::new(PlanItem::OBSTACLE, why.message())])
         };
@@ -164,7 +178,9 @@ pub(super) fn checked(
     }
     policy.volumes.iter().try_for_each(|it| names::host_folder(it.to.clone()).map(drop))?;
     if policy.switches.iter().any(|it| it.to.eq_ignore_ascii_case(&policy.test_network)) {
-        return Err(Status::invalid_argument("the test network must not be one of a failover"));
+        return Err(Status::invalid_argument(
+            "the test network is also the target of a --switch: choose an isolated one",
+        ));
     }
     if policy.max_lag_ms == 0 {
         policy.max_lag_ms = status::DEFAULT_MAX_LAG_MS;
@@ -212,9 +228,18 @@ fn operations(
         _ => return Err(Status::invalid_argument("only a failback takes a host")),
     }
     let (mut wanted, mut refusals, mut dormant) = (Vec::new(), Vec::new(), Vec::new());
+    let mut named_texts = BTreeMap::new();
+    let mut named_keys = BTreeMap::new();
     for one in &request.vms {
+        if is_repetition(named_texts.insert(&one.vm, one), one)? {
+            continue;
+        }
         match original(state, &one.vm) {
-            Ok(key) => wanted.push((key, one.clone())),
+            Ok(key) => {
+                if !is_repetition(named_keys.insert(key.clone(), one), one)? {
+                    wanted.push((key, one.clone()));
+                }
+            }
             Err(refusal) if !request.partial => return Err(refusal),
             Err(refusal) => refusals.push((one.vm.clone(), refusal)),
         }
@@ -222,7 +247,7 @@ fn operations(
     if !request.group.is_empty() {
         for (key, name, why) in members(state, live, request)? {
             match why {
-                _ if wanted.iter().any(|(named, _)| *named == key) => {}
+                _ if named_keys.contains_key(&key) => {}
                 None => wanted.push((key, rpc::WantedStandby::default())),
                 Some(why) => {
                     let list = if why == DORMANT { &mut dormant } else { &mut refusals };
@@ -232,8 +257,14 @@ fn operations(
         }
     }
     if wanted.is_empty() && refusals.is_empty() && dormant.is_empty() {
+        let next = if kind == Kind::UnplannedFailover && request.before_unix_ms > 0 {
+            "to bring a VM that is already failed over to an earlier recovery point, name it \
+             with --vm"
+        } else {
+            "`outrider standby list` shows the state of each"
+        };
         return Err(Status::failed_precondition(format!(
-            "the {kind} applies to no standby: `outrider standby list` shows them"
+            "the {kind} applies to no standby of this group: {next}"
         )));
     }
     let has_order = wanted.iter().any(|(_, it)| it.order.is_some());
@@ -263,9 +294,28 @@ fn operations(
         first
             .log
             .warnings
-            .extend(others.map(|(name, why)| format!("{name:?} stays behind; {why}")));
+            .extend(others.map(|(name, why)| format!("{name:?} stays behind, because {why}")));
     }
     Ok(Selection { operations, refusals, dormant })
+}
+
+/// Whether a request has named this VM before. It must not ask for two different things.
+fn is_repetition(
+    earlier: Option<&rpc::WantedStandby>,
+    wanted: &rpc::WantedStandby,
+) -> Result<bool, Status> {
+    let Some(earlier) = earlier else { return Ok(false) };
+    let is_same = earlier.point_id == wanted.point_id
+        && earlier.order == wanted.order
+        && earlier.delay_ms == wanted.delay_ms;
+    if is_same {
+        return Ok(true);
+    }
+
+    Err(Status::invalid_argument(format!(
+        "VM {:?} is named twice, with different recovery points, orders or delays: name it once",
+        wanted.vm
+    )))
 }
 
 /// A VM of a group with its name, and why it is left out.

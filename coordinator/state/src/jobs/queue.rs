@@ -36,7 +36,7 @@ impl JobQueue {
     pub(super) fn update(&mut self, job: &Job) {
         let Job { id, created_ms, newest_point_ms, group, .. } = *job;
         let place = QueuePosition { created_ms, newest_point_ms, job: id };
-        let (open, begun) = (!job.has_ended(), !job.attempts.is_empty() || job.vm.is_log());
+        let (open, begun) = (!job.has_ended(), !job.attempts.is_empty() || !job.is_limited());
         set(
             &mut self.restores,
             id,
@@ -50,7 +50,7 @@ impl JobQueue {
         }
     }
 
-    /// Jobs that run or wait for another attempt, and those of logs.
+    /// Jobs that run or wait for another attempt, and those that need no slot.
     pub fn begun(&self) -> impl Iterator<Item = JobId> {
         self.begun.iter().map(|place| place.job)
     }

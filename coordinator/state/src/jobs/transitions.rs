@@ -108,6 +108,7 @@ impl State {
             followed_vm: None,
             hooks: Vec::new(),
             scheduled: new.scheduled,
+            is_urgent: false,
             domain,
         });
         Outcome::Jobs(vec![id])

@@ -50,14 +50,21 @@ impl State {
     pub fn failover_refusal(&self, vm: &VmKey) -> Option<Refusal> {
         let (_, standby) = self.standbys.of(vm)?;
         let is_switching = standby.operation.as_ref().is_some_and(|it| !it.kind.is_routine());
-        (standby.failover.is_some() || is_switching).then(|| standby.refusal("has taken the original's place, or is about to: restore a copy under another name, or end the failover with `outrider standby failback`, `undo` or `commit`"))
+        (standby.failover.is_some() || is_switching).then(|| {
+            standby.refusal(
+                "has taken the original's place, or is about to, so the VM cannot be replaced: \
+                 restore a copy under another name, or first end the failover with `outrider \
+                 standby failback`, `undo` or `commit`",
+            )
+        })
     }
 
     /// Why an original must not be backed up: its disks hold parts of two points.
     pub(crate) fn torn_refusal(&self, vm: &VmKey) -> Option<Refusal> {
         let standby = self.standbys.vms.get(vm).filter(|it| it.is_torn())?;
         Some(standby.refusal(
-            "was partly written to the original: run `outrider standby failback` or `undo`",
+            "was only partly copied back, so the original's disks are inconsistent: repeat \
+             `outrider standby failback`, or run `outrider standby undo`",
         ))
     }
 
@@ -289,6 +296,8 @@ impl State {
     /// Gives an original that was failed over a name of its own, and ends an operation that relies on a side
     /// which has started again.
     pub(crate) fn note_standby_side(&mut self, seen: &mut VmReport, now: u64) {
+        self.expire_interruption(seen, now);
+
         let has_stopped = self.has_switch_plans()
             && seen.state == "off"
             && self.vms.get(&seen.vm).is_some_and(|it| it.state != "off");

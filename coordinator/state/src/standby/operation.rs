@@ -1,22 +1,17 @@
 //! Carries an operation on a standby through its steps. Each step is one job.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
-use super::{Advance, OperationName, StandbyOptions, StandbyResult, Step};
-use crate::access::audit::{AuditEntry, LEADER};
+use super::outcome::STANDBY_OF;
+use super::{Advance, OperationName, StandbyOptions, Step};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
+use crate::points::Point;
 use crate::{Outcome, Refusal, State};
-
-/// How the failure of a withdrawn operation begins.
-pub const WITHDRAWN: &str = "before any shutdown";
-/// In the audit log, the end of an operation that has failed without a failed job.
-const ABORTED: &str = "aborted";
-const STANDBY_OF: &str = "standby of ";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -41,7 +36,7 @@ pub struct Operation {
     /// Whether others have begun together with it.
     #[serde(default)]
     pub is_shared: bool,
-    /// It is withdrawn if one of these fails before any VM has been shut down.
+    /// It is withdrawn if one of these fails before any VM has started on its new side.
     #[serde(default)]
     pub needs_all: bool,
     #[serde(default)]
@@ -60,15 +55,35 @@ pub struct OperationLog {
     pub summary: Option<String>,
     /// Why it has failed. The steps that are left start the stopped side again.
     pub failure: Option<String>,
+    /// Whether it has failed during the shutdown, so that the guest may still turn itself off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_shutdown_pending: bool,
+    /// The slots of the disks that were copied before the shutdown. The last backup needs them all.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub planned_disks: BTreeSet<String>,
+    /// When the standby was unregistered on the host that it had moved to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unregistered_ms: Option<u64>,
 }
 
 impl OperationLog {
-    fn warn(&mut self, warnings: &[String]) {
+    pub(super) fn warn(&mut self, warnings: &[String]) {
         for warning in warnings {
             if !self.warnings.contains(warning) {
                 self.warnings.push(warning.clone());
             }
         }
+    }
+
+    /// Refuses a last backup from which the other side would start with lost or outdated data.
+    fn check_planned_disks(&self, point: &Point) -> Result<(), String> {
+        let is_missing = |slot: &&String| point.disks.iter().all(|disk| disk.slot != **slot);
+        let Some(slot) = self.planned_disks.iter().find(is_missing) else { return Ok(()) };
+
+        Err(format!(
+            "disk {slot} was detached or became unreadable during the switch, so its last changes \
+             are in no backup: attach it to the VM permanently, and try again"
+        ))
     }
 }
 
@@ -91,15 +106,6 @@ impl Operation {
             needs_all: false,
             log: OperationLog::default(),
         }
-    }
-}
-
-impl AuditEntry {
-    /// The kind, the VM and the reason of a switch whose failure only this entry records.
-    pub fn aborted_switch(&self) -> Option<(Kind, &str, &str)> {
-        let kind = Kind::named(&self.action.strip_suffix(ABORTED)?.trim_end().replace(' ', "_"))?;
-        let (name, why) = self.object.strip_prefix(STANDBY_OF)?.split_once(": ")?;
-        (!kind.is_routine()).then_some((kind, name, why))
     }
 }
 
@@ -155,11 +161,7 @@ impl State {
         let rebuilt = rebuilt.and_then(|id| self.jobs.get(id)?.restored_vm.clone());
         let advanced = match by {
             Advance::Fail(why) => Err(why),
-            Advance::Withdraw(why) => {
-                operation.steps.clear();
-                self.standbys.vms[vm].operation = Some(operation);
-                return self.end_operation(vm, &why, now);
-            }
+            Advance::Withdraw(why) => return self.withdraw_operation(vm, &why, now),
             Advance::EndStep => self.end_step(vm, &mut operation, now),
             Advance::StartJob(_) if operation.job.is_some() => return,
             Advance::StartJob(job) => {
@@ -210,6 +212,10 @@ impl State {
         let Some(&step) = operation.steps.front().filter(|_| self.has_switch_plans()) else {
             return;
         };
+        if self.has_safe_switches() {
+            self.prepare_last_backup(vm, operation, step);
+        }
+
         let standby = &mut self.standbys.vms[vm];
         let side = self.vms.get(standby.active().unwrap_or(vm));
         if step == operation.shutdown() && side.is_some_and(|it| it.state == "running") {
@@ -226,39 +232,35 @@ impl State {
         }
     }
 
-    /// Ends the operation, but first starts the side that it has stopped, where that is safe.
-    fn fail_step(&mut self, vm: &VmKey, why: &str, now: u64) {
-        let standby = &self.standbys.vms[vm];
-        let Some(mut operation) = standby.operation.clone() else { return };
-        let job = operation.job.and_then(|id| self.jobs.get(id));
-        let steps = operation.fallback(standby, job).filter(|_| self.plans_switches(vm, standby));
-        let Some(steps) = steps else { return self.end_operation(vm, why, now) };
-        operation.log.warn(job.map_or(&[], |it| &it.warnings));
-        operation.log.failure = Some(format!("while {}: {why}", operation.steps[0].describe()));
-        operation.steps = steps.iter().copied().collect();
-        (operation.order, operation.options.boot_check) = (0, None);
-        let object = format!("restart of {} after its failed {}", standby.name, operation.kind);
-        self.audit_event(LEADER, "operate standby", object, now);
-        if let Some(job) = operation.job.take() {
-            self.cancel(job, "the failure of its step", now);
+    /// Before the shutdown, notes the disks that the other side gets. The last backup is urgent.
+    fn prepare_last_backup(&mut self, vm: &VmKey, operation: &mut Operation, step: Step) {
+        if let Some(job) = operation.job.filter(|_| step.is_last_backup()) {
+            self.jobs.make_urgent(job);
         }
-        let standby = &mut self.standbys.vms[vm];
-        if let (Step::Deactivate, Some(failover)) = (steps[0], &mut standby.failover) {
-            failover.last_point = operation.point;
+
+        let is_copying_ahead = operation.kind.is_planned()
+            && !operation.steps.contains(&Step::BackUpAhead)
+            && operation.steps.contains(&operation.shutdown());
+        let side = self.standbys.vms[vm].active().unwrap_or(vm);
+        if is_copying_ahead
+            && let Some(point) = self.latest(side).filter(|point| point.origin() == side)
+        {
+            operation.log.planned_disks.extend(point.disks.iter().map(|disk| disk.slot.clone()));
         }
-        standby.operation = Some(operation);
     }
 
     fn end_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) -> Result<(), String> {
         if let Some((id, &step)) = operation.job.take().zip(operation.steps.front()) {
-            let job = self.jobs.get(id).ok_or("its job is no longer known")?;
+            let job =
+                self.jobs.get(id).ok_or("the coordinators no longer know the job of this step")?;
             let failure = format!("{} (job {id})", job.message);
             match job.stage {
                 JobStage::Ended { end: JobEnd::Completed, .. } => {}
                 JobStage::Ended { end: JobEnd::Failed, .. } if step == Step::BackUpAhead => {
-                    operation
-                        .log
-                        .warn(&[format!("the backup before the shutdown failed: {failure}")]);
+                    operation.log.warn(&[format!(
+                        "the backup before the shutdown failed, which lengthens the downtime: \
+                         {failure}"
+                    )]);
                 }
                 // It was running before this operation, whose own backup may remove the cause.
                 JobStage::Ended { end: JobEnd::Failed, .. }
@@ -272,6 +274,12 @@ impl State {
                     operation.log.summary = Some(job.message.clone());
                 }
             }
+            if step == Step::Unregister {
+                operation.log.unregistered_ms = Some(now);
+            }
+            if matches!(step, Step::Test | Step::Activate | Step::WriteBack) {
+                self.standbys.vms[vm].start_failure = None;
+            }
             if let (Step::Rebuild, Work::Restore(restore)) = (step, &job.work) {
                 // An undo needs the last data of the lost one.
                 let standby = &self.standbys.vms[vm];
@@ -280,11 +288,16 @@ impl State {
                 self.standbys.vms[vm].overwritten = Some(own);
             }
             if let Some(point) = job.committed.filter(|_| step != Step::BackUpAhead) {
-                if self.points.get(&point).is_none_or(|it| it.consistency != Consistency::Off) {
+                let last_point = self.points.get(&point);
+                let Some(last_point) = last_point.filter(|it| it.consistency == Consistency::Off)
+                else {
                     return Err(
-                        "the VM was not off during its last backup, or that was deleted".into()
+                        "the VM was not off during its last backup, or that recovery point \
+                                was deleted: try again, and leave the VM off"
+                            .into(),
                     );
-                }
+                };
+                operation.log.check_planned_disks(last_point)?;
                 operation.earlier_point = operation.point.replace(point);
             }
         }
@@ -323,64 +336,5 @@ impl State {
             _ => {}
         }
         Ok(())
-    }
-
-    /// `failure` is empty after a success.
-    pub(super) fn end_operation(&mut self, vm: &VmKey, failure: &str, now: u64) {
-        let Some(standby) = self.standbys.vms.get_mut(vm) else { return };
-        let Some(operation) = standby.operation.take() else { return };
-        let job = operation.job.and_then(|id| self.jobs.get(id));
-        let step = operation.steps.front().filter(|_| !failure.is_empty());
-        let failed = (!failure.is_empty()).then(|| match step {
-            Some(step) => format!("while {}: {failure}", step.describe()),
-            None => format!("{WITHDRAWN}: {failure}"),
-        });
-        let mut log = operation.log;
-        log.warn(job.map_or(&[], |it| &it.warnings));
-        let has_failed_job = log.failure.is_some()
-            || job
-                .is_some_and(|it| matches!(it.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
-        let side = if operation.kind == Kind::PlannedFailover { "original" } else { "standby" };
-        let (failure, summary) = match (log.failure, failed) {
-            (None, None) => (String::new(), log.summary.or(job.map(|it| it.message.clone()))),
-            (None, Some(only)) => (only, None),
-            (Some(first), None) => (format!("{first}; the {side} runs again"), None),
-            (Some(first), Some(then)) => {
-                (format!("{first}; the restart of the {side} failed {then}"), None)
-            }
-        };
-        let end = match (failure.is_empty(), has_failed_job) {
-            (true, _) => "completed",
-            (false, true) => "failed",
-            (false, false) => ABORTED,
-        };
-        let (object, why) = (format!("{STANDBY_OF}{}", standby.name), failure.clone());
-        let result = Some(StandbyResult {
-            id: operation.id.to_string(),
-            operation: operation.kind.into(),
-            order: operation.order,
-            began_unix_ms: operation.began_ms,
-            ended_unix_ms: now,
-            stopped_unix_ms: log.stopped_ms,
-            started_unix_ms: log.started_ms,
-            failure,
-            summary: summary.unwrap_or_default(),
-            job_id: job.map(|it| it.id.to_string()).unwrap_or_default(),
-            warnings: log.warnings,
-        });
-        match operation.kind {
-            Kind::Test => standby.last_test = result,
-            Kind::Fencing if step.is_none() => {
-                standby.last_update.take_if(|it| it.operation() == Kind::Fencing);
-            }
-            kind if kind.is_routine() => (standby.last_update, standby.to_verify) = (result, None),
-            _ => standby.last_operation = result,
-        }
-        if !operation.is_automatic {
-            self.audit_outcome(&format!("{} {end}", operation.kind), &object, &why, now);
-        }
-        if let Some(job) = operation.job {
-            self.cancel(job, "the end of its operation", now);
-        }
     }
 }

@@ -46,6 +46,8 @@ pub enum Step {
     Revert,
     EndTest,
     Announce,
+    /// Of a standby that has moved to another host since it took over.
+    Unregister,
 }
 
 impl Step {
@@ -55,28 +57,34 @@ impl Step {
             Self::Verify => "comparing the standby with its recovery point",
             Self::Test => "testing the standby",
             Self::StopOriginal => "shutting the original down",
-            Self::BackUpOriginal => "backing the original up",
+            Self::BackUpOriginal => "taking the last backup of the original",
             Self::Activate => "starting the standby",
             Self::StopStandby => "shutting the standby down",
-            Self::BackUpStandby => "backing the standby up",
+            Self::BackUpStandby => "taking the last backup of the standby",
             Self::RestoreOriginal => "restoring the original",
-            Self::Deactivate => "unregistering the standby",
+            Self::Deactivate => "ending the failover on the standby's host",
             Self::ConfirmIdle => "checking that the standby is off",
             Self::StartOriginal => "starting the original",
             Self::Release => "making the failover permanent",
             Self::Remove => "removing the standby",
             Self::CheckOriginal => "checking the original",
             Self::CheckStandby => "checking the standby",
-            Self::BackUpAhead => "backing the running side up",
+            Self::BackUpAhead => "backing up the VM while it is still running",
             Self::ConfirmOff => "checking that the original is off",
-            Self::Fence => "turning the original's autostart off",
+            Self::Fence => "turning off the original's automatic start",
             Self::Rebuild => "rebuilding the original",
-            Self::WriteAhead => "writing ahead to the original",
-            Self::WriteBack => "writing the last changes to the original",
-            Self::Revert => "giving the original its own data back",
+            Self::WriteAhead => "copying most of the standby's changes to the original",
+            Self::WriteBack => "copying the last changes to the original",
+            Self::Revert => "restoring the original's data from before the failback",
             Self::EndTest => "ending the test",
             Self::Announce => "recording the failover",
+            Self::Unregister => "unregistering the standby on the host that it has moved to",
         }
+    }
+
+    /// Whether it backs up a side that is off.
+    pub fn is_last_backup(self) -> bool {
+        matches!(self, BackUpOriginal | BackUpStandby)
     }
 }
 
@@ -96,6 +104,22 @@ impl Operation {
     /// The step with which the downtime begins.
     pub fn shutdown(&self) -> Step {
         if self.kind == Kind::PlannedFailover { StopOriginal } else { StopStandby }
+    }
+
+    /// The step with which the downtime ends.
+    pub fn start(&self) -> Step {
+        if matches!(self.kind, Kind::Failback | Kind::Undo) { StartOriginal } else { Activate }
+    }
+
+    /// Whether this step has begun, or is over.
+    pub fn has_begun(&self, step: Step) -> bool {
+        let mut waiting_steps = self.steps.iter().skip(usize::from(self.job.is_some()));
+        waiting_steps.all(|waiting| *waiting != step)
+    }
+
+    /// Whether it has asked a running side to shut down, and has not started one since.
+    pub fn is_in_downtime(&self) -> bool {
+        self.log.stopped_ms > 0 && self.log.started_ms == 0
     }
 
     /// The steps that start the stopped side again after the current one has failed. If that one
@@ -151,12 +175,20 @@ impl Operation {
             _ => &[],
         };
         let is_saved = self.kind == Kind::Failback && (rebuilds || standby.is_torn());
-        let is_lost =
-            self.kind == Kind::Failback && is_current && !state.hosts.contains_key(&standby.host);
+        let is_lost = self.kind == Kind::Failback && is_current && state.is_standby_lost(standby);
         let skipped = [CheckStandby, BackUpAhead, StopStandby, BackUpStandby];
         let steps =
             before.iter().chain(main).copied().filter(|it| !(is_lost && skipped.contains(it)));
-        Ok(steps.filter(|it| !(is_saved && *it == BackUpOriginal)).collect())
+        let mut steps: VecDeque<Step> =
+            steps.filter(|step| !(is_saved && *step == BackUpOriginal)).collect();
+
+        if state.has_safe_switches()
+            && state.moved_standby_host(standby).is_some()
+            && let Some(position) = steps.iter().position(|step| *step == Deactivate)
+        {
+            steps.insert(position, Step::Unregister);
+        }
+        Ok(steps)
     }
 
     fn main_steps(
@@ -174,17 +206,22 @@ impl Operation {
         };
         if let Some(running) = standby.operation.as_ref().filter(|it| !gives_way(it)) {
             return refuse(&format!(
-                "is busy with its {}: wait, or cancel the job that `outrider standby show` names",
+                "is busy with its {}: wait for that to end, or cancel the job that \
+                 `outrider standby show` names",
                 running.kind
             ));
         }
         Ok(match (self.kind, &standby.failover) {
-            (Kind::Unspecified, _) => return refuse("has no such operation"),
+            (Kind::Unspecified, _) => {
+                return refuse("cannot do that: the coordinators do not know this operation");
+            }
             (Kind::Fencing, Some(failover)) if failover.is_unannounced => &[Step::Announce],
             (Kind::Fencing, Some(_)) => &[Fence],
             (Kind::Fencing, None) if standby.lost_original.is_some() => &[Fence],
             (_, Some(failover)) if failover.is_permanent => {
-                return refuse("has replaced the original for good: delete the original");
+                return refuse(
+                    "is an ordinary VM since its failover was committed: delete the original",
+                );
             }
             (Kind::Failback, Some(_)) if is_current => &[
                 BackUpAhead,
@@ -215,20 +252,22 @@ impl Operation {
             }
             (_, Some(_)) => {
                 return refuse(
-                    "has taken the original's place: end that with `outrider standby failback`, \
-                     `undo` or `commit`",
+                    "has taken the original's place: first end the failover with \
+                     `outrider standby failback`, `undo` or `commit`",
                 );
             }
             (Kind::Failback | Kind::Commit | Kind::Fencing, None) => {
-                return refuse("is not failed over: `outrider standby undo` starts the original");
+                return refuse(
+                    "is not failed over; if the original is off, `outrider standby undo` starts it",
+                );
             }
             (Kind::Undo, None) => &[ConfirmIdle, StartOriginal],
             (Kind::Resync, None) => &[Step::Resync],
             (Kind::Verify, None) => &[Step::Verify],
             _ if phase == StandbyPhase::Changed && !is_forced => {
                 return refuse(&format!(
-                    "was changed ({}): `outrider standby resync` discards that, and --force \
-                     starts or removes it as it is",
+                    "was changed ({}): discard the changes with `outrider standby resync`, or add \
+                     --force to `failover --unplanned` or `remove`",
                     standby.report.detail
                 ));
             }
@@ -251,7 +290,9 @@ impl Operation {
             }
             (Kind::UnplannedFailover, None) if self.point.is_some() => &[Update, Activate],
             _ if phase == StandbyPhase::Empty => {
-                return refuse("holds no recovery point yet: it needs a backup, and an update");
+                return refuse(
+                    "holds no recovery point yet: back up the VM, and wait for the update",
+                );
             }
             (Kind::UnplannedFailover, None) => &[Activate],
             (Kind::Test, None) if is_current && self.is_shared => &[Step::Test, Step::EndTest],

@@ -83,6 +83,7 @@ impl StandbyHost for HyperV {
             id: disk.disk_id,
             size: disk.size,
             can_grow: without_parent.contains(&disk.path),
+            keeps_tracking: true,
             is_shared: shared.contains(&path),
             access: Arc::new(Leaf(path.clone())),
             path,

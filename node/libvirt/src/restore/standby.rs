@@ -65,14 +65,15 @@ impl StandbyHost for Libvirt {
             if next.disks.iter().all(|it| it.top.path != disk.top.path) {
                 return Err(HypervisorError::Unsupported {
                     doing: format!("keep disk {} after a shutdown", disk.target),
-                    remedy: "it is attached for this run only: attach it with --config, too",
+                    remedy: "it is attached only until the VM stops: attach it with \
+                             `virsh attach-disk --config`, too",
                 });
             }
             let top = match chain_at_rest(&self.host, &domain, disk).await {
                 Err(LibvirtError::NeedsRunning { target, reason, .. }) => {
                     return Err(HypervisorError::Unsupported {
                         doing: format!("open disk {target} while its VM is off: {reason}"),
-                        remedy: "fail over with --unplanned, and back with --to-host",
+                        remedy: "fail over with --unplanned, and fail back with --to-host",
                     });
                 }
                 chain => chain?.top,
@@ -84,6 +85,7 @@ impl StandbyHost for Libvirt {
                 id: Some(disk_id(vm, &disk.slot)),
                 can_grow: matches!(top.format.as_str(), "qcow2" | "raw")
                     && tokio::fs::metadata(&path).await.is_ok_and(|it| it.is_file()),
+                keeps_tracking: top.stores_bitmaps() && !top.has_internal_snapshots(),
                 path,
                 size: top.size(),
                 is_shared: !users.is_empty(),

@@ -34,7 +34,8 @@ impl RestoreInputs<'_> {
             folder: target.folder.clone(),
             name: target.name.clone(),
             keep_guid: request.keeps_guid(),
-            takes_over: false,
+            // A rebuilt original keeps the MAC addresses, even if it needs a new GUID.
+            takes_over: matches!(request.source.content, PointContent::Failback { .. }),
             test_network: None,
             original: Some(OriginalVm {
                 guid: manifest.vm.guid,

@@ -61,13 +61,13 @@ impl Host<'_> {
                  with `outrider standby failback --to-host {host}`"
             ))
         })?;
-        own.retain(|it| it.id.is_none_or(|id| !work.excluded_disks.contains(&id.to_string())));
+        own.retain(|disk| !plan::is_excluded(disk, work));
         let (disks, mut items) = pair(expected(&manifest.disks, &work.present_disks), own);
         for (new, own) in disks.iter().filter(|_| !work.common_slots.is_empty()) {
             if !work.common_slots.contains(&new.slot) && !is_blank(own).await? {
                 let text = format!(
-                    "{} has data of its own, and the standby a new disk in its place: detach it, \
-                     and attach an empty one",
+                    "the original's disk {} has data of its own, which the standby's new disk \
+                     would overwrite: detach it, and attach an empty one",
                     own.path.display()
                 );
                 items.push(PlanItem::new(PlanItem::OBSTACLE, text));
@@ -156,7 +156,7 @@ impl Host<'_> {
             }
             record_file::remove(record).await;
         }
-        Ok(format!("the original holds point {}", manifest.point))
+        Ok(format!("the original now has the data of recovery point {}", manifest.point))
     }
 
     /// Without the tree that the disk holds, it reads the disk.
@@ -192,7 +192,7 @@ impl Host<'_> {
         match self.hypervisor.local_vm(vm).await?.power {
             PowerState::Off => Ok(()),
             power => Err(JobError::TargetTaken(format!(
-                "the original is {}: turn it off",
+                "the original is {}, so its disks cannot be written: turn it off",
                 power.as_str()
             ))),
         }
@@ -241,13 +241,15 @@ fn pair(
     let obstacle = |text| PlanItem::new(PlanItem::OBSTACLE, text);
     let paired =
         pairs.iter().map(|(new, own): &(DiskManifest, DiskAtRest)| match own.path.display() {
-            path if own.is_shared => obstacle(format!("another VM uses {path}: detach it there")),
+            path if own.is_shared => obstacle(format!(
+                "another VM also uses the original's disk {path}: detach it from that VM"
+            )),
             path if own.size < new.size && own.can_grow => {
                 let text = format!("{path}: enlarged to {} bytes, and written in place", new.size);
                 PlanItem::new("replace", text)
             }
             path if own.size < new.size => obstacle(format!(
-                "the standby's disk has grown: resize {path} to {} bytes",
+                "the standby's disk has grown: enlarge the original's disk {path} to {} bytes",
                 new.size
             )),
             path if own.size > new.size => {
@@ -255,7 +257,10 @@ fn pair(
                     format!("{path} is written in place, and zeroed beyond {} bytes", new.size);
                 PlanItem::new(PlanItem::WARNING, text)
             }
-            path => PlanItem::new("replace", format!("{path}: the blocks that differ, in place")),
+            path => PlanItem::new(
+                "replace",
+                format!("{path}: the changed blocks are overwritten in place"),
+            ),
         });
     let added = left.iter().map(|DiskManifest { slot, size, .. }| {
         obstacle(format!(
@@ -264,7 +269,13 @@ fn pair(
         ))
     });
     let kept = own.iter().map(|it| {
-        PlanItem::new("keep", format!("{}: the standby has no such disk", it.path.display()))
+        PlanItem::new(
+            "keep",
+            format!(
+                "{}: it stays as it is, because the standby has no such disk",
+                it.path.display()
+            ),
+        )
     });
     let items = paired.chain(added).chain(kept).collect();
     (pairs, items)

@@ -56,7 +56,10 @@ impl OpenStandby<'_> {
         let Some(chosen) = chosen else { return Ok(()) };
         let plan = self.host.plan_standby(&self.record, false).await?;
         match plan.iter().any(|it| it.kind == "network" && it.text.eq_ignore_ascii_case(chosen)) {
-            true => Err(self.refusal("has its production network as --test-network: name another")),
+            true => Err(self.refusal(
+                "would be tested on its production network: choose an isolated switch with \
+`outrider standby edit --test-network`",
+            )),
             false => Ok(()),
         }
     }
@@ -70,8 +73,8 @@ impl OpenStandby<'_> {
         if own.is_none() || policy.hosts.len() > 1 {
             let others = if own.is_none() { "the other VMs" } else { "VMs on other hosts" };
             self.notes.push(format!(
-                "it could not reach {others} of the test: add an isolated switch to the \
-                 standby policy as its test network"
+                "the VM could not reach {others} of the test: choose an isolated switch with \
+                 `outrider standby edit --test-network`"
             ));
         }
         Ok(own)
@@ -87,7 +90,8 @@ impl OpenStandby<'_> {
                     self.require_unchanged().await?;
                 } else if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) {
                     return Err(self.refusal(
-                        "would lose data: merge its checkpoints and detach added disks first",
+                        "has checkpoints or added disks, whose data a failover would lose: \
+                         merge the checkpoints, and detach these disks first",
                     ));
                 } else if self.record.disks().iter().any(|it| it.is_released) {
                     return Err(self.refusal(
@@ -98,6 +102,8 @@ impl OpenStandby<'_> {
                 self.save(|it| (it.phase, it.guid) = (Phase::Activating, None)).await?;
                 let defined = self.define(self.record.disk_paths(), true, None).await?;
                 self.notes.extend(defined.adjustments);
+                let contents = self.record.contents.as_ref();
+                self.notes.extend(contents.and_then(|held| self.host.guardian_warning(held)));
                 self.save(|it| (it.phase, it.guid) = (Phase::FailedOver, Some(defined.vm))).await?;
                 defined.vm
             }
@@ -137,7 +143,7 @@ impl OpenStandby<'_> {
     /// Leaves the VM and its disks to the hypervisor.
     pub(super) async fn release(mut self) -> Result<(), JobError> {
         if self.record.phase != Phase::FailedOver {
-            return Err(self.refusal("has not taken over"));
+            return Err(self.refusal("is not failed over"));
         }
         self.save(|it| {
             it.garbage.extend(it.contents.as_ref().map(|contents| contents.subfolder.clone()));

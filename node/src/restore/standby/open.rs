@@ -272,7 +272,8 @@ impl OpenStandby<'_> {
         self.inspect().await?;
         self.record.change.as_ref().map_or(Ok(()), |why| {
             Err(self.refusal(&format!(
-                "is left alone, because {why}: `outrider standby resync` discards that"
+                "is no longer updated, because {why}: discard the changes with \
+`outrider standby resync`"
             )))
         })
     }
@@ -292,9 +293,10 @@ impl OpenStandby<'_> {
     pub(super) async fn confirm_idle(&mut self) -> Result<(), JobError> {
         self.find_vm().await?;
         match self.record.phase {
-            Phase::FailedOver => {
-                Err(self.refusal("has taken over: `outrider standby show` tells what to do"))
-            }
+            Phase::FailedOver => Err(self.refusal(
+                "is failed over: first end the failover with `outrider standby failback`, \
+`undo` or `commit`",
+            )),
             _ => self.require_off().await,
         }
     }

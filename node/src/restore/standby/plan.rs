@@ -4,14 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, PowerState, StartPlan, VmDisk, paths};
+use outrider_hypervisor::{DiskAtRest, Hypervisor, PowerState, StartPlan, VmDisk, paths};
 use outrider_process::io::fs::free_space;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyWork};
 
-use super::record::{Phase, Record, RecordFile, StandbyDisk};
+use super::record::{Contents, Phase, Record, RecordFile, StandbyDisk};
 use super::{Host, support};
+use crate::hooks::HostHooks;
 use crate::job::{JobError, record_file};
 use crate::restore::{RestoreReader, blocking};
 
@@ -24,6 +25,24 @@ pub(crate) async fn preview(
     work: &StandbyWork,
 ) -> Result<Vec<PlanItem>, JobError> {
     Host { hypervisor, lease, state_dir }.plan(name, vm, reader, work).await
+}
+
+/// Warns if the VM's backups would fail on this host, because it lacks their required hook.
+pub(crate) fn missing_hook(hooks: &HostHooks, host: &str, work: &StandbyWork) -> Option<PlanItem> {
+    let hook = &work.required_hook;
+    let runs_vm = matches!(
+        work.action(),
+        StandbyAction::CheckStandby | StandbyAction::CheckReturn | StandbyAction::Activate
+    );
+    if !runs_vm || hook.is_empty() || hooks.contains(hook) {
+        return None;
+    }
+
+    let text = format!(
+        "backups of the running VM fail on host {host}, because that host lacks the required \
+         pre-backup hook {hook:?}: add [commands.{hook}] to its node.toml, and restart its agent"
+    );
+    Some(PlanItem::new(PlanItem::WARNING, text))
 }
 
 /// Fails with the obstacles of a plan, or returns its warnings.
@@ -45,8 +64,8 @@ pub(super) fn enforce(items: Vec<PlanItem>) -> Result<Vec<String>, JobError> {
 
 pub(super) fn released(path: &Path) -> String {
     format!(
-        "{} is below a snapshot, or detached: the standby gets a new file, and this one stays \
-         with its overlays until you delete them",
+        "the disk file {} was detached, or has a snapshot on top: the standby gets a new file, and \
+         you must delete this one and its snapshots yourself",
         path.display()
     )
 }
@@ -95,8 +114,9 @@ impl Host<'_> {
                 _ => Ok(Vec::new()),
             },
             StandbyAction::CheckShutdown => {
-                support.disks_at_rest(side).await?;
-                self.plan_shutdown(side, work).await
+                let mut items = self.plan_last_backup(side, work).await?;
+                items.extend(self.plan_shutdown(side, work).await?);
+                Ok(items)
             }
             StandbyAction::CheckReturn => {
                 let mut items = lines(support.plan_start(side).await?, true);
@@ -116,7 +136,7 @@ impl Host<'_> {
                     if record.phase == Phase::FailedOver
                         && action == StandbyAction::CheckStandby =>
                 {
-                    self.plan_leaving(&record, !work.point_id.is_empty()).await
+                    self.plan_leaving(&record, work).await
                 }
                 Some(record) => {
                     let mut items =
@@ -132,39 +152,69 @@ impl Host<'_> {
         }
     }
 
+    /// Fails if a disk cannot be read once the VM is off, and names those that are read in full.
+    async fn plan_last_backup(
+        self,
+        vm: VmGuid,
+        work: &StandbyWork,
+    ) -> Result<Vec<PlanItem>, JobError> {
+        let mut disks = support(self.hypervisor)?.disks_at_rest(vm).await?;
+        disks.retain(|disk| !disk.keeps_tracking && !is_excluded(disk, work));
+
+        let reason = "only qcow2 images without internal snapshots keep their change tracking \
+                      when the VM stops";
+        let warning = |disk: &DiskAtRest| {
+            PlanItem::full_read(&disk.path.to_string_lossy(), disk.size, reason)
+        };
+        Ok(disks.iter().map(warning).collect())
+    }
+
     async fn plan_shutdown(
         self,
         vm: VmGuid,
         work: &StandbyWork,
     ) -> Result<Vec<PlanItem>, JobError> {
-        let power = self.hypervisor.local_vm(vm).await?.power;
-        let (kind, next) = match work.options.as_ref().is_some_and(|it| it.turn_off) {
-            _ if !matches!(power, PowerState::Saved | PowerState::Paused) => return Ok(Vec::new()),
-            true => (PlanItem::WARNING, "its memory is discarded"),
-            false => (PlanItem::OBSTACLE, "--turn-off discards its memory"),
+        let found = self.hypervisor.local_vm(vm).await?;
+        if !matches!(found.power, PowerState::Saved | PowerState::Paused) {
+            return Ok(Vec::new());
+        }
+
+        let (kind, next) = if work.options.as_ref().is_some_and(|options| options.turn_off) {
+            (PlanItem::WARNING, "the contents of its memory are discarded")
+        } else {
+            (PlanItem::OBSTACLE, "resume it, or add --turn-off, which discards its memory")
         };
-        Ok(vec![PlanItem::new(kind, format!("the original is {}: {next}", power.as_str()))])
+        let text = format!("VM {:?} is {}: {next}", found.name, found.power.as_str());
+        Ok(vec![PlanItem::new(kind, text)])
     }
 
     /// What an administrator has done to the disks of a standby that has taken over.
     async fn plan_leaving(
         self,
         record: &Record,
-        is_overwritten: bool,
+        work: &StandbyWork,
     ) -> Result<Vec<PlanItem>, JobError> {
         let (Some(vm), mut items) = (record.guid, Vec::new()) else { return Ok(Vec::new()) };
         let attached = match self.hypervisor.local_vm(vm).await {
             Err(error) if error.is_absent() => return Ok(items),
             vm => vm?.disks,
         };
+        items.extend(self.plan_last_backup(vm, work).await?);
+        items.extend(self.plan_shutdown(vm, work).await?);
+
+        let is_overwritten = !work.point_id.is_empty();
         let (has_ids, mut needed) = (self.hypervisor.capabilities().stable_disk_ids, 0);
         for (disk, path) in record.disks().iter().zip(record.disk_paths()) {
             let (kind, text) = match self.attachment(&attached, disk, &path) {
-                Some(it) if !paths::is_same(it.path.as_ref(), &path) => {
-                    (PlanItem::WARNING, "was moved, or has checkpoints, which are merged")
-                }
+                Some(it) if !paths::is_same(it.path.as_ref(), &path) => (
+                    PlanItem::WARNING,
+                    "was moved, or has checkpoints: Outrider merges any checkpoints",
+                ),
                 Some(it) if has_ids || it.slot == disk.manifest.slot => continue,
-                Some(_) => (PlanItem::OBSTACLE, "has another slot now: move it back"),
+                Some(_) => (
+                    PlanItem::OBSTACLE,
+                    "is attached to another slot now: attach it to its former slot",
+                ),
                 None => {
                     items.push(PlanItem::new(PlanItem::WARNING, released(&path)));
                     needed += disk.manifest.size;
@@ -173,10 +223,14 @@ impl Host<'_> {
                     if !is_overwritten || blocking(fits).await? {
                         continue;
                     }
-                    (PlanItem::OBSTACLE, "may not fit twice: free space, or merge its snapshots")
+                    (
+                        PlanItem::OBSTACLE,
+                        "may not fit twice on its volume: free space, or merge its snapshots",
+                    )
                 }
             };
-            items.push(PlanItem::new(kind, format!("the standby's {} {text}", path.display())));
+            items
+                .push(PlanItem::new(kind, format!("the standby's disk {} {text}", path.display())));
         }
         Ok(items)
     }
@@ -217,8 +271,55 @@ impl Host<'_> {
             .conversions
             .into_iter()
             .map(|it| format!("disk {}, the {}, is a {} on the standby", it.disk, it.from, it.to));
-        let changes = conversions.chain(contents.adjustments.clone());
+        let changes =
+            conversions.chain(contents.adjustments.clone()).chain(self.guardian_warning(contents));
         items.extend(changes.map(|it| PlanItem::new(PlanItem::WARNING, it)));
         Ok(items)
+    }
+
+    /// Only the host that keeps a standby imports the guardian certificates of its virtual TPM.
+    pub(super) fn guardian_warning(self, contents: &Contents) -> Option<String> {
+        let has_tpm = contents.machine.security.as_ref().is_some_and(|security| security.tpm);
+        let is_clustered = contents.machine.group.is_some() && self.hypervisor.cluster().is_some();
+
+        (has_tpm && is_clustered).then(|| {
+            "the VM has a virtual TPM, so it starts on another node of this cluster only if that \
+             node has its guardian certificates: import them there"
+                .to_owned()
+        })
+    }
+}
+
+pub(super) fn is_excluded(disk: &DiskAtRest, work: &StandbyWork) -> bool {
+    disk.id.is_some_and(|id| work.excluded_disks.contains(&id.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hooks::HookConfig;
+
+    #[test]
+    fn a_plan_warns_of_a_required_hook_that_the_new_host_lacks() {
+        let config = HookConfig {
+            program: "/bin/true".into(),
+            arguments: Vec::new(),
+            timeout: std::time::Duration::from_secs(1),
+        };
+        let hooks = HostHooks::new([("flush".to_owned(), config)].into());
+        let warning = |action: StandbyAction, hook: &str| {
+            let work = StandbyWork {
+                action: action.into(),
+                required_hook: hook.into(),
+                ..StandbyWork::default()
+            };
+            missing_hook(&hooks, "dr1", &work).map(|item| item.text)
+        };
+
+        let text = warning(StandbyAction::CheckStandby, "dump").expect("a warning");
+        assert!(text.contains("host dr1") && text.contains("[commands.dump]"), "{text}");
+        assert_eq!(warning(StandbyAction::CheckStandby, "flush"), None);
+        assert_eq!(warning(StandbyAction::CheckStandby, ""), None);
+        assert_eq!(warning(StandbyAction::Update, "dump"), None);
     }
 }

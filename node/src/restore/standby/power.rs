@@ -34,6 +34,11 @@ impl Host<'_> {
         turn_off: bool,
         keeps_autostart: bool,
     ) -> Result<(), JobError> {
+        // A last backup follows. A disk that it could not read may have been added since the plan.
+        if keeps_autostart && self.hypervisor.local_vm(vm).await?.power != PowerState::Off {
+            support(self.hypervisor)?.disks_at_rest(vm).await?;
+        }
+
         self.fence(vm).await?;
         let stopped = self.until_off(vm, turn_off).await;
         if stopped.is_ok() {
@@ -61,7 +66,8 @@ impl Host<'_> {
                             && matches!(power, PowerState::Saved | PowerState::Paused) =>
                 {
                     return Err(JobError::HostUnsuitable(format!(
-                        "VM {:?} is {}, and does not shut down: shut it down yourself, or add --turn-off",
+                        "VM {:?} is still {}, because its guest has not shut down: shut it down \
+                         yourself, or add --turn-off",
                         found.name,
                         power.as_str()
                     )));
@@ -78,6 +84,28 @@ impl Host<'_> {
             }
             self.lease.check()?;
         }
+    }
+
+    /// Removes the VM of a failover from a host that it has moved to. Its disks stay.
+    pub(super) async fn unregister_moved(self, vm: VmGuid) -> Result<(), JobError> {
+        let found = match self.hypervisor.local_vm(vm).await {
+            // The leader goes on only when no host lists the VM.
+            Err(error) if error.is_absent() => return Ok(()),
+            found => found?,
+        };
+        if found.power != PowerState::Off {
+            return Err(JobError::TargetTaken(format!(
+                "VM {:?} is {} again after its last backup: try again, and leave it off",
+                found.name,
+                found.power.as_str()
+            )));
+        }
+
+        // Waits for the merges of its checkpoints.
+        self.hypervisor.prepare_replacement(self.lease, vm, &mut Vec::new()).await?;
+        self.hypervisor.remove_vm(self.lease, vm).await?;
+        self.forget_autostart(vm).await;
+        Ok(())
     }
 
     /// Returns what was seen.

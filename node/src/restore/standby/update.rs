@@ -148,7 +148,8 @@ impl OpenStandby<'_> {
         self.unregister().await?;
         if self.stamps().await.ok() != before {
             return Err(self.refusal(
-                "was written to during its update: `outrider standby show` tells what to do",
+                "was changed outside Outrider during its update: discard the changes with \
+`outrider standby resync`",
             ));
         }
         let adjustments = contents.adjustments.clone();
@@ -167,7 +168,11 @@ impl OpenStandby<'_> {
             (record.is_dormant, record.start_action) = (work.is_dormant, None);
         })
         .await?;
-        let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
+        let verb = if action == StandbyAction::Update {
+            "holds"
+        } else {
+            "was compared with, and equals,"
+        };
         let held = format!("the standby {verb} recovery point {}", manifest.point);
         Ok([vec![held], adjustments].concat().join("; "))
     }

@@ -22,11 +22,11 @@ pub(crate) struct Args {
     /// Start the standbys of these VMs, in this order. Make sure first that the originals are off, and stay off
     #[arg(long, value_name = "VM", num_args = 1..)]
     failover: Vec<String>,
-    /// Likewise for all standbys of this host, after those named. Not if the VM is gone or was off
+    /// Start all standbys of this host, after the named ones. Skips VMs that were deleted or off
     #[arg(long)]
     failover_all: bool,
-    /// Also start standbys that were changed outside Outrider, with these changes, and those whose
-    /// original is seen running
+    /// Start a standby even if it was changed outside Outrider, or if the coordinators see its
+    /// original running
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -74,16 +74,19 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         let is_left = report.is_dormant
             && report.phase() != StandbyPhase::FailedOver
             && number >= args.failover.len();
-        let dormant = "its original is gone or was off: name it with --failover to start it";
+        let dormant = "its original was deleted or was off: name it with --failover to start it";
         if let Some(why) = obstacle.or(is_left.then(|| dormant.to_owned())) {
             eprintln!("{}", output::plain(&format!("{name}: skipped: {why}")));
             failures.push(format!("{name}: {why}"));
             continue;
         }
-        eprintln!("{}: starting, once no update works on it", output::plain(name));
+        eprintln!(
+            "{}: starting the standby, after any update that is in progress",
+            output::plain(name)
+        );
         let said = match host.fail_over(vm, options.clone()).await {
             Ok((started, notes)) => format!(
-                "{name}: {}; it lacks what the original wrote after {}",
+                "{name}: {}; the VM lacks what the original wrote after {}",
                 notes.join("; "),
                 output::time(started.taken_unix_ms)
             ),

@@ -25,7 +25,7 @@ pub(crate) struct Selection {
     /// The standbys of this protection group
     #[arg(long, group = "which")]
     group: Option<String>,
-    /// Those that a file of `outrider restore --map` names; they start in its order, with its delays
+    /// The standbys of the VMs in this file of `outrider restore --map`, in its order and with its delays
     #[arg(long, value_name = "FILE", group = "which")]
     map: Option<PathBuf>,
     /// Wait no longer than this: the operation continues, and the exit code is 4
@@ -37,7 +37,7 @@ pub(crate) struct Selection {
 
 #[derive(Debug, Args)]
 pub(crate) struct BootArgs {
-    /// Wait so long for each VM to boot. A test always does, by default for 5 minutes
+    /// Wait this long for each VM to boot. A test always waits, by default for 5 minutes
     #[arg(long = "boot-timeout", alias = "boot-check")]
     #[arg(value_parser = duration, value_name = "TIME")]
     boot_check: Option<Duration>,
@@ -71,10 +71,10 @@ pub(crate) struct FailbackArgs {
     /// The originals are lost: rebuild them on this host first
     #[arg(long, value_name = "HOST")]
     to_host: Option<String>,
-    /// There, connect what was connected to the switch OLD to NEW
+    /// On that host, use the switch NEW instead of OLD
     #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch, requires = "to_host")]
     switches: Vec<rpc::SwitchChoice>,
-    /// Switch the VMs that can, even if others cannot
+    /// If some VMs cannot fail back, move the others anyway
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub(crate) struct FailoverArgs {
     /// The originals are lost or off: start the standbys as they are
     #[arg(long, group = "how")]
     unplanned: bool,
-    /// Switch the VMs that can, even if others cannot; --unplanned always does
+    /// If some VMs cannot fail over, move the others anyway; --unplanned always does
     #[arg(long)]
     partial: bool,
     /// First bring the standby to this recovery point, or to the `latest`
@@ -99,8 +99,8 @@ pub(crate) struct FailoverArgs {
     /// First bring the standbys to the newest recovery points before this time: 2026-12-24T18:00, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "planned")]
     before: Option<u64>,
-    /// Also start standbys that were changed outside Outrider, with these changes, and those whose
-    /// original is on a host that cannot list its VMs
+    /// Start a standby even if it was changed outside Outrider, or if its original was last reported
+    /// as running by a host that cannot confirm this now
     #[arg(long, conflicts_with_all = ["planned", "point", "before"])]
     force: bool,
     #[command(flatten)]
@@ -290,7 +290,9 @@ async fn show_plans(
         }
     }
     if answer.is_blocked && !json && answer.plans.iter().any(|it| it.is_possible) {
-        println!("no VM would switch: remove the obstacles, or add --partial for the others");
+        println!(
+            "no VM would switch: remove the obstacles, or add --partial to move the other VMs"
+        );
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -306,7 +308,7 @@ fn outcome(standby: &rpc::Standby, id: &str) -> String {
                 && result.operation() == StandbyOperation::UnplannedFailover =>
         {
             format!(
-                "{}; it lacks what the original wrote after {}",
+                "{}; the VM lacks what the original wrote after {}",
                 super::sentence(result),
                 output::time(standby.taken_unix_ms)
             )

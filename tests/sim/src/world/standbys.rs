@@ -186,7 +186,7 @@ impl World {
                 }
                 "changed" => StandbyOperation::Resync,
                 "lagging" => StandbyOperation::Update,
-                "test-failed" => StandbyOperation::Test,
+                "test-failed" | "start-failed" => StandbyOperation::Test,
                 "ready" if standby.lag_ms == 0 => {
                     let mut disk = Vec::new();
                     self.vms.for_sides(vm, |it| {

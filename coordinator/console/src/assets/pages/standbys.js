@@ -20,12 +20,12 @@ const SHUT_DOWN = ["planned_failover", "failback", "undo"];
 
 const change = (label, run, kind = "") => action(label, () => run().then(() => frame.reload()), { kind });
 
-/** Of several VMs, only obstacles, warnings and what becomes of the data are unfolded. */
+/** Of several VMs, only obstacles, warnings, the downtime and what becomes of the data are unfolded. */
 function planOf(/** @type {Api.StandbyPlan} */ { name, items }, isAlone) {
   const levels = { obstacle: "bad", warning: "warn", replace: "warn" };
   const label = (kind) => (levels[kind] ? badge(levels[kind], word("standbyPlan", kind)) : h("strong", null, word("standbyPlan", kind)));
   const list = (some) => h("ul", { class: "rows effects", tabindex: 0 }, some.map((item) => h("li", null, h("span", null, label(item.kind), " ", prose(item.text)))));
-  const first = ["obstacle", "warning", "data"].flatMap((kind) => items.filter((item) => item.kind === kind));
+  const first = ["obstacle", "warning", "data", "downtime"].flatMap((kind) => items.filter((item) => item.kind === kind));
   const rest = items.filter((item) => !first.includes(item));
   if (isAlone) return [h("h3", null, name), list([...first, ...rest])];
   return [rest.length > 0 ? folded(h("strong", null, name), list(rest)) : h("strong", null, name), list(first)];

@@ -122,6 +122,7 @@ impl StandbyHost for Host {
             path: vm.image,
             is_shared: false,
             can_grow: false,
+            keeps_tracking: true,
             access: Arc::new(OriginalDisk { vms, recorder, place }),
         }])
     }

@@ -1,0 +1,81 @@
+//! The way back after a cluster has changed: a moved VM, a lost node, and new hardware.
+
+use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind, NicSetup, VmSetup};
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan, eventually};
+
+use super::{RUNNING, Sites, content, holds, host_is_lost, refuses, run};
+use crate::docs::reader::Reader;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_follows_its_vm_to_another_node_even_if_the_standbys_own_is_lost() {
+    // The cluster with two nodes keeps the standby.
+    let hosts = vec!["alpha".into(), "beta".into()];
+    let mut fabric = Fabric::start(Plan { hosts, ..Plan::default() }).await;
+    let production = fabric.second_cluster("main", "hv1").await;
+    let disks = vec![DiskSource::Empty { size: 8 * MIB, block_size: 1 << 20 }];
+    production.lab.create_vm(CreateVm::new("web", "hv1", "Volume1", disks)).await.expect("made");
+    fabric.operator.placed_on("web", "hv1").await;
+    run(&fabric, "group create gold --every 0s --vm web");
+    run(&fabric, "standby enable gold --to-host alpha");
+
+    for (seed, loses_node) in [(1, false), (2, true)] {
+        let point = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+        holds(&fabric, "web", &point).await;
+        run(&fabric, "standby failover --vm web --planned");
+        fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it moves");
+        fabric.operator.placed_on("web", "beta").await;
+        fabric.lab.guest_write(GuestWrite::scattered("web", MIB, seed)).await.expect("written");
+        let standby = fabric.seen("web").await;
+
+        if loses_node {
+            fabric.agent("alpha").kill();
+            host_is_lost(&fabric, "alpha").await;
+            refuses(&fabric, "standby failback --vm web", "host remove alpha --force");
+            run(&fabric, "host remove alpha --force");
+        }
+        let written_before = content(&production.lab.vm("web").await.expect("the original"));
+        run(&fabric, "standby failback --vm web");
+
+        let original = production.lab.vm("web").await.expect("the original");
+        assert_eq!(original.enabled_state, RUNNING);
+        assert!(content(&original) == content(&standby) && content(&original) != written_before);
+        let left = fabric.lab.state().await.expect("a state").vms;
+        assert!(left.iter().all(|vm| vm.name != "web"), "{left:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_keeps_its_mac_address_on_new_hardware_after_the_originals_points_are_gone() {
+    let mut sites = Sites::start().await;
+    let setup = VmSetup { nics: vec![NicSetup::on("External")], ..VmSetup::default() };
+    sites.fabric.lab.set_up_vm("web", setup).await.expect("set up");
+    run(&sites.fabric, "standby enable gold --to-host dr1");
+    let first = sites.assert_follows(1).await;
+    let lost = sites.fabric.seen("web").await;
+
+    sites.fabric.agent("alpha").kill();
+    let fabric = &sites.fabric;
+    host_is_lost(fabric, "alpha").await;
+    let reader = Reader(vec![("hv1", "alpha".into()), ("hv3", "gamma".into())]);
+    reader.follow(fabric, "guides/standby.md", "Fail over in a disaster");
+    let again = "standby failover --group gold --unplanned --before 1s";
+    refuses(fabric, again, "name it with --vm");
+
+    fabric.operator.placed_on("web", "dr1").await;
+    fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    run(fabric, &format!("point delete {}", first.point_id));
+    eventually("only the standby's point is left", async || {
+        let listed = run(fabric, "point list").to_string();
+        let field = format!("\"point_id\":\"{}\"", first.point_id);
+        if listed.contains(&field) { Err(listed) } else { Ok(()) }
+    })
+    .await;
+
+    let third = fabric.second_cluster("rebuilt", "gamma").await;
+    reader.follow(fabric, "guides/standby.md", "Fail back to a new host");
+    let rebuilt = third.lab.vm("web").await.expect("a VM");
+    assert_ne!(rebuilt.id, lost.id);
+    assert_eq!((rebuilt.enabled_state, &rebuilt.nics), (RUNNING, &lost.nics));
+}
