@@ -62,7 +62,9 @@ pub use self::error::RestoreError;
 use self::files::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file, safe_name,
 };
+pub(crate) use self::finish::kept_folders;
 use self::finish::{test_vm, undo};
+pub(crate) use self::progress::file::PROGRESS_FILE;
 pub(crate) use self::progress::host_record;
 pub use self::reader::{RestoreReader, fetch_manifest};
 use self::request::{RestoreJob, RestoreMode, RestoreRequest, VmAction};
@@ -72,7 +74,7 @@ pub use self::without_vm::export::{TreeFile, export_disk, export_disks, export_t
 use self::without_vm::read_test;
 pub(crate) use self::without_vm::{guest_files, single_disk};
 pub use self::write::machine::MachinePoint;
-use self::write::zero_lost;
+use self::write::{takeover, zero_lost};
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::postgres::test_restore as database_test;
@@ -123,7 +125,11 @@ async fn run_for_vm(
             test_vm::remove_after(context, request, outcome).await
         }
         VmAction::Restore => {
-            let attempt = Box::pin(restore_point(context, message, vm, request, reader));
+            let attempt = Box::pin(async {
+                let attempt = Box::pin(restore_point(context, message, vm, request, reader));
+                let outcome = takeover::follow_vm(context, request, attempt).await;
+                kept_folders::report(context, outcome).await
+            });
             host_record::restore_once(context, request, attempt).await
         }
         VmAction::RemoveTestVm => {
@@ -203,9 +209,12 @@ async fn phases(restore: &mut VmRestore<'_>) -> Result<VmGuid, JobError> {
         restore.resume_registered(vm).await?;
         vm
     } else {
+        let kept_disks = restore.find_kept_disks().await?;
+
         // The disks may take hours, so the hypervisor gets to refuse the definition before them.
         restore.write_definition().await?;
         restore.try_definition().await?;
+        restore.use_kept_disks(kept_disks).await?;
 
         match mode {
             RestoreMode::Full | RestoreMode::Test => restore.write_disks_on_offer().await?,

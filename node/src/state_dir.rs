@@ -12,11 +12,12 @@ use crate::config::Config;
 /// Folder with the records of standbys.
 pub(crate) const STANDBYS: &str = "standbys";
 /// The folders of records, those of the backends too. The name of each entry begins with an id.
-const FOLDERS: [&str; 8] = [
+const FOLDERS: [&str; 9] = [
     STANDBYS,
     "autostart",
     "hooks",
     "restores",
+    "restore-folders",
     "restored-images",
     "libvirt",
     "held",

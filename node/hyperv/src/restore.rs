@@ -113,10 +113,18 @@ impl RestoreTarget for HyperV {
     async fn role_of_lost_vm(&self, vm: VmGuid) -> Result<Option<ClusterRole>, HypervisorError> {
         let Some(owner) = self.cluster.owner_of(vm).await? else { return Ok(None) };
 
-        // On another node, the VM may exist.
-        let is_own = owner == self.cluster.cached().view().await?.this;
-        if !is_own || self.system(vm).await?.is_some() {
+        if self.system(vm).await?.is_some() {
             return Ok(None);
+        }
+
+        // On another node, the VM may exist.
+        if owner != self.cluster.cached().view().await?.this {
+            return Err(HypervisorError::Unsupported {
+                doing: format!(
+                    "restore VM {vm}, because the node {owner} now owns its cluster role"
+                ),
+                remedy: "repeat the restore, which goes to that node",
+            });
         }
         self.cluster.role_of(vm).await
     }
@@ -178,10 +186,6 @@ impl PlannedVms for HyperV {
         depth: TrialDepth,
     ) -> Result<Vec<String>, HypervisorError> {
         self.validate_without_disks(lease, new, depth).await
-    }
-
-    fn keeps_refused_disks(&self) -> bool {
-        true
     }
 
     async fn finish_vm(

@@ -40,11 +40,6 @@ pub trait PlannedVms: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Whether complete disks stay for a new VM if their own definition is refused.
-    fn keeps_refused_disks(&self) -> bool {
-        false
-    }
-
     /// Repeats the steps of [`crate::RestoreTarget::define_vm`] that follow the realization: an earlier attempt may
     /// have died in between.
     async fn finish_vm(

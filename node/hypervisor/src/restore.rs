@@ -106,8 +106,10 @@ pub trait RestoreTarget: HostInventory {
         Ok(())
     }
 
-    /// The cluster role that has outlived the VM with this GUID, if this host owns it.
-    /// [`Self::remove_vm`] removes it.
+    /// The cluster role that has outlived the VM with this GUID. [`Self::remove_vm`] removes it.
+    ///
+    /// # Errors
+    /// Also if another host owns that role.
     async fn role_of_lost_vm(&self, _vm: VmGuid) -> Result<Option<ClusterRole>, HypervisorError> {
         Ok(None)
     }

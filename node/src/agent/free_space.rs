@@ -8,6 +8,7 @@ use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 
 use super::Agent;
+use crate::restore::PROGRESS_FILE;
 
 /// Number of folders that one question may name.
 const MAX_FOLDERS: usize = 1000;
@@ -49,7 +50,8 @@ fn measure(path: String, volumes: &[PathBuf]) -> rpc::Room {
         None => (0, "no part of this path exists on the host".to_owned()),
     };
     let occupied = match std::fs::read_dir(folder) {
-        Ok(mut entries) => entries.next().is_some(),
+        // The restore's own check says whether it can use the disks that a failed one has kept.
+        Ok(mut entries) => entries.next().is_some() && !folder.join(PROGRESS_FILE).is_file(),
         // A file in its place is in the way, too.
         Err(_) => folder.is_file(),
     };

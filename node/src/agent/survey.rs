@@ -14,7 +14,8 @@ use outrider_proto::rpc;
 
 use super::Agent;
 use super::messages::MessageEncoder;
-use crate::restore::hypervisor_of;
+use crate::job::JobError;
+use crate::restore::{hypervisor_of, kept_folders};
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const MAX_QUEUED_REQUESTS: usize = 16;
@@ -73,13 +74,28 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
             let wire = MessageEncoder { realm: agent.config.realm.clone() };
             let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
             let search = search(&agent, &question.sought).await;
-            rpc::Survey { number, vms, search, started, ..rpc::Survey::default() }
+            let (restore_folders, error) = match restore_folders(&agent, &question.discard).await {
+                Ok(folders) => (folders, String::new()),
+                Err(error) => (Vec::new(), error.to_string()),
+            };
+            rpc::Survey { number, vms, error, search, started, restore_folders }
         }
         Err(e) => {
             tracing::warn!(error = %e, "cannot scan for orphaned checkpoints");
             rpc::Survey { number, error: e.to_string(), ..rpc::Survey::default() }
         }
     }
+}
+
+/// The folders of restores that have made no VM. A host without a hypervisor has none.
+async fn restore_folders(
+    agent: &Agent,
+    discard: &[String],
+) -> Result<Vec<rpc::RestoreFolder>, JobError> {
+    let Ok(hypervisor) = hypervisor_of(&agent.source, &agent.config.name) else {
+        return Ok(Vec::new());
+    };
+    kept_folders::survey(hypervisor.as_ref(), &agent.config.state_dir(), discard).await
 }
 
 /// Starts a VM at an operator's request.

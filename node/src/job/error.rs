@@ -207,6 +207,15 @@ pub enum JobError {
     /// Disks cannot be written from a recovery point.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// The VM that a restore replaces is on another host now.
+    #[error(
+        "the VM that is to be replaced has moved to host {host}; if the restore does not continue \
+         there, repeat it"
+    )]
+    VmMoved {
+        /// The VM's new host.
+        host: String,
+    },
     /// The target of a restore is already in use.
     #[error("{0}")]
     TargetTaken(String),
@@ -336,6 +345,7 @@ impl JobError {
             Self::UnexplainedReferencePoints { .. }
             | Self::RemovalIncomplete { .. }
             | Self::RemovalUnconfirmed { .. } => error_code::HOST_UNCLEAN,
+            Self::VmMoved { .. } => error_code::VM_BUSY,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,

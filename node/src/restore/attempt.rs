@@ -1,6 +1,7 @@
 //! The state that the phases of a restore share, and the outcome that it becomes.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use outrider_hypervisor::{ExportGuard, NewVm};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
@@ -11,6 +12,7 @@ use super::check::inputs::RestoreInputs;
 use super::check::location::RestoreLocation;
 use super::progress::file::ProgressFile;
 use super::request::RestoreRequest;
+use super::write::disk::Pause;
 use super::write::disk_files::{self, DiskFile};
 use super::{RestoreContext, RestoreReader};
 use crate::job::{JobError, JobOutcome};
@@ -29,7 +31,9 @@ pub(crate) struct VmRestore<'a> {
     /// Whether all its files are on Cluster Shared Volumes.
     pub(crate) on_shared_volume: bool,
     /// Whether the disks are complete, and only the import was refused.
-    pub(crate) keeps_disks: bool,
+    pub(crate) is_import_refused: bool,
+    /// Stops the writing of the disks when the VM that is replaced has moved.
+    pub(crate) pause: Arc<Pause>,
     /// The disks of the recovery point, while the VM runs from them.
     pub(crate) export: Option<ExportGuard>,
     /// The job's warnings: what the operator has to look at. A flawless restore has none.
@@ -63,7 +67,8 @@ impl<'a> VmRestore<'a> {
             files: inputs.disk_files(),
             new,
             on_shared_volume,
-            keeps_disks: false,
+            is_import_refused: false,
+            pause: Arc::default(),
             export: None,
             notes: warnings,
             remarks: Vec::new(),

@@ -5,10 +5,14 @@
 //! | --- | --- |
 //! | `new_vm` | describes the restored VM to the hypervisor (pure) |
 //! | `planned_vms` | finds what an interrupted registration has left |
+//! | `lost_role` | registers a new VM, and recreates the cluster role that a lost one has left |
 //! | `replace` | replaces a VM so that one of the two always exists |
+//! | `recovery` | puts a VM back into service that was not replaced after all |
 
+mod lost_role;
 pub(crate) mod new_vm;
 pub(crate) mod planned_vms;
+pub(crate) mod recovery;
 pub(crate) mod replace;
 
 use outrider_hypervisor::DefinedVm;
@@ -34,10 +38,7 @@ impl VmRestore<'_> {
 
         let DefinedVm { vm, adjustments } = match self.target.replaces {
             Some(old_vm) => self.replace(old_vm, new).await?,
-            None => {
-                let defined = context.hypervisor.define_vm(&context.lease, &new).await;
-                defined.inspect_err(|error| self.import_failed(error))?
-            }
+            None => self.register_new(new).await?,
         };
         self.report_differences(&effects, adjustments);
 
@@ -65,10 +66,7 @@ impl VmRestore<'_> {
         let context = self.context;
         context.lease.wait_to_mutate().await?;
 
-        let mut new = self.new_vm();
-        if let Some(replaced) = &self.progress.replaced {
-            new = replaced.successor(new);
-        }
+        let new = self.progress.successor(self.new_vm());
         if let Some(planned_vms) = context.hypervisor.planned_vms() {
             self.notes.extend(planned_vms.finish_vm(&context.lease, vm, &new).await?);
         }

@@ -10,12 +10,14 @@
 //! | `old_disk` | reads what did not change from the disk that is replaced |
 //! | `machine` | assembles the disks of a machine from its volumes |
 //! | `zero_lost` | restores lost data as zeros, on request |
-//! | `takeover` | lets another host continue while the disks are written |
+//! | `kept_disks` | uses the disks that a failed restore of the same point has finished |
+//! | `takeover` | lets another host continue, and follows the VM that is replaced |
 
 pub(crate) mod config;
 pub(crate) mod disk;
 pub(crate) mod disk_files;
 pub(crate) mod disks;
+pub(crate) mod kept_disks;
 pub(crate) mod machine;
 pub(crate) mod old_disk;
 pub(crate) mod takeover;

@@ -14,6 +14,7 @@ use crate::restore::blocking;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::progress::file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::restore::request::{Destination, RestoreRequest};
+use crate::restore::write::kept_disks::KeptFolder;
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
 const MAX_FOLDER_NUMBER: usize = 1000;
@@ -55,6 +56,10 @@ pub(crate) fn choose(
     let predecessor = inventory.vms.iter().find(|vm| vm.guid == predecessor);
 
     let folder = match &request.destination {
+        // The job takes over the folder of kept disks when it has checked them.
+        Destination::Folder(folder) if KeptFolder::read(folder, manifest.point).is_some() => {
+            folder.clone()
+        }
         Destination::Folder(folder) if has_content(folder)? => return Err(not_empty(folder)),
         Destination::Folder(folder) => folder.clone(),
         Destination::Below(parent) => free_folder(parent, &name)?,
@@ -209,7 +214,7 @@ pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> 
 /// The folders with the VM's name that an earlier attempt may have used. It used the first one that
 /// was missing. The search continues past some missing folders, because folders may have been
 /// removed since.
-fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
+pub(crate) fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
     let mut missing = 0;
     let near = |folder: &PathBuf| {
         missing += usize::from(matches!(folder.try_exists(), Ok(false)));

@@ -17,6 +17,7 @@ use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, trial};
 use crate::restore::finish::deletion;
 use crate::restore::request::RestoreRequest;
+use crate::restore::write::kept_disks;
 
 /// A saved state is as large as the memory of its VM.
 const MAX_TRIAL_BYTES: u64 = 1 << 30;
@@ -38,6 +39,7 @@ pub(crate) async fn run(
     let request = &RestoreRequest::parse(work)?;
     let manifest = &inputs::manifest(hypervisor, reader, request).await?;
     let inputs = RestoreInputs { hypervisor, host, state_dir, reader, manifest, request };
+    preview.kept_disks = kept_disks::places(inputs).await?;
     let facts = hypervisor.host_facts().await?;
     preview.remarks = inputs.check_options(&facts)?;
     let mut inventory = hypervisor.inventory().await?;

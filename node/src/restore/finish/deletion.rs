@@ -30,10 +30,19 @@ use crate::restore::progress::file::REPLACED_FOLDER;
 /// Extensions of the files beside a disk that track its changes.
 const TRACKING_EXTENSIONS: [&str; 2] = ["rct", "mrt"];
 
+const CHECKPOINTS_END: &str = "the checkpoints and saved state of the replaced VM are removed";
+
 /// What becomes of the disks of a replaced VM. It is recorded before the VM is stopped.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeletionPlan {
     delete: Vec<ImageFile>,
+    /// The files of checkpoints, each with the path of the file in `delete` that it builds on. They are
+    /// deleted with that file, and stay with it.
+    #[serde(default)]
+    children: Vec<(String, ImageFile)>,
+    /// The other files of checkpoints, which the hypervisor should delete with the VM.
+    #[serde(default)]
+    checkpoint_files: Vec<PathBuf>,
     /// With the reason for each.
     keep: Vec<(PathBuf, String)>,
     /// Whether the copy of the VM's definition, UEFI variables and TPM state is deleted at the end.
@@ -71,6 +80,12 @@ pub(crate) async fn plan(
         let evidence = DiskEvidence { disk, image: image.as_ref(), backing: &backing, in_use };
         let reason = match rules::source_of(&evidence, &sources, request) {
             Ok(source) if sources::still_holds(inputs, vm, disk, source.disk).await => {
+                let children = disk.children.clone();
+                let base = disk.image.display().to_string();
+                let identify = move || -> Vec<_> {
+                    children.iter().map(|child| (base.clone(), ImageFile::read(child))).collect()
+                };
+                plan.children.extend(blocking(identify).await?);
                 plan.delete.extend(image);
                 continue;
             }
@@ -80,7 +95,12 @@ pub(crate) async fn plan(
         // The TPM may hold the key of a disk that stays.
         plan.deletes_definition &= !reason.may_be_only_copy();
         plan.keep.push((disk.image.clone(), reason.to_string()));
+        for child in &disk.children {
+            plan.keep.push((child.clone(), KeepReason::Child(disk.image.clone()).to_string()));
+        }
     }
+    let of_checkpoints = files.state.iter().filter(|(_, kind)| *kind == StateKind::Checkpoint);
+    plan.checkpoint_files = of_checkpoints.map(|(file, _)| file.clone()).collect();
     for file in files.disks.iter().flat_map(|disk| &disk.backing) {
         if plan.keep.iter().all(|(kept, _)| kept != file) {
             plan.keep.push((file.clone(), KeepReason::Backing.to_string()));
@@ -114,17 +134,16 @@ impl DeletionPlan {
                 add(&file, "delete", "it tracks the changes of a deleted disk");
             }
         }
+        for (_, child) in &self.children {
+            add(Path::new(&child.path), "delete", CHECKPOINTS_END);
+        }
         let replaced = match self.deletes_definition {
             true => "the VM gets the settings and state of the recovery point".to_owned(),
             false => format!("a copy stays in {REPLACED_FOLDER:?}, in the restored VM's folder"),
         };
         for (file, kind) in state.iter().filter(|(file, _)| file.exists()) {
             match kind {
-                StateKind::Checkpoint => add(
-                    file,
-                    "delete",
-                    "the checkpoints and saved state of the replaced VM are removed",
-                ),
+                StateKind::Checkpoint => add(file, "delete", CHECKPOINTS_END),
                 StateKind::Definition | StateKind::Firmware(_) => add(file, "replace", &replaced),
             }
         }

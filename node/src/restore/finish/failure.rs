@@ -1,99 +1,117 @@
 //! Cleans up after an attempt that has failed.
 //!
-//! If a restore fails before the VM is realized, it removes everything that it wrote, unless the
-//! hypervisor refuses a VM whose disks are complete. A realized VM is kept, whatever fails later.
+//! | how far it got | what stays |
+//! | --- | --- |
+//! | no disk is finished | nothing |
+//! | a disk is finished, or the VM has moved | the folder, for the next attempt or a retry |
+//! | the old VM is removed, and could not be recovered | the files of both VMs |
+//! | the restored VM exists, or may exist | that VM, and the files of the old one |
 
 use std::path::PathBuf;
 
-use outrider_hypervisor::{HypervisorError, PlannedVms};
+use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
 
 use super::deletion::own_files;
 use crate::job::JobError;
 use crate::restore::VmRestore;
-use crate::restore::progress::file::ProgressFile;
-use crate::restore::progress::host_record;
+use crate::restore::progress::{folder_index, host_record};
 use crate::restore::register::{planned_vms, replace};
 
 impl VmRestore<'_> {
-    /// Cleans up after a failure. Only a realized VM remains, or the restored files if the replaced
-    /// VM could not be recovered. Files that may belong to a VM are never removed.
+    /// Files that may belong to a VM are never removed.
     pub(crate) async fn clean_up(&mut self, error: &JobError) {
         if error.is_superseded() {
             // Another attempt works on the restore and uses this progress file.
             return;
         }
+
         if self.progress.made.is_none() {
-            let folder = self.target.folder.clone();
-            // Remove planned VMs first, so that a VM that was realized meanwhile is found by the
-            // second query.
-            let looked =
-                match planned_vms::remove(&self.context.hypervisor, &self.context.lease, &folder)
-                    .await
-                {
-                    Ok(()) => planned_vms::realized_in(&self.context.hypervisor, &folder).await,
-                    Err(e) => Err(e),
-                };
-            if self.request.is_instant() && matches!(looked, Ok(None)) {
-                self.end_export().await;
-            }
-            match looked {
+            match self.find_realized_vm().await {
                 Ok(Some(vm)) => self.record_realized_vm(vm).await,
-                Ok(None) if self.keeps_disks && self.progress.replaced.is_none() => {
-                    self.clean = false;
-                    self.notes.push(format!(
-                        "the disks in {} are complete and were kept: remove the folder, or make \
-                         a plain VM of them with `{}`",
-                        folder.display(),
-                        self.plain_vm_commands()
-                    ));
-                    // The next attempt continues with them.
-                    if !error.retry() {
-                        ProgressFile::remove(&folder).await;
-                    }
-                    return;
-                }
-                Ok(None) if self.progress.replaced.is_none() => {
-                    match self.target.remove_what_was_made(&self.progress).await {
-                        Ok(true) => {}
-                        Ok(false) => self.notes.push(own_files::others(&folder)),
-                        Err(error) => {
-                            tracing::warn!(folder = %folder.display(), %error, "cannot remove the files of a failed restore");
-                            self.report_remaining(vec![folder]);
-                        }
-                    }
-                    return;
-                }
-                Ok(None) => {
-                    self.clean = false;
-                    self.notes.push(format!(
-                        "the restored files in {} were kept, because the VM that was to be replaced is off or gone",
-                        folder.display()
-                    ));
-                    return;
-                }
-                Err(e) => {
-                    self.clean = false;
-                    self.notes.push(format!(
-                        "the files in {} were kept, because a VM may have been made of them ({e}): check in the hypervisor whether VM \
-                         {:?} is there; if it is, keep or remove it there, if not, remove the folder",
-                        folder.display(),
-                        self.target.name
-                    ));
-                    return;
-                }
+                Ok(None) => return self.clean_up_files(error).await,
+                Err(unknown) => return self.keep_unclear_files(&unknown),
             }
         }
+
         if self.depends_on_export() {
             // The VM has no disks without this job, so the job goes on.
             host_record::vm_defined(self.context, &self.target.folder).await;
         } else if !error.retry() {
-            let kept = self.progress.replaced.iter().map(|old| replace::listed(&old.disks));
-            self.notes.extend(
-                kept.map(|disks| format!("the disks of the replaced VM were kept: {disks}")),
-            );
+            if let Some(replaced) = &self.progress.replaced {
+                let disks = replace::listed(&replaced.disks);
+                self.notes.push(format!("the disks of the replaced VM were kept: {disks}"));
+            }
             host_record::end(self.context, &self.target.folder).await;
         }
+    }
+
+    /// Removes planned VMs first, so that a VM that was realized meanwhile is found.
+    async fn find_realized_vm(&self) -> Result<Option<VmGuid>, HypervisorError> {
+        let hypervisor = &self.context.hypervisor;
+        planned_vms::remove(hypervisor, &self.context.lease, &self.target.folder).await?;
+        planned_vms::realized_in(hypervisor, &self.target.folder).await
+    }
+
+    /// For a restore that has certainly made no VM.
+    async fn clean_up_files(&mut self, error: &JobError) {
+        if self.request.is_instant() {
+            self.end_export().await;
+        }
+
+        let folder = self.target.folder.clone();
+        if self.progress.replaced.is_some() {
+            self.clean = false;
+            self.notes.push(format!(
+                "the restored files in {} were kept, because the VM that was to be replaced is \
+                 off or gone",
+                folder.display()
+            ));
+            return;
+        }
+
+        let has_moved = matches!(error, JobError::VmMoved { .. }) && !self.request.is_instant();
+        if has_moved || !self.progress.disks.is_empty() {
+            return self.keep_finished_disks().await;
+        }
+
+        match self.target.remove_what_was_made(&self.progress).await {
+            Ok(true) => {}
+            Ok(false) => self.notes.push(own_files::others(&folder)),
+            Err(error) => {
+                let shown = folder.display();
+                tracing::warn!(folder = %shown, %error, "cannot remove the files of a failed restore");
+                self.report_remaining(vec![folder]);
+            }
+        }
+    }
+
+    async fn keep_finished_disks(&mut self) {
+        self.clean = false;
+
+        // The time of this file shows later whether anybody has changed a disk since.
+        if let Err(error) = self.save_progress().await {
+            tracing::warn!(%error, "cannot update the progress file of a failed restore");
+        }
+        folder_index::add(self.context, &self.target.folder).await;
+
+        if self.is_import_refused {
+            self.notes.push(format!(
+                "the disks are complete: you can also make a plain VM of them with `{}`",
+                self.plain_vm_commands()
+            ));
+        }
+    }
+
+    fn keep_unclear_files(&mut self, error: &HypervisorError) {
+        self.clean = false;
+        self.notes.push(format!(
+            "the files in {} were kept, because a VM may have been made of them ({error}): check \
+             in the hypervisor whether VM {:?} is there; if it is, keep or remove it there, if \
+             not, remove the folder",
+            self.target.folder.display(),
+            self.target.name
+        ));
     }
 
     /// Records a VM that was realized although the call failed. The next attempt or an
@@ -122,8 +140,7 @@ impl VmRestore<'_> {
     }
 
     pub(crate) fn import_failed(&mut self, error: &HypervisorError) {
-        let planned = self.context.hypervisor.planned_vms();
-        self.keeps_disks = planned.is_some_and(PlannedVms::keeps_refused_disks)
+        self.is_import_refused = self.context.hypervisor.planned_vms().is_some()
             && !matches!(error, HypervisorError::Lease(_))
             && !self.request.is_instant();
     }

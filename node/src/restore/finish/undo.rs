@@ -3,22 +3,25 @@
 //! The folder keeps the progress file until everything else that the restore wrote is gone, so that
 //! every attempt finds what an earlier one left. A VM that was about to be replaced is there again
 //! afterwards. A VM that the restore has made stays, unless it still reads from the recovery point:
-//! without that it has no disks, so it is removed.
+//! without that it has no disks, so it is removed. Finished disks stay after a failure, but not after a
+//! cancellation.
 
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::paths::is_within;
-use outrider_hypervisor::{Inventory, PowerState, VmSummary};
+use outrider_hypervisor::{Inventory, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 
 use crate::job::{JobError, JobOutcome};
 use crate::restore::check::location;
 use crate::restore::finish::deletion::own_files;
-use crate::restore::progress::file::{ProgressFile, ReplacedVm};
-use crate::restore::register::planned_vms;
+use crate::restore::finish::kept_folders;
+use crate::restore::progress::file::ReplacedVm;
+use crate::restore::progress::folder_index;
 use crate::restore::register::replace::listed;
-use crate::restore::register::replace::original_vm;
+use crate::restore::register::{planned_vms, recovery};
 use crate::restore::request::RestoreRequest;
+use crate::restore::write::takeover;
 use crate::restore::{RestoreContext, blocking};
 
 pub(crate) async fn run(
@@ -88,13 +91,26 @@ async fn undo(
         crate::restore::progress::host_record::end(context, &folder).await;
         return Ok(Some(vm));
     }
-    bring_back(context, &progress, notes).await?;
+    recovery::bring_back(context, &progress, notes).await?;
+
+    if let Some(advice) = kept_folders::advice(&folder, &progress)
+        && takeover::status(context).await?.has_failed
+    {
+        progress.stopped = None;
+        progress.replaced = None;
+        progress.keep(&folder).await?;
+        folder_index::add(context, &folder).await;
+        notes.push(advice);
+        return Ok(None);
+    }
+
     lease.may_mutate()?;
     tracing::info!(folder = %folder.display(), "removing the files of a restore that was given up");
     let place = folder.clone();
     if !blocking(move || own_files::remove(&place, &progress)).await?? {
         notes.push(own_files::others(&folder));
     }
+    folder_index::remove(&context.state_dir, job).await;
     Ok(None)
 }
 
@@ -154,43 +170,6 @@ fn stays(
         note.push_str(&listed(&replaced.disks));
     }
     note
-}
-
-/// Makes sure that the VM that was to be replaced exists, and runs if it ran.
-async fn bring_back(
-    context: &RestoreContext,
-    progress: &ProgressFile,
-    notes: &mut Vec<String>,
-) -> Result<(), JobError> {
-    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
-    let stopped = progress.stopped.as_ref().map(|stopped| (stopped.vm, stopped.ran));
-    let replaced = progress.replaced.as_ref();
-    let Some((old, ran)) = replaced.map(|replaced| (replaced.vm, replaced.ran)).or(stopped) else {
-        return Ok(());
-    };
-    let inventory = hypervisor.inventory().await?;
-    let there = inventory.vms.iter().find(|vm| vm.guid == old && vm.realized);
-    if let (None, Some(replaced)) = (there, replaced) {
-        let Some(again) = original_vm(replaced) else {
-            return Err(JobError::Unrestorable(format!(
-                "VM {:?}, which was to be replaced, is gone and there is no copy of its definition: make a VM with its disks, {}",
-                replaced.name,
-                listed(&replaced.disks)
-            )));
-        };
-        // Some hypervisors do not list a VM that is off, and its definition would be in the way.
-        hypervisor.remove_vm(lease, old).await?;
-        hypervisor.define_vm(lease, &again).await?;
-        notes.push(format!(
-            "VM {:?} was brought back as it was, without its checkpoints",
-            replaced.name
-        ));
-    }
-    if ran && there.is_none_or(|vm| vm.power != PowerState::Running) {
-        hypervisor.start_vm(lease, old).await?;
-        notes.push("the VM that was to be replaced runs again".into());
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use outrider_hypervisor::NewVm;
+use outrider_hypervisor::cluster_role::{ClusterRole, RoleSettings};
 use outrider_process::io::fs::{sync_dir, write_atomic};
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::manifest::ClusterGroup;
@@ -57,6 +58,23 @@ pub(crate) struct ProgressFile {
     #[serde(default)]
     #[serde(rename = "filled")]
     pub(crate) hydrated: bool,
+    /// `None`: a test restore, or an agent of an older release. No other job uses such disks.
+    #[serde(default)]
+    pub(crate) origin: Option<RestoreOrigin>,
+    /// The failed cluster role of the lost VM that is restored. Set before that role is removed.
+    #[serde(default)]
+    pub(crate) lost_role: Option<ClusterRole>,
+}
+
+/// What the operator and a later job have to know about the disks of a restore that has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoreOrigin {
+    /// The id of the VM that was backed up.
+    pub(crate) vm: String,
+    /// The name that the restored VM was to get.
+    pub(crate) name: String,
+    /// Whether the disks have the ids of the original's.
+    pub(crate) keeps_ids: bool,
 }
 
 /// A disk file that is complete up to a place.
@@ -75,6 +93,11 @@ impl PartialDisk {
     /// A file that this process writes.
     pub(crate) fn by_this_process(name: &str, leaf: u64) -> Self {
         Self { name: name.to_owned(), leaf, process: this_process() }
+    }
+
+    /// A file that was closed in good order, so that any process may continue it.
+    pub(crate) fn closed(name: &str, leaf: u64) -> Self {
+        Self { name: name.to_owned(), leaf, process: Uuid::nil() }
     }
 
     /// How far the file of this name is durable, if this process may continue it.
@@ -112,19 +135,17 @@ pub(crate) struct ReplacedVm {
     #[serde(default)]
     pub(crate) reattach: Vec<PathBuf>,
     pub(crate) group: Option<ClusterGroup>,
+    /// The other settings of its cluster role.
+    #[serde(default)]
+    pub(crate) role: RoleSettings,
+    /// The names of the checkpoints that end with it.
+    #[serde(default)]
+    pub(crate) checkpoints: Vec<String>,
+    /// For each of `disks` that is a checkpoint's file: that file, followed by its parents.
+    #[serde(default)]
+    pub(crate) chains: Vec<Vec<PathBuf>>,
     /// Whether it was running before.
     pub(crate) ran: bool,
-}
-
-impl ReplacedVm {
-    /// The new VM, with the cluster settings of the VM that it replaces.
-    pub(crate) fn successor(&self, new: NewVm) -> NewVm {
-        NewVm {
-            clustered: new.clustered || self.group.is_some(),
-            group: self.group.clone().or(new.group.clone()),
-            ..new
-        }
-    }
 }
 
 impl ProgressFile {
@@ -140,7 +161,28 @@ impl ProgressFile {
             replaced: None,
             made: None,
             hydrated: false,
+            origin: None,
+            lost_role: None,
         }
+    }
+
+    /// The new VM, with the cluster role of the VM whose place it takes.
+    pub(crate) fn successor(&self, new: NewVm) -> NewVm {
+        let (group, role) = match (&self.replaced, &self.lost_role) {
+            (Some(ReplacedVm { group: Some(group), role, .. }), _) => (group, role),
+            (_, Some(lost)) => (&lost.group, &lost.settings),
+            _ => return new,
+        };
+        NewVm { clustered: true, group: Some(group.clone()), role: role.clone(), ..new }
+    }
+
+    /// The paths of the disk files that were completed, parents before children.
+    pub(crate) fn finished_disks(&self, folder: &Path) -> Vec<PathBuf> {
+        let path_of = |name: &String| {
+            let written = self.writes.iter().flatten().find(|file| file.ends_with(name));
+            written.map_or_else(|| folder.join(DISKS_FOLDER).join(name), |file| folder.join(file))
+        };
+        self.disks.iter().map(path_of).collect()
     }
 
     /// Whether the VM that is replaced has been turned off, or is about to be.
@@ -164,6 +206,14 @@ impl ProgressFile {
     /// The file exists and cannot be read. This is an error because the file may name the VM that
     /// was removed.
     pub(crate) fn find(folder: &Path, job: JobId) -> Result<Option<Self>, JobError> {
+        Ok(Self::read(folder)?.filter(|progress| progress.job == job))
+    }
+
+    /// The progress file in a folder, of whichever job. Blocks.
+    ///
+    /// # Errors
+    /// The file exists and cannot be read.
+    pub(crate) fn read(folder: &Path) -> Result<Option<Self>, JobError> {
         let path = folder.join(PROGRESS_FILE);
         let text = match std::fs::read(&path) {
             Ok(text) => text,
@@ -174,8 +224,7 @@ impl ProgressFile {
         };
         // A file that cannot be parsed may come from another version of Outrider, and then belongs
         // to another job.
-        let progress: Option<Self> = serde_json::from_slice(&text).ok();
-        Ok(progress.filter(|progress| progress.job == job))
+        Ok(serde_json::from_slice(&text).ok())
     }
 
     /// Like [`ProgressFile::save`], on another thread.
@@ -230,6 +279,9 @@ mod tests {
             disks: vec![("0/0".into(), "old/os.vhdx".into())],
             reattach: Vec::new(),
             group: Some(ClusterGroup::default()),
+            role: RoleSettings { name: "Web".into(), ..RoleSettings::default() },
+            checkpoints: vec!["before".into()],
+            chains: Vec::new(),
             ran: true,
         });
         progress.save(dir.path()).expect("written");

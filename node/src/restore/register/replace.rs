@@ -1,14 +1,13 @@
 //! Replaces a VM. At every moment one of the two VMs exists, or the progress file describes how to
-//! recover one of them and its files exist:
+//! recover one of them:
 //!
 //! ```text
-//! files of the new VM written -> rehearsal (planned, adjusted, validated, removed) -> its
-//! definition found, progress: stopped, deletions
-//!     -> old VM stopped, checkpoints removed -> its definition copied, progress: replaced -> old definition removed
-//!     -> new VM realized, progress: made
-//!     -> started if asked -> files of the old VM removed
+//! rehearse the new VM -> record `stopped` and `deletions` -> turn the old VM off
+//!     -> copy its definition, record `replaced` -> remove it
+//!     -> register the new VM, record `made` -> start it -> delete the old files
 //! ```
-//! If the new VM cannot be defined after the old one was removed, the old one is recovered.
+//! No step merges the old VM's disks or writes to them. Until the VM is removed, a failure costs it
+//! only its saved state and the time that it was off; its checkpoints end with its removal.
 
 use std::path::{Path, PathBuf};
 
@@ -18,210 +17,254 @@ use outrider_hypervisor::{
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::Manifest;
 
+use super::recovery;
 use crate::job::JobError;
-use crate::restore::VmRestore;
+use crate::restore::finish::deletion;
 use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm, StoppedVm};
+use crate::restore::{VmRestore, blocking};
 
 impl VmRestore<'_> {
-    /// Replaces `old` with the new VM.
-    pub(crate) async fn replace(&mut self, old: VmGuid, new: NewVm) -> Result<DefinedVm, JobError> {
-        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
-        if self.progress.replaced.is_none() {
-            // The rehearsal finds the host's objections to the new VM while the old one still runs.
-            hypervisor.rehearse_vm(lease, &new).await.inspect_err(|e| self.import_failed(e))?;
-            if let Some(planned) = hypervisor.planned_vms() {
-                planned.config_files_of(old).await?;
-            }
-            let ran = self.remember(old).await?;
-            let mut lost = Vec::new();
-            let aside = hypervisor.prepare_replacement(lease, old, &mut lost).await;
-            self.notes.append(&mut lost);
-            let kept = match aside {
-                Ok(aside) => {
-                    let names = aside.config.iter().filter_map(|file| file.file_name());
-                    let copies = names.map(|name| Path::new(REPLACED_FOLDER).join(name));
-                    self.progress.will_write(copies.collect::<Vec<_>>());
-                    self.keep_definition(old, aside, ran).await
+    /// Replaces `old_vm` with the new VM.
+    pub(crate) async fn replace(
+        &mut self,
+        old_vm: VmGuid,
+        new: NewVm,
+    ) -> Result<DefinedVm, JobError> {
+        self.claim_replacement().await?;
+
+        let replaced = match self.remove_old_vm(old_vm, &new).await {
+            Ok(replaced) => replaced,
+            Err(error) => {
+                if !error.is_superseded() {
+                    self.keep_old_vm(old_vm).await;
                 }
-                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(e) => Err(e.into()),
-            };
-            let kept = match kept {
-                Ok(replaced) => {
-                    self.progress.replaced = Some(replaced);
-                    self.progress.keep(&self.target.folder).await
-                }
-                Err(e) => Err(e),
-            };
-            if let Err(e) = kept {
-                self.leave(old, ran).await;
-                return Err(e);
+                return Err(error);
             }
-        } else {
-            // The host may have started it again since the earlier attempt.
-            let vms = hypervisor.inventory().await?.vms;
-            if vms.iter().any(|vm| vm.guid == old && vm.realized && vm.power != PowerState::Off) {
-                hypervisor.stop_vm(lease, old).await?;
-            }
-        }
-        let Some(replaced) = self.progress.replaced.clone() else {
-            return Err(JobError::Unrestorable("a swap without a VM to replace".into()));
         };
-        let new = replaced.successor(new);
-        match hypervisor.remove_vm(lease, old).await {
-            Ok(()) => {}
-            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-            Err(e) => {
-                let there = hypervisor.inventory().await;
-                if there.is_ok_and(|i| i.vms.iter().any(|vm| vm.guid == old && vm.realized)) {
-                    self.leave(old, replaced.ran).await;
-                }
-                return Err(e.into());
-            }
-        }
-        match hypervisor.define_vm(lease, &new).await {
+
+        let new = self.progress.successor(new);
+        match self.context.hypervisor.define_vm(&self.context.lease, &new).await {
             Ok(defined) => Ok(defined),
             Err(HypervisorError::Lease(lost)) => Err(lost.into()),
-            Err(e) => {
-                self.import_failed(&e);
-                Err(self.recover_replaced(&replaced, e).await)
+            Err(error) => {
+                self.import_failed(&error);
+                Err(self.recover_old_vm(&replaced, error).await)
             }
         }
     }
 
-    /// Whether the VM that is about to be turned off is running, or was running before an earlier
-    /// attempt turned it off. Records that, and what becomes of its files.
-    async fn remember(&mut self, old: VmGuid) -> Result<bool, JobError> {
-        if let Some(stopped) = self.progress.stopped.as_ref().filter(|stopped| stopped.vm == old) {
+    async fn remove_old_vm(&mut self, old_vm: VmGuid, new: &NewVm) -> Result<ReplacedVm, JobError> {
+        let hypervisor = &self.context.hypervisor;
+        let lease = &self.context.lease;
+
+        let replaced = if let Some(replaced) = self.progress.replaced.clone() {
+            // The host may have started it again since the earlier attempt.
+            let vms = hypervisor.inventory().await?.vms;
+            if vms.iter().any(|vm| vm.guid == old_vm && vm.realized && vm.power != PowerState::Off)
+            {
+                hypervisor.stop_vm(lease, old_vm).await?;
+            }
+            replaced
+        } else {
+            // The rehearsal finds the host's objections to the new VM while the old one still runs.
+            hypervisor
+                .rehearse_vm(lease, new)
+                .await
+                .inspect_err(|error| self.import_failed(error))?;
+            self.take_out_of_service(old_vm).await?
+        };
+
+        hypervisor.remove_vm(lease, old_vm).await?;
+        Ok(replaced)
+    }
+
+    /// Turns the old VM off, and records all that is needed to recover it.
+    async fn take_out_of_service(&mut self, old_vm: VmGuid) -> Result<ReplacedVm, JobError> {
+        let hypervisor = &self.context.hypervisor;
+        if let Some(planned_vms) = hypervisor.planned_vms() {
+            planned_vms.config_files_of(old_vm).await?;
+        }
+
+        let ran = self.record_stop(old_vm).await?;
+        let lease = &self.context.lease;
+        let stopped = hypervisor.prepare_replacement(lease, old_vm, &mut self.notes).await?;
+
+        let replaced = self.copy_definition(old_vm, stopped, ran).await?;
+        self.progress.replaced = Some(replaced.clone());
+        self.save_progress().await?;
+        Ok(replaced)
+    }
+
+    /// Records what becomes of the old VM's files. Returns whether that VM runs, or ran before an earlier
+    /// attempt turned it off.
+    async fn record_stop(&mut self, old_vm: VmGuid) -> Result<bool, JobError> {
+        if let Some(stopped) = self.progress.stopped.as_ref().filter(|stopped| stopped.vm == old_vm)
+        {
             return Ok(stopped.ran);
         }
-        let ran = match self.context.hypervisor.vm(old).await {
+
+        let ran = match self.context.hypervisor.vm(old_vm).await {
             Ok(state) => state.vm.power == PowerState::Running,
             // Some hypervisors report no state for a VM that is off.
-            Err(e) if e.is_absent() => false,
-            Err(e) => return Err(e.into()),
+            Err(error) if error.is_absent() => false,
+            Err(error) => return Err(error.into()),
         };
-        self.progress.deletions =
-            Some(crate::restore::finish::deletion::plan(self.inputs(), old).await?.0);
-        self.progress.stopped = Some(StoppedVm { vm: old, ran });
-        self.progress.keep(&self.target.folder).await?;
+        let (deletions, _) = deletion::plan(self.inputs(), old_vm).await?;
+
+        self.progress.deletions = Some(deletions);
+        self.progress.stopped = Some(StoppedVm { vm: old_vm, ran });
+        self.save_progress().await?;
         Ok(ran)
     }
 
-    /// The old VM still exists and is kept, so the new one need not be. Starts the old VM again if
-    /// it was running.
-    async fn leave(&mut self, old: VmGuid, ran: bool) {
-        self.progress.replaced = None;
-        // A later attempt has to copy its state anew.
-        if let Err(error) = self.progress.keep(&self.target.folder).await {
-            tracing::warn!(%error, "cannot record that the VM to be replaced is back");
-        }
-        if !ran {
-            return;
-        }
-        match self.context.hypervisor.start_vm(&self.context.lease, old).await {
-            Ok(()) => {
-                self.progress.stopped = None;
-                self.notes.push("the VM that was to be replaced runs again".into());
-            }
-            Err(e) => {
-                self.notes.push(format!("the VM that was to be replaced is off; start it ({e})"));
-            }
-        }
-    }
-
     /// Copies the definition of the old VM, because removing the VM deletes it.
-    async fn keep_definition(
-        &self,
+    async fn copy_definition(
+        &mut self,
         vm: VmGuid,
-        aside: VmToReplace,
+        stopped: VmToReplace,
         ran: bool,
     ) -> Result<ReplacedVm, JobError> {
+        let names = stopped.config.iter().filter_map(|file| file.file_name());
+        self.progress.will_write(names.map(|name| Path::new(REPLACED_FOLDER).join(name)));
+        self.save_progress().await?;
+
+        let place = self.target.folder.join(REPLACED_FOLDER);
+        let files = stopped.config.clone();
+        let copies = blocking(move || copied(&files, &place)).await??;
+
         let hypervisor = &self.context.hypervisor;
-        let config = &aside.config;
-        self.progress.keep(&self.target.folder).await?;
-        let (place, files) = (self.target.folder.join(REPLACED_FOLDER), config.clone());
-        let copies = crate::restore::blocking(move || copied(&files, &place)).await??;
-        let definition = config.iter().zip(copies).find(|(_, copy)| hypervisor.is_definition(copy));
+        let definition =
+            stopped.config.iter().zip(copies).find(|(_, copy)| hypervisor.is_definition(copy));
         // `FOLDER/Virtual Machines/GUID.vmcx`
         let folder = definition.as_ref().and_then(|(file, _)| file.parent()?.parent());
+
         Ok(ReplacedVm {
             vm,
-            name: aside.name,
+            name: stopped.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             definition: definition.map(|(_, copy)| copy),
-            reattach: left_out(self.manifest, &self.request.excluded_disks, &aside.disks),
-            disks: aside.disks.into_iter().map(|d| (d.slot, d.file)).collect(),
-            group: aside.group,
+            reattach: left_out(self.manifest, &self.request.excluded_disks, &stopped.disks),
+            disks: stopped.disks.into_iter().map(|disk| (disk.slot, disk.file)).collect(),
+            group: stopped.group,
+            role: stopped.role,
+            checkpoints: stopped.checkpoints,
+            chains: stopped.chains,
             ran,
         })
     }
 
-    /// Defines the old VM again from its own files, after it was removed and the new VM could not
-    /// be defined.
-    async fn recover_replaced(&mut self, replaced: &ReplacedVm, why: HypervisorError) -> JobError {
-        let Some(old) = original_vm(replaced) else {
-            return JobError::Unrestorable(format!(
-                "the restored VM could not be made ({why}), and VM {:?}, which it was to replace, is gone and there is no copy of \
-                 its definition: make a VM with its disks, {}, or with the restored ones in {}",
-                replaced.name,
-                listed(&replaced.disks),
-                self.target.folder.display()
-            ));
-        };
-        tracing::warn!(vm = %replaced.vm, error = %why, "bringing the replaced VM back");
-        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
-        match hypervisor.define_vm(lease, &old).await {
-            Ok(_) => {
-                self.notes.push(format!(
-                    "VM {:?} was brought back as it was, without its checkpoints",
-                    replaced.name
-                ));
-                self.leave(replaced.vm, replaced.ran).await;
-                why.into()
+    /// Puts the old VM back into service, unless it is removed or that is unknown.
+    async fn keep_old_vm(&mut self, old_vm: VmGuid) {
+        if self.progress.replaced.is_some() {
+            let inventory = self.context.hypervisor.inventory().await;
+            let is_here = inventory
+                .is_ok_and(|found| found.vms.iter().any(|vm| vm.guid == old_vm && vm.realized));
+            if !is_here {
+                return;
             }
-            Err(e) => JobError::Unrestorable(format!(
-                "the restored VM could not be made ({why}), and VM {:?}, which it was to replace, could not be brought back \
-                 ({e}); its disks are {}, its definition is in {}, the restored files are in {}",
-                replaced.name,
-                listed(&replaced.disks),
-                self.target.folder.join(REPLACED_FOLDER).display(),
-                self.target.folder.display()
-            ))
-            // The hypervisor may only have been away; the next attempt finds both VMs' files.
-            .restated(why.retry() != RetryHint::Never),
+        }
+        self.resume_old_vm(old_vm).await;
+    }
+
+    /// Gives the old VM, which exists, its cluster role and its power state back.
+    async fn resume_old_vm(&mut self, old_vm: VmGuid) {
+        if let Some(replaced) = self.progress.replaced.clone() {
+            match recovery::restore_role(self.context, &replaced).await {
+                Ok(notes) => self.add_new_notes(notes),
+                // The next attempt needs the record.
+                Err(_lease_lost) => return,
+            }
+        }
+
+        // A later attempt has to copy the VM's state anew.
+        self.progress.replaced = None;
+        if let Err(error) = self.save_progress().await {
+            tracing::warn!(%error, "cannot record that the VM to be replaced is back");
+        }
+
+        let Some(stopped) = self.progress.stopped.clone() else { return };
+        let state = self.context.hypervisor.vm(old_vm).await;
+        let is_running = state.is_ok_and(|state| state.vm.power == PowerState::Running);
+        if stopped.ran && !is_running {
+            if let Err(error) = self.context.hypervisor.start_vm(&self.context.lease, old_vm).await
+            {
+                self.notes
+                    .push(format!("the VM that was to be replaced is off; start it ({error})"));
+                return;
+            }
+            self.notes.push("the VM that was to be replaced runs again".into());
+        }
+        self.progress.stopped = None;
+    }
+
+    fn add_new_notes(&mut self, notes: Vec<String>) {
+        for note in notes {
+            if !self.notes.contains(&note) {
+                self.notes.push(note);
+            }
+        }
+    }
+
+    /// Defines the old VM again, after it was removed and the new VM was refused. Returns the job's error.
+    async fn recover_old_vm(
+        &mut self,
+        replaced: &ReplacedVm,
+        refusal: HypervisorError,
+    ) -> JobError {
+        tracing::warn!(vm = %replaced.vm, error = %refusal, "bringing the replaced VM back");
+
+        match recovery::define_again(self.context, replaced).await {
+            Ok(note) => {
+                self.notes.push(note);
+                self.resume_old_vm(replaced.vm).await;
+                refusal.into()
+            }
+            Err(error) if error.is_superseded() => error,
+            Err(error) => {
+                let failure = JobError::Unrestorable(format!(
+                    "the restored VM could not be made ({refusal}), and VM {:?}, which it was to \
+                     replace, could not be brought back ({error}); its disks are {}, its \
+                     definition is in {}, the restored files are in {}",
+                    replaced.name,
+                    listed(&replaced.disks),
+                    self.target.folder.join(REPLACED_FOLDER).display(),
+                    self.target.folder.display()
+                ));
+                // The hypervisor may only have been away; the next attempt finds both VMs' files.
+                failure.restated(refusal.retry() != RetryHint::Never)
+            }
         }
     }
 
     /// Gives the excluded disks of the replaced VM to the restored one, before it starts.
     pub(crate) async fn reattach_excluded(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let Some(attachment) = self.context.hypervisor.disk_attachment() else { return Ok(()) };
-        for file in self.progress.replaced.iter().flat_map(|replaced| &replaced.reattach) {
-            let outcome = match attachment.attach_disk(&self.context.lease, vm, file, None).await {
+        let context = self.context;
+        let Some(attachment) = context.hypervisor.disk_attachment() else { return Ok(()) };
+        let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
+
+        for attached in &replaced.reattach {
+            // After an earlier attempt, the restored VM itself may hold the file's lock.
+            let chain = replaced.chains.iter().find(|chain| chain.first() == Some(attached));
+            if let Some(chain) = chain
+                && context
+                    .hypervisor
+                    .files_in_use(chain, None)
+                    .await
+                    .is_ok_and(|used| !used.is_empty())
+            {
+                continue;
+            }
+
+            let file = recovery::current_file(context, &replaced, attached).await?;
+            let outcome = match attachment.attach_disk(&context.lease, vm, &file, None).await {
                 Ok(()) => "it was attached again, with its present content".to_owned(),
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(e) => format!("it is kept, but could not be attached ({e})"),
+                Err(error) => format!("it is kept, but could not be attached ({error})"),
             };
             self.notes.push(format!("{} is excluded from backups: {outcome}", file.display()));
         }
         Ok(())
     }
-}
-
-/// How a VM that was removed to be replaced is defined again, from its own files. `None` without a
-/// copy of its definition.
-pub(crate) fn original_vm(replaced: &ReplacedVm) -> Option<NewVm> {
-    Some(NewVm {
-        definition: replaced.definition.clone()?,
-        folder: replaced.folder.clone(),
-        name: replaced.name.clone(),
-        keep_guid: true,
-        disks: replaced.disks.clone(),
-        from_own_files: true,
-        clustered: replaced.group.is_some(),
-        group: replaced.group.clone(),
-        ..NewVm::default()
-    })
 }
 
 /// Copies files into a folder durably; returns the copies in the same order. Blocks.

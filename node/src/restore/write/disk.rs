@@ -7,12 +7,15 @@
 
 mod fetch;
 mod leaves;
+mod pause;
 mod writer;
 
 pub(crate) use self::leaves::ExistingDisk;
+pub(crate) use self::pause::Pause;
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_disk::DiskError;
@@ -55,6 +58,8 @@ pub(crate) struct WriteOptions {
     pub(crate) existing: Option<ExistingDisk>,
     /// The caller owns the file or device, which stays after a failure.
     pub(crate) is_borrowed: bool,
+    /// May end the writing early, without an error. The file then stays, and is durable.
+    pub(crate) pause: Arc<Pause>,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
@@ -100,8 +105,9 @@ pub(crate) async fn write_rest(
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing =
         writer::start(begun, path.to_owned(), receiver, more.marks, reader.pool.buffers.get());
-    let leaves =
-        LeafCursor::new(reader, disk.size, chunk_size, layer.root, below).over(more.existing);
+    let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below)
+        .over(more.existing)
+        .until(more.pause);
     let fetcher = PartFetcher::new(reader, more.old);
     let fetched = tokio::select! {
         fetched = fetcher.fetch_all(leaves, from, &sender) => fetched,
@@ -179,8 +185,6 @@ impl Drop for PartialFileGuard {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use outrider_disk::{
         DiskFormat, DiskKind, DiskWriter, NewDisk as Options, ReadDisk, open_disk,
     };
@@ -258,6 +262,53 @@ mod tests {
             format: ImageFormat::default(),
         };
         (store, reader, disk)
+    }
+
+    /// Asks for a pause when it gets its first write.
+    struct PausingDisk(DiskWriter, Arc<Pause>);
+
+    impl NewDisk for PausingDisk {
+        fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+            self.1.request("hv2".into());
+            self.0.write_at(offset, bytes)
+        }
+
+        fn finish(self: Box<Self>) -> Result<(), DiskError> {
+            self.0.close()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_paused_disk_is_continued_and_no_byte_is_written_twice() {
+        // More leaf pages than are read ahead, each with one chunk of data.
+        const LEAVES: usize = 26;
+        let leaf_bytes = outrider_proto::page::FANOUT * CHUNK as usize;
+        let mut bytes = vec![0; LEAVES * leaf_bytes];
+        for (seed, leaf) in (1..).zip(bytes.chunks_mut(leaf_bytes)) {
+            leaf[..CHUNK as usize].copy_from_slice(&noise(seed, CHUNK as usize));
+        }
+        let (_store, reader, disk) = backed_up(&bytes).await;
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("os.vhdx");
+
+        let pause = Arc::new(Pause::default());
+        let options = Options::of(DiskFormat::Vhdx, DiskKind::Dynamic, disk.size);
+        let file = PausingDisk(DiskWriter::create(&path, &options).expect("made"), pause.clone());
+        let begin = move || Ok((Box::new(file) as Box<dyn NewDisk>, 0));
+        let more = WriteOptions { pause: pause.clone(), ..WriteOptions::default() };
+        let first = write_rest(&reader, &disk, None, CHUNK, &path, begin, more).await;
+        let next_leaf = pause.next_leaf().expect("it has stopped inside the disk");
+
+        let file = DiskWriter::open(&path).expect("it stays");
+        let begin = move || Ok((Box::new(file) as Box<dyn NewDisk>, next_leaf));
+        let more = WriteOptions::default();
+        let second = write_rest(&reader, &disk, None, CHUNK, &path, begin, more).await;
+
+        let written = first.expect("paused") + second.expect("completed");
+        assert_eq!(written, LEAVES as u64 * u64::from(CHUNK));
+        let mut restored = vec![0; bytes.len()];
+        open_disk(&path).expect("a disk").read_at(0, &mut restored).expect("read");
+        assert!(restored == bytes);
     }
 
     #[tokio::test]

@@ -55,6 +55,9 @@ impl VmRestore<'_> {
                 );
                 continue;
             }
+            if let Some(host) = self.pause.next_host() {
+                return Err(JobError::VmMoved { host: host.clone() });
+            }
             // Not every hypervisor lists the ids. A wrong disk would only cost a needless read.
             let is_it = |old: &&VmDisk| match old.disk_id {
                 Some(id) => id == file.disk.disk_id,
@@ -63,6 +66,12 @@ impl VmRestore<'_> {
             let old = old.iter().find(is_it);
             let written = self.write_disk(file, path, &paths, old).await?;
             self.context.metrics.restored_bytes.inc_by(written);
+            if let Some((leaf, host)) = self.pause.next_leaf().zip(self.pause.next_host().cloned())
+            {
+                self.progress.unfinished = Some(PartialDisk::closed(&file.name, leaf));
+                self.save_progress().await?;
+                return Err(JobError::VmMoved { host });
+            }
             self.progress.disks.push(file.name.clone());
             self.progress.unfinished = None;
             self.progress.keep(&self.target.folder).await?;
@@ -133,6 +142,7 @@ impl VmRestore<'_> {
         let more = WriteOptions {
             marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }),
             old,
+            pause: self.pause.clone(),
             ..WriteOptions::default()
         };
         let mut writing =

@@ -26,7 +26,10 @@ impl VmRestore<'_> {
     /// Carries out the recorded plan, and names each disk in the job's notes.
     pub(crate) async fn remove_replaced(&mut self, made: VmGuid) -> Result<(), JobError> {
         let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
-        self.notes.push(format!(
+        for name in &replaced.checkpoints {
+            self.notes.push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
+        }
+        self.remark(format!(
             "VM {:?} ({}), which {}, was replaced; the restored VM {}",
             replaced.name,
             replaced.vm,
@@ -46,8 +49,11 @@ impl VmRestore<'_> {
         let mut copies = self.progress.writes.clone().unwrap_or_default();
         copies.retain(|file| file.starts_with(REPLACED_FOLDER));
         let report = blocking(move || {
-            let attached: Vec<&Path> =
-                replaced.disks.iter().map(|(_, file)| file.as_path()).collect();
+            let disks = replaced.disks.iter().map(|(_, file)| file);
+            let mut attached: Vec<&Path> =
+                disks.chain(replaced.chains.iter().flatten()).map(PathBuf::as_path).collect();
+            attached.sort();
+            attached.dedup();
             let mut report = plan.delete_disks(&attached, &in_use);
             let copy = folder.join(REPLACED_FOLDER);
             if plan.deletes_definition && report.kept == plan.keep {
@@ -62,19 +68,31 @@ impl VmRestore<'_> {
                     "it has the definition, UEFI variables and TPM state of the replaced VM".into(),
                 ));
             }
+
+            // The hypervisor may have merged the files of checkpoints when it removed the VM.
+            report.kept.retain(|(file, _)| !is_gone(file));
+            for file in plan.checkpoint_files.iter().filter(|file| file.is_file()) {
+                report.kept.push((file.clone(), KeepReason::OfCheckpoint.to_string()));
+            }
+
             remove_empty_folders(&replaced);
             report
         });
         let DeletionReport { deleted, kept, failed } = report.await?;
         if !deleted.is_empty() {
-            self.notes.push(format!(
+            self.remark(format!(
                 "these files of the replaced VM were removed: {}",
                 deleted.join(", ")
             ));
         }
-        self.notes.extend(
-            kept.iter().map(|(file, reason)| format!("{} was kept: {reason}", file.display())),
-        );
+        for (file, reason) in kept {
+            let text = format!("{} was kept: {reason}", file.display());
+            if self.request.keeps_replaced_files() {
+                self.remark(text);
+            } else {
+                self.notes.push(text);
+            }
+        }
         self.report_remaining(failed);
         Ok(())
     }
@@ -92,7 +110,17 @@ impl DeletionPlan {
             let path = Path::new(&image.path);
             if let Some(reason) = objection(image, attached, in_use) {
                 report.kept.push((path.to_owned(), reason.to_string()));
-            } else if remove_file(path) {
+                for child in self.children_of(image) {
+                    let reason = KeepReason::Child(path.to_owned());
+                    report.kept.push((child.path.clone().into(), reason.to_string()));
+                }
+                continue;
+            }
+
+            for child in self.children_of(image) {
+                delete_child(child, &mut report);
+            }
+            if remove_file(path) {
                 report.failed.extend(tracking_files(path).filter(|file| !remove_file(file)));
                 if let Some(Err(error)) =
                     path.parent().filter(|folder| folder.exists()).map(sync_dir)
@@ -105,7 +133,8 @@ impl DeletionPlan {
             }
         }
         for file in attached.iter().filter(|file| file.has_root() && !is_gone(file)) {
-            let deleted = self.delete.iter().map(|image| Path::new(&image.path));
+            let children = self.children.iter().map(|(_, child)| child);
+            let deleted = self.delete.iter().chain(children).map(|image| Path::new(&image.path));
             if !deleted
                 .chain(self.keep.iter().map(|(kept, _)| kept.as_path()))
                 .any(|planned| is_same(planned, file))
@@ -114,6 +143,27 @@ impl DeletionPlan {
             }
         }
         report
+    }
+
+    fn children_of<'p>(&'p self, image: &'p ImageFile) -> impl Iterator<Item = &'p ImageFile> {
+        self.children.iter().filter(|(base, _)| *base == image.path).map(|(_, child)| child)
+    }
+}
+
+/// Deletes a checkpoint's file, unless the hypervisor has merged it. Blocks.
+fn delete_child(child: &ImageFile, report: &mut DeletionReport) {
+    let path = Path::new(&child.path);
+    if is_gone(path) {
+        return;
+    }
+
+    if !regular_file(path).is_some_and(|now| now.is_proven(child)) {
+        report.kept.push((path.to_owned(), KeepReason::Changed.to_string()));
+    } else if remove_file(path) {
+        report.failed.extend(tracking_files(path).filter(|file| !remove_file(file)));
+        report.deleted.push(child.path.clone());
+    } else {
+        report.failed.push(path.to_owned());
     }
 }
 
@@ -150,6 +200,17 @@ fn remove_empty_folders(replaced: &ReplacedVm) {
         if home.has_root() && folder.starts_with(home) {
             // Fails for folders that are not empty, as intended.
             let _ = std::fs::remove_dir(folder);
+        }
+    }
+
+    // A VM with disks on other volumes has a folder of its name on each.
+    for disks_folder in replaced.disks.iter().filter_map(|(_, file)| file.parent()) {
+        let Some(vm_folder) = disks_folder.parent() else { continue };
+        let name = vm_folder.file_name().unwrap_or_default().to_string_lossy();
+        let is_own = name == replaced.name || name.starts_with(&format!("{} (", replaced.name));
+        if is_own && disks_folder.ends_with(DISKS_FOLDER) {
+            let _ = std::fs::remove_dir(disks_folder);
+            let _ = std::fs::remove_dir(vm_folder);
         }
     }
 }

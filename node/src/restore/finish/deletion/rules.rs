@@ -3,6 +3,8 @@
 //! A slot, a path or an id in a header only explains why a file is kept: another image can have each
 //! of them.
 
+use std::path::PathBuf;
+
 use outrider_hypervisor::DiskFiles;
 use outrider_hypervisor::history::ImageFile;
 
@@ -65,6 +67,15 @@ pub(super) enum KeepReason {
         "it was exchanged, attached or detached during the restore, or an older agent began the restore"
     )]
     Changed,
+    #[error(
+        "it is a checkpoint's file, with later data of {}; the two belong together",
+        .0.display()
+    )]
+    Child(PathBuf),
+    #[error(
+        "it is a checkpoint's file that the hypervisor has left; delete it if you no longer need it"
+    )]
+    OfCheckpoint,
 }
 
 impl KeepReason {

@@ -8,6 +8,7 @@ use outrider_proto::page::ChunkRef;
 use outrider_proto::seal::{Sealer, is_zero};
 use outrider_proto::tree::open_page;
 
+use super::Pause;
 use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader};
 use crate::restore::RestoreReader;
 use crate::restore::write::old_disk::ChunkRequest;
@@ -48,6 +49,17 @@ impl ExistingDisk {
 
     pub(crate) fn allocated_beyond(&self, size: u64) -> RangeSet {
         self.allocated.subtract(&RangeSet::single(0, size))
+    }
+
+    /// Whether the disk has exactly the content of a tree.
+    pub(crate) async fn equals(
+        self,
+        reader: &RestoreReader,
+        size: u64,
+        chunk_size: u32,
+        root: ChunkId,
+    ) -> Result<bool, PipelineError> {
+        Ok(self.compared(reader, size, chunk_size, root).await?.allocated.is_empty())
     }
 
     /// Finds all that differs from a tree and closes the disk, so that it can be written in place.
@@ -95,6 +107,7 @@ pub(super) struct LeafCursor {
     tree: TreeReader,
     below: TreeReader,
     existing: Option<ExistingDisk>,
+    pause: Arc<Pause>,
     next: u64,
 }
 
@@ -114,7 +127,12 @@ impl LeafCursor {
         };
         // Without a parent, every chunk that is not a hole differs.
         let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
-        Self { plan, tree, below, existing: None, next: 0 }
+        Self { plan, tree, below, existing: None, pause: Arc::default(), next: 0 }
+    }
+
+    /// Ends early if that is requested.
+    pub(super) fn until(self, pause: Arc<Pause>) -> Self {
+        Self { pause, ..self }
     }
 
     /// Compares with a disk instead of a parent.
@@ -153,6 +171,10 @@ impl LeafCursor {
         reader: &RestoreReader,
         from: u64,
     ) -> Result<Vec<DiskPart>, PipelineError> {
+        if self.next < self.plan.leaf_count() && self.pause.stops_at(self.next.max(from)) {
+            return Ok(Vec::new());
+        }
+
         let mut leaves = Vec::new();
         while leaves.len() < LEAVES_PER_WINDOW
             && let Some((leaf, pages)) = self.next().await?

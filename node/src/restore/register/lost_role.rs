@@ -1,0 +1,44 @@
+//! Registers a VM that replaces none. If a lost VM comes back under its GUID, its failed cluster role may
+//! still exist. That role names the lost folder, so it is removed and made anew with the same settings.
+
+use outrider_hypervisor::{DefinedVm, NewVm};
+
+use crate::job::JobError;
+use crate::restore::VmRestore;
+
+impl VmRestore<'_> {
+    pub(super) async fn register_new(&mut self, new: NewVm) -> Result<DefinedVm, JobError> {
+        if self.request.keeps_guid() {
+            self.remove_lost_role(&new).await?;
+        }
+
+        let new = self.progress.successor(new);
+        let defined = self.context.hypervisor.define_vm(&self.context.lease, &new).await;
+        if let Err(error) = &defined {
+            self.import_failed(error);
+            if let Some(role) = &self.progress.lost_role {
+                self.notes.push(format!(
+                    "the failed cluster role {:?} was removed; a restore that uses the kept disks \
+                     recreates it with its settings",
+                    role.group.name
+                ));
+            }
+        }
+        Ok(defined?)
+    }
+
+    async fn remove_lost_role(&mut self, new: &NewVm) -> Result<(), JobError> {
+        let hypervisor = &self.context.hypervisor;
+        let lease = &self.context.lease;
+        let lost_vm = self.manifest.vm.guid;
+        let Some(role) = hypervisor.role_of_lost_vm(lost_vm).await? else { return Ok(()) };
+
+        // The role stays if the host objects to the VM.
+        hypervisor.rehearse_vm(lease, new).await.inspect_err(|error| self.import_failed(error))?;
+
+        self.remark(format!("the failed cluster role {:?} was recreated", role.group.name));
+        self.progress.lost_role = Some(role);
+        self.save_progress().await?;
+        Ok(hypervisor.remove_vm(lease, lost_vm).await?)
+    }
+}
