@@ -15,7 +15,7 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::StandbyReport;
+use outrider_proto::rpc::{SpaceClaim, StandbyReport};
 use outrider_proto::seal::Sealer;
 use tokio::sync::{oneshot, watch};
 
@@ -78,6 +78,8 @@ pub struct AttemptProgress {
     pub stats: StatsSnapshot,
     /// Bytes to be read, as far as known.
     pub total_bytes: u64,
+    /// What a restore has yet to write on each volume; empty until that is known.
+    pub space_claims: Vec<SpaceClaim>,
 }
 
 impl JobContext {

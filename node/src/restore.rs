@@ -24,6 +24,7 @@
 //! | `register` | has the hypervisor make the VM, and replaces an existing one |
 //! | `start` | the start, the boot check, and the hydration of an instant recovery |
 //! | `finish` | deletes replaced files, removes a test VM, and cleans up after a failure |
+//! | `space` | keeps every kind of restore from filling a volume |
 //! | `attempt` | the state that the phases share |
 //! | `progress` | what an attempt records for the next one |
 //! | `reader` | reads manifests and chunks from storage |
@@ -42,6 +43,7 @@ mod progress;
 mod reader;
 mod register;
 pub(crate) mod request;
+pub(crate) mod space;
 pub mod standby;
 mod start;
 mod without_vm;

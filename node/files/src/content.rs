@@ -85,6 +85,12 @@ impl<'a> Content<'a> {
         Self { volume, fs, file, stream: Some(stream), size, data }
     }
 
+    /// The bytes that are not holes, which is what a sparse copy takes.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.data.total_len().min(self.size)
+    }
+
     /// Passes all parts to `take` in order. Stops when `take` fails.
     ///
     /// # Errors

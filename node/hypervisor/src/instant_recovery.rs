@@ -23,7 +23,7 @@ pub trait InstantRecovery: Send + Sync {
     /// Extension of the image of an exported disk.
     fn export_extension(&self, disk: &DiskManifest) -> &'static str;
 
-    /// The files that an export keeps besides its images. All paths are relative to the VM's folder.
+    /// The files that an export keeps besides its images. Paths within the VM's folder are relative.
     fn export_files(&self, _images: &[PathBuf]) -> Vec<PathBuf> {
         Vec::new()
     }
@@ -52,6 +52,12 @@ pub trait InstantRecovery: Send + Sync {
         vm: VmGuid,
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError>;
+
+    /// Stops a copy that goes on by itself after [`Self::hydrate`] was dropped. The next call of
+    /// that resumes it.
+    async fn pause_hydration(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {
+        Ok(())
+    }
 
     /// Removes from the host what an export has set up there. No VM may use it any more.
     async fn end_export(&self, _lease: &Lease) -> Result<(), HypervisorError> {

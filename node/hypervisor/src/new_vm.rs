@@ -1,7 +1,7 @@
 //! Requests and results of a restore: the VM to define, the host it has to fit, and the VM to
 //! replace.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
@@ -20,8 +20,10 @@ pub struct NewVm {
     pub machine: Machine,
     /// The slots of the disks whose logical sectors have 4,096 bytes.
     pub disks_with_4k_sectors: Vec<String>,
-    /// Folder with all files of the VM.
+    /// Folder with the files of the VM.
     pub folder: PathBuf,
+    /// The folders with those of its disks that lie on other volumes.
+    pub other_folders: Vec<PathBuf>,
     /// Display name.
     pub name: String,
     /// Whether to keep the GUID of the definition.
@@ -62,6 +64,19 @@ pub struct NewVm {
     pub checkpoints: Option<PathBuf>,
     /// Its checkpoints, if they are restored.
     pub restored_checkpoints: Vec<RestoredCheckpoint>,
+}
+
+impl NewVm {
+    /// All folders that belong to the VM.
+    pub fn folders(&self) -> impl Iterator<Item = &PathBuf> {
+        std::iter::once(&self.folder).chain(&self.other_folders)
+    }
+
+    /// Whether a file lies in one of its folders, so that the restore provides it.
+    #[must_use]
+    pub fn owns(&self, file: &Path) -> bool {
+        self.folders().any(|folder| file.starts_with(folder))
+    }
 }
 
 /// The VM that a recovery point was taken of.

@@ -89,7 +89,9 @@ impl Host {
             let disks = new.disks.iter().map(|(_, file)| file.clone()).filter(|file| file.exists());
             let is_for_qemu = |name: &str| name == NVRAM || name.starts_with(BOOT_PREFIX);
             let definitions = definitions.map(|entry| (entry.path(), is_for_qemu(&entry.file_name().to_string_lossy())));
-            allow_traversal(&new.folder)?;
+            for folder in new.folders() {
+                allow_traversal(folder)?;
+            }
             for (file, is_for_qemu) in definitions.chain(disks.map(|file| (file, true))) {
                 allow_traversal(folder_of(&file))?;
                 let (user, group) = owner.filter(|_| is_for_qemu).unzip();

@@ -1,68 +1,96 @@
-//! Free space for restored VMs, when the leader plans restores.
+//! Answers the leader's question for the facts of a restore's plan: the free space of this host's
+//! volumes, where the disks of its VMs lie, and who owns the roles of lost VMs.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use outrider_process::io::fs::free_space;
+use outrider_hypervisor::{Backend, VmSummary};
 use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 
 use super::Agent;
 use crate::restore::PROGRESS_FILE;
+use crate::restore::space::volumes::{HostVolumes, nearest_folder};
 
 /// Number of folders that one question may name.
 const MAX_FOLDERS: usize = 1000;
 
 pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnswer {
-    let volumes = match agent.source.cached().storage_roots().await {
-        Ok(volumes) => volumes,
-        Err(e) => {
-            tracing::warn!(error = %e, "cannot list the volumes for restored VMs");
+    let source = agent.source.cached();
+    let roots = source.storage_roots().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the volumes for restored VMs");
+        Vec::new()
+    });
+    let volumes = HostVolumes::new(roots, Vec::new());
+    let vms = find_vms(&source, &question.vms).await;
+    let roles = remaining_roles(&source, &question.lost_vms).await;
+
+    // On another thread, because a folder may be on a server that does not answer.
+    let folders = question.folders.into_iter().take(MAX_FOLDERS);
+    let measured = blocking::spawn(move || rpc::RoomAnswer {
+        volumes: volumes.roots.iter().map(|(root, _)| volumes.room(root)).collect(),
+        folders: folders.map(|folder| measure(folder, &volumes)).collect(),
+        disks: vms.iter().flat_map(|vm| volumes.locate_disks(vm)).collect(),
+        ..rpc::RoomAnswer::default()
+    });
+
+    rpc::RoomAnswer { number: question.number, roles, ..measured.await.unwrap_or_default() }
+}
+
+/// Without them, the plan leaves the places of their disks to this host.
+async fn find_vms(source: &Backend, guids: &[String]) -> Vec<VmSummary> {
+    let Some(hypervisor) = source.hypervisor().filter(|_| !guids.is_empty()) else {
+        return Vec::new();
+    };
+
+    match hypervisor.inventory().await {
+        Ok(mut inventory) => {
+            inventory.vms.retain(|vm| vm.realized && guids.contains(&vm.guid.to_string()));
+            inventory.vms
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot list the disks of the VMs that are to be restored");
             Vec::new()
         }
+    }
+}
+
+async fn remaining_roles(source: &Backend, lost_vms: &[String]) -> Vec<rpc::RemainingRole> {
+    let Some(cluster) = source.hypervisor().and_then(|hypervisor| hypervisor.cluster()) else {
+        return Vec::new();
     };
-    let volume = |(path, free_bytes): &(PathBuf, u64)| rpc::Room {
-        path: path.display().to_string(),
-        free_bytes: *free_bytes,
-        ..rpc::Room::default()
-    };
-    let listed = volumes.iter().map(volume).collect();
-    let roots: Vec<PathBuf> = volumes.into_iter().map(|(root, _)| root).collect();
-    let folders = question.folders.into_iter().take(MAX_FOLDERS);
-    let look = move || folders.map(|folder| measure(folder, &roots)).collect();
-    // On another thread, because a folder may be on a server that does not answer.
-    let folders = blocking::spawn(look).await.unwrap_or_default();
-    rpc::RoomAnswer { number: question.number, volumes: listed, folders, ..Default::default() }
+
+    let mut roles = Vec::new();
+    for vm in lost_vms {
+        let Ok(guid) = vm.parse() else { continue };
+        match cluster.owner_of(guid).await {
+            Ok(Some(owner)) => roles.push(rpc::RemainingRole { vm: vm.clone(), owner }),
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(vm, %error, "cannot look for the cluster role of a lost VM")
+            }
+        }
+    }
+    roles
 }
 
 /// The free space at a folder that may not exist yet, and whether it has content. Blocks.
-fn measure(path: String, volumes: &[PathBuf]) -> rpc::Room {
+fn measure(path: String, volumes: &HostVolumes) -> rpc::Room {
     let folder = Path::new(&path);
-    let there = folder.ancestors().find(|folder| folder.is_dir());
-    let volume = volumes
-        .iter()
-        .map(PathBuf::as_path)
-        .find(|volume| outrider_hypervisor::paths::is_within(folder, volume));
-    let volume = volume.or(there).map(|volume| volume.display().to_string());
-    let (free_bytes, error) = match there.map(free_space) {
-        Some(Ok(free)) => (free, String::new()),
-        Some(Err(e)) => (0, e.to_string()),
-        None => (0, "no part of this path exists on the host".to_owned()),
+    let Some(existing_folder) = nearest_folder(folder) else {
+        let error = "no part of this path exists on the host".to_owned();
+        return rpc::Room { path, error, ..rpc::Room::default() };
     };
+
     let occupied = match std::fs::read_dir(folder) {
         // The restore's own check says whether it can use the disks that a failed one has kept.
         Ok(mut entries) => entries.next().is_some() && !folder.join(PROGRESS_FILE).is_file(),
         // A file in its place is in the way, too.
         Err(_) => folder.is_file(),
     };
-    rpc::Room {
-        volume: volume.unwrap_or_default(),
-        path,
-        free_bytes,
-        occupied,
-        error,
-        capacity_bytes: 0,
-    }
+    let volume = volumes.name_of(folder);
+    let space = volumes.room(existing_folder);
+    rpc::Room { path, volume, occupied, ..space }
 }
 
 #[cfg(test)]
@@ -72,17 +100,23 @@ mod tests {
     #[test]
     fn a_folder_may_be_missing_empty_or_in_use() {
         let dir = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| measure(dir.path().join(name).display().to_string(), &[]);
+        let no_volumes = HostVolumes::new(Vec::new(), Vec::new());
+        let at = |name: &str| measure(dir.path().join(name).display().to_string(), &no_volumes);
+
         let missing = at("new/web");
         assert!(missing.free_bytes > 0 && !missing.occupied && missing.error.is_empty());
+        assert!(missing.capacity_bytes >= missing.free_bytes);
+        assert_eq!(missing.volume, dir.path().display().to_string(), "the nearest one that exists");
+
         std::fs::create_dir(dir.path().join("empty")).expect("made");
         assert!(!at("empty").occupied);
         std::fs::write(dir.path().join("file"), b"").expect("written");
         assert!(at("file").occupied && at("").occupied);
-        assert_eq!(missing.volume, dir.path().display().to_string(), "the nearest one that exists");
-        let volumes = [dir.path().join("new")];
-        let listed = measure(dir.path().join("new/web").display().to_string(), &volumes);
-        assert_eq!(listed.volume, volumes[0].display().to_string());
-        assert!(!measure("nowhere".into(), &[]).error.is_empty());
+
+        let root = dir.path().join("new");
+        let volumes = HostVolumes::new(vec![(root.clone(), 1)], Vec::new());
+        let listed = measure(root.join("web").display().to_string(), &volumes);
+        assert_eq!(listed.volume, root.display().to_string());
+        assert!(!measure("nowhere".into(), &no_volumes).error.is_empty());
     }
 }

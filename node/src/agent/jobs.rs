@@ -23,6 +23,7 @@ use crate::hooks::HookReports;
 use crate::hooks::pending::LateHook;
 use crate::job::sources::SourceSet;
 use crate::job::{AttemptProgress, JobContext, JobError};
+use crate::restore::request::RestoreMode;
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
 /// Number of closed leases that are remembered, to be reported again to the next leader.
@@ -134,7 +135,7 @@ impl JobTable {
                     stats: Some(now.stats.into()),
                     total_bytes: now.total_bytes,
                     waits: r.waits.borrow_and_update().clone(),
-                    space_claims: Vec::new(),
+                    space_claims: now.space_claims,
                 }
             })
             .collect()
@@ -343,7 +344,7 @@ fn context(
     }
     // A VM that runs from its recovery point must not wait for the end of a pause.
     let restores = match &message.work {
-        Some(Work::Restore(work)) => !work.instant,
+        Some(Work::Restore(work)) => RestoreMode::parse(work) != RestoreMode::Instant,
         Some(Work::Standby(work)) => !work.is_urgent,
         work => matches!(
             work,

@@ -55,8 +55,15 @@ async fn check(
         return Ok(());
     }
     let reader = reader(agent, request)?;
-    let host = (config.name.as_str(), config.scratch_dir.as_path(), state_dir.as_path());
-    preview::run(hypervisor, host, (&lease, &agent.trial_lock), &reader, request, answer).await
+    let host = preview::PreviewHost {
+        hypervisor,
+        name: &config.name,
+        scratch: &config.scratch_dir,
+        state_dir: &state_dir,
+        lease: &lease,
+        trial_lock: &agent.trial_lock,
+    };
+    preview::run(host, &reader, request, answer).await
 }
 
 fn reader(agent: &Agent, request: &RestorePreviewRequest) -> Result<RestoreReader, JobError> {

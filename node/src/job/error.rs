@@ -222,6 +222,9 @@ pub enum JobError {
     /// The host cannot run the VM that is to be restored.
     #[error("{0}")]
     HostUnsuitable(String),
+    /// A restore does not fit on its volume, or has stopped at the volume's reserve.
+    #[error("{0}")]
+    LowSpace(String),
     /// The restored VM exists, but no sign of a successful boot was seen.
     #[error("{0}")]
     NotBooted(String),
@@ -346,6 +349,7 @@ impl JobError {
             | Self::RemovalIncomplete { .. }
             | Self::RemovalUnconfirmed { .. } => error_code::HOST_UNCLEAN,
             Self::VmMoved { .. } => error_code::VM_BUSY,
+            Self::LowSpace(_) => error_code::LOW_SPACE,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,

@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use outrider_postgres::RecoveryPlan;
 use outrider_process::causes::with_causes;
-use outrider_process::io::fs::{FsError, free_space};
+use outrider_process::io::fs::FsError;
 use outrider_proto::ids::PointId;
 use outrider_repository::read_stream;
 use tokio::io::AsyncWrite;
@@ -16,17 +16,17 @@ use super::{DataFolder, FolderError, PointReader, RecoveryTarget, packaged_progr
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::request::DatabaseTest;
+use crate::restore::space::{SpaceGuard, SpaceNeed};
 use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
 use crate::stream::{StreamConfig, StreamError, command};
 
-/// Production may be on the same volume.
-const RESERVED_BYTES: u64 = 1 << 30;
+const WAYS_OUT: &str =
+    "free space there, or give the group another --test-restore-folder or --test-restore-host";
 
 struct PlanReader<'a> {
     reader: &'a RestoreReader,
     test: &'a DatabaseTest,
     plan: &'a RecoveryPlan,
-    folder: &'a Path,
 }
 
 fn failed(why: impl Into<String>) -> JobError {
@@ -86,15 +86,23 @@ async fn recover(
     if let Some(why) = &plan.warning {
         return Err(failed(format!("it {why}; make a base backup, and test that")));
     }
-    let name = fetch_manifest(reader, test.base_manifest).await?.vm_name;
+
+    let base_backup = fetch_manifest(reader, test.base_manifest).await?;
+    let bytes = base_backup.stream.as_ref().map_or(0, |stream| stream.size);
+    let needs = vec![SpaceNeed { path: path.to_owned(), bytes }];
+    let space = SpaceGuard::admit(context, needs, WAYS_OUT).await?;
+
+    let name = base_backup.vm_name;
     let mut config = context.streams.configured.get(&name).cloned().unwrap_or_default();
     #[cfg(unix)]
     if uzers::get_effective_uid() == 0 {
         config.user.get_or_insert_with(|| "postgres".to_owned());
     }
     let mut folder = DataFolder::check(path)?;
-    let mut points = PlanReader { reader, test, plan, folder: path };
-    folder.fill(&mut points, plan, RecoveryTarget::default()).await?;
+    let mut points = PlanReader { reader, test, plan };
+    space
+        .watch(context, Box::pin(folder.fill(&mut points, plan, RecoveryTarget::default())))
+        .await?;
     if !folder.tablespaces.is_empty() {
         return Err(failed(
             "the log creates a tablespace, whose files a test would overwrite; tablespaces are \
@@ -122,7 +130,9 @@ async fn recover(
             [&*program.to_string_lossy(), "--single", "-D", &path.to_string_lossy(), database]
                 .map(str::to_owned);
         config.command = words.into();
-        opened = command::output(config.clone()).try_for_each(|_| std::future::ready(Ok(()))).await;
+        // Replaying the log makes the data files grow.
+        let server = command::output(config.clone()).try_for_each(|_| std::future::ready(Ok(())));
+        opened = space.stop_at_reserve(server.map(Ok)).await?;
         let is_dropped = |why: &str| why.contains(database) && why.contains("does not exist");
         if !matches!(&opened, Err(StreamError::Command(why)) if is_dropped(why)) {
             break;
@@ -162,18 +172,12 @@ impl PointReader for PlanReader<'_> {
         name: &str,
         output: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> Result<(), JobError> {
-        let Self { reader, test, plan, folder } = *self;
+        let Self { reader, test, plan } = *self;
         let part = plan.log.iter().position(|part| part.point == point);
         let id = part.and_then(|at| test.log_manifests.get(at)).unwrap_or(&test.base_manifest);
         let manifest = fetch_manifest(reader, *id).await?;
         let file = manifest.stream.and_then(|stream| stream.file(name));
         let file = file.ok_or_else(|| failed(format!("recovery point {point} lacks {name:?}")))?;
-        if free_space(folder).is_ok_and(|free| free < file.size.saturating_add(RESERVED_BYTES)) {
-            let folder = folder.display();
-            return Err(failed(format!(
-                "too little space is free for {folder}: name another folder"
-            )));
-        }
         JobCounters::add(&reader.stats.changed_bytes, file.size);
         read_stream(&*reader.store, &reader.sealer, &file, output)
             .await

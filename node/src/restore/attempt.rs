@@ -12,8 +12,9 @@ use super::check::inputs::RestoreInputs;
 use super::check::location::RestoreLocation;
 use super::progress::file::ProgressFile;
 use super::request::RestoreRequest;
+use super::space::SpaceGuard;
 use super::write::disk::Pause;
-use super::write::disk_files::{self, DiskFile};
+use super::write::disk_files::DiskFile;
 use super::{RestoreContext, RestoreReader};
 use crate::job::{JobError, JobOutcome};
 
@@ -28,6 +29,7 @@ pub(crate) struct VmRestore<'a> {
     pub(crate) files: Vec<DiskFile>,
     /// The restored VM, as the hypervisor is asked to define it.
     pub(crate) new: NewVm,
+    pub(crate) space: SpaceGuard,
     /// Whether all its files are on Cluster Shared Volumes.
     pub(crate) on_shared_volume: bool,
     /// Whether the disks are complete, and only the import was refused.
@@ -51,7 +53,7 @@ impl<'a> VmRestore<'a> {
         checked: CheckedRestore,
         warnings: Vec<String>,
     ) -> Self {
-        let CheckedRestore { target, new, on_shared_volume } = checked;
+        let CheckedRestore { target, new, space, on_shared_volume } = checked;
         let progress = match &target.progress {
             Some(progress) => progress.clone(),
             None => ProgressFile::new(context.lease.job(), inputs.manifest.point),
@@ -66,6 +68,7 @@ impl<'a> VmRestore<'a> {
             progress,
             files: inputs.disk_files(),
             new,
+            space,
             on_shared_volume,
             is_import_refused: false,
             pause: Arc::default(),
@@ -82,7 +85,7 @@ impl<'a> VmRestore<'a> {
 
     /// The path of each of [`Self::files`].
     pub(crate) fn disk_paths(&self) -> Vec<PathBuf> {
-        disk_files::paths(&self.files, &self.target.folder)
+        self.target.disk_paths(&self.files)
     }
 
     /// Whether the VM cannot run without this job, because it reads from the recovery point.

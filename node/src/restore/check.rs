@@ -7,6 +7,7 @@
 //! | `host` | whether this host can run the VM: version, saved state, switches (pure) |
 //! | `conflict` | the VM that is in the way, and whether it may be replaced (pure) |
 //! | `location` | the folder of the restored VM, or the one that an earlier attempt began |
+//! | `places` | the volume of each disk |
 //! | `guardians` | whether this host can open the VM's virtual TPM |
 //! | `trial` | has the hypervisor validate a copy of the definition |
 //! | `preview` | the checks as a dry run |
@@ -16,10 +17,11 @@ pub(crate) mod guardians;
 pub(crate) mod host;
 pub(crate) mod inputs;
 pub(crate) mod location;
+mod places;
 pub(crate) mod preview;
 pub(crate) mod trial;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{NewVm, paths};
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -28,13 +30,25 @@ use outrider_proto::rpc;
 use self::inputs::RestoreInputs;
 use self::location::RestoreLocation;
 use super::register::planned_vms;
+use super::space::volumes::HostVolumes;
+use super::space::{SpaceGuard, SpaceNeed};
+use super::write::config::config_path;
+use super::write::kept_disks;
 use super::{RestoreContext, blocking};
 use crate::job::JobError;
+
+const WAYS_OUT_IN_PLACE: &str = "the old disks stay until the restored VM exists, so both have to \
+    fit: free space there, name a folder on another volume with --to, or delete the VM with its \
+    disks and then restore it with --keep-guid";
+const WAYS_OUT_FOR_NEW_VM: &str = "free space there, or name a folder on another volume with --to";
+const WAYS_OUT_FOR_TEST: &str = "free space there, or give the VM's group another \
+    --test-restore-folder or --test-restore-host";
 
 /// What the checks have decided.
 pub(super) struct CheckedRestore {
     pub(super) target: RestoreLocation,
     pub(super) new: NewVm,
+    pub(super) space: SpaceGuard,
     pub(super) on_shared_volume: bool,
 }
 
@@ -49,13 +63,20 @@ pub(super) async fn run(
     let facts = hypervisor.host_facts().await?;
     warnings.extend(inputs.check_options(&facts)?);
 
-    let roots = hypervisor.storage_roots().await?;
+    let volumes = HostVolumes::of_job(context).await?;
     if message.attempt > 1 {
-        remove_planned_vm(context, inputs, &roots).await?;
+        remove_planned_vm(context, inputs, &volumes.roots).await?;
     }
+
+    let file_sizes = inputs.size_files(&volumes).await?;
+    let disks = places::unplaced(&inputs.disk_files(), &file_sizes);
     let inventory = hypervisor.inventory().await?;
-    let target = inputs.locate(inventory, &roots, context.lease.job()).await?;
-    warnings.extend(hypervisor.folder_warning(&target.folder));
+    let target = inputs.locate(inventory, &volumes, &disks, context.lease.job()).await?;
+
+    // The VM has already run from the folders that a restore in place chooses by itself.
+    if let Some(folder) = inputs.request.destination.named_folder() {
+        warnings.extend(hypervisor.folder_warning(folder));
+    }
 
     // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
     let new = inputs.new_vm(&target, inputs.config().await?);
@@ -63,6 +84,8 @@ pub(super) async fn run(
     if let Some(old_vm) = vm_to_stop {
         check_replacement(inputs, old_vm, &new).await?;
     }
+
+    let space = claim_space(context, inputs, &target, &volumes, &file_sizes).await?;
 
     let lease = Some(&context.lease);
     let tpm_access = guardians::provide(inputs, lease, &facts, vm_to_stop.is_some()).await?;
@@ -72,9 +95,11 @@ pub(super) async fn run(
         end_change_tracking(context, message, vm, inputs).await?;
     }
 
-    let on_shared_volume = hypervisor.capabilities().shared_storage
-        && roots.iter().any(|(root, _)| paths::is_within(&target.folder, root));
-    Ok(CheckedRestore { target, new, on_shared_volume })
+    let is_listed =
+        |folder: &PathBuf| volumes.roots.iter().any(|(root, _)| paths::is_within(folder, root));
+    let on_shared_volume =
+        hypervisor.capabilities().shared_storage && target.folders().iter().all(is_listed);
+    Ok(CheckedRestore { target, new, space, on_shared_volume })
 }
 
 /// Removes the planned VM that an attempt left when its agent died. It has the name of the VM that
@@ -111,6 +136,79 @@ async fn check_replacement(
         planned_vms.config_files_of(old_vm).await?;
     }
     Ok(())
+}
+
+/// Refuses a restore whose files do not fit on their volumes.
+async fn claim_space(
+    context: &RestoreContext,
+    inputs: RestoreInputs<'_>,
+    target: &RestoreLocation,
+    volumes: &HostVolumes,
+    file_sizes: &[u64],
+) -> Result<SpaceGuard, JobError> {
+    let ways_out = match target.replaces {
+        _ if inputs.request.is_test() => WAYS_OUT_FOR_TEST,
+        Some(_) => WAYS_OUT_IN_PLACE,
+        None => WAYS_OUT_FOR_NEW_VM,
+    };
+    let needs = space_needs(inputs, target, file_sizes);
+    let needs = without_kept_disks(inputs, volumes, needs).await?;
+    let guard = SpaceGuard::new(volumes, needs, ways_out).await?;
+
+    // A refusal would leave the old VM off, or a running VM without its disks.
+    let is_registered = target.progress.as_ref().is_some_and(|progress| progress.made.is_some());
+    if !is_registered && !target.has_stopped_old_vm() {
+        guard.claim(context, volumes).await?;
+    }
+    Ok(guard)
+}
+
+fn space_needs(
+    inputs: RestoreInputs<'_>,
+    target: &RestoreLocation,
+    file_sizes: &[u64],
+) -> Vec<SpaceNeed> {
+    let mut needs = Vec::new();
+
+    // With a saved state, a configuration is as large as the VM's memory.
+    for (config, subfolder) in inputs.config_sets() {
+        for file in config {
+            let path = target.folder.join(config_path(file, subfolder));
+            needs.push(SpaceNeed { path, bytes: file.size });
+        }
+    }
+
+    // An instant recovery records its disks when it creates them, long before they are complete.
+    let progress = target.progress.as_ref().filter(|_| !inputs.request.is_instant());
+    let files = inputs.disk_files();
+    for ((file, path), &bytes) in files.iter().zip(target.disk_paths(&files)).zip(file_sizes) {
+        if progress.is_none_or(|progress| !progress.disks.contains(&file.name)) {
+            needs.push(SpaceNeed { path, bytes });
+        }
+    }
+    needs
+}
+
+/// A disk that a failed restore has kept on the same volume is moved, and needs no space. If it
+/// turns out to be unusable, the reserve still stops the job.
+async fn without_kept_disks(
+    inputs: RestoreInputs<'_>,
+    volumes: &HostVolumes,
+    mut needs: Vec<SpaceNeed>,
+) -> Result<Vec<SpaceNeed>, JobError> {
+    let kept_disks = kept_disks::places(inputs).await?;
+    let volumes = volumes.clone();
+
+    let remaining_needs = blocking(move || {
+        for kept_disk in kept_disks.iter().map(|disk| Path::new(&disk.path)) {
+            needs.retain(|need| {
+                need.path.file_name() != kept_disk.file_name()
+                    || !volumes.share_space(&need.path, kept_disk)
+            });
+        }
+        needs
+    });
+    Ok(remaining_needs.await?)
 }
 
 /// Makes the VM's next backup read its disks in full: their change tracking does not record what a

@@ -3,6 +3,7 @@
 //! The wire format has a flag for each feature that a release has added, and some flags change the
 //! meaning of others. They are parsed here, once. No other code of the agent reads them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct RestoreRequest {
     pub(crate) name: String,
     pub(crate) identity: VmIdentity,
     pub(crate) destination: Destination,
+    /// The volume that the plan names for the disk in each slot. An older coordinator names none.
+    pub(crate) planned_volumes: BTreeMap<String, PathBuf>,
     /// `None`: a VM with the same name or GUID is an obstacle.
     pub(crate) replacement: Option<Replacement>,
     /// Ids of disks that are not backed up. Their files stay when their VM is replaced.
@@ -201,6 +204,7 @@ impl RestoreRequest {
             name: String::new(),
             identity: VmIdentity::New,
             destination: Destination::AnyVolume,
+            planned_volumes: BTreeMap::new(),
             replacement: None,
             excluded_disks: Vec::new(),
             networks: NetworkMapping::default(),
@@ -223,6 +227,10 @@ impl RestoreRequest {
             other_vm: parse_optional(MESSAGE, "replace", &work.replace)?,
             keeps_files: work.keep_replaced,
         };
+        let planned_volumes = work
+            .disk_places
+            .iter()
+            .filter_map(|place| Some((place.slot.clone(), optional_path(&place.volume)?)));
         let switches = work.switches.iter().map(|switch| (switch.from.clone(), switch.to.clone()));
 
         Ok(Self {
@@ -231,6 +239,7 @@ impl RestoreRequest {
             name: work.target_name.clone(),
             identity: if work.keep_guid { VmIdentity::Original } else { VmIdentity::New },
             destination: Destination::parse(work, mode),
+            planned_volumes: planned_volumes.collect(),
             replacement: work.overwrite.then_some(replacement),
             excluded_disks: work.excluded_disks.clone(),
             networks: NetworkMapping { choices: switches.collect(), disconnect: work.disconnect },
@@ -243,6 +252,19 @@ impl RestoreRequest {
     /// The name that the restored VM gets.
     pub(crate) fn vm_name<'a>(&'a self, manifest: &'a Manifest) -> &'a str {
         if self.name.is_empty() { &manifest.vm_name } else { &self.name }
+    }
+
+    /// The volumes on which the VM may get a folder, if the operator has named none: those that the
+    /// host lists, and those of the plan.
+    pub(crate) fn candidate_volumes(&self, roots: &[(PathBuf, u64)]) -> Vec<PathBuf> {
+        let mut volumes: Vec<PathBuf> = roots.iter().map(|(root, _)| root.clone()).collect();
+
+        for volume in self.planned_volumes.values() {
+            if !volumes.contains(volume) {
+                volumes.push(volume.clone());
+            }
+        }
+        volumes
     }
 
     pub(crate) fn is_test(&self) -> bool {
@@ -297,7 +319,7 @@ impl PointSource {
 }
 
 impl RestoreMode {
-    fn parse(work: &RestoreWork) -> Self {
+    pub(crate) fn parse(work: &RestoreWork) -> Self {
         if work.discard {
             Self::Test
         } else if work.instant {

@@ -23,22 +23,24 @@ pub(crate) mod old_disk;
 pub(crate) mod takeover;
 pub(crate) mod zero_lost;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use outrider_hypervisor::TrialDepth;
 use outrider_hypervisor::requirements::{SECRET_PREFIX, required};
 use outrider_proto::manifest::ConfigFile;
 
 use self::config::{config_path, write_config_file};
+use super::check::location;
 use super::request::Destination;
 use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, VmRestore, blocking};
 use crate::job::JobError;
 
-impl<'a> VmRestore<'a> {
-    /// Creates the VM's folder, and writes the progress file and the configuration files.
+impl VmRestore<'_> {
+    /// Creates the VM's folders, and writes the progress file and the configuration files.
     pub(super) async fn write_definition(&mut self) -> Result<(), JobError> {
         let is_named_by_operator = matches!(self.request.destination, Destination::Folder(_));
         self.target.claim(is_named_by_operator).await?;
+        self.claim_disk_folders().await?;
 
         // This comes first, so that everything else can be found and removed if the restore is given up.
         self.progress.will_write(self.planned_files());
@@ -46,7 +48,7 @@ impl<'a> VmRestore<'a> {
         self.create_subfolders().await?;
 
         self.context.phase("writing the configuration");
-        for (config, subfolder) in self.config_sets() {
+        for (config, subfolder) in self.inputs().config_sets() {
             self.write_config(config, subfolder).await?;
         }
         Ok(())
@@ -84,60 +86,74 @@ impl<'a> VmRestore<'a> {
         Ok(())
     }
 
-    /// Before a VM is replaced, tries with its account whether the folder's ACL can be changed.
+    /// Before a VM is replaced, tries with its account whether the folders' ACLs can be changed.
     async fn try_access_rights(&self) -> Result<(), JobError> {
         let old_vm = self.target.replaces.filter(|_| self.progress.stopped.is_none());
         let Some((old_vm, host)) = old_vm.zip(self.context.hypervisor.standby_host()) else {
             return Ok(());
         };
 
-        let folder = self.target.folder.join(DEFINITION_FOLDER);
-        if let Err(error) = host.grant_access(old_vm, &folder).await {
-            let remedy = format!("give the host full control there, or use another --to ({error})");
-            let missing_right = required("right to open", self.target.folder.display(), &remedy);
-            return self.inputs().check_startable(&[missing_right], true).map(drop);
+        let mut folders = vec![self.target.folder.join(DEFINITION_FOLDER)];
+        folders.extend(self.target.other_folders().iter().map(|folder| folder.join(DISKS_FOLDER)));
+
+        for folder in &folders {
+            if let Err(error) = host.grant_access(old_vm, folder).await {
+                let vm_folder = folder.parent().unwrap_or(folder).display();
+                let remedy =
+                    format!("give the host full control there, or use another --to ({error})");
+                let missing_right = required("right to open", vm_folder, &remedy);
+                return self.inputs().check_startable(&[missing_right], true).map(drop);
+            }
+            host.revoke_access(folder).await.map_err(JobError::file("reset the ACL of", folder))?;
         }
-        host.revoke_access(&folder).await.map_err(JobError::file("reset the ACL of", &folder))
+        Ok(())
     }
 
-    /// All files that the restore writes, relative to the VM's folder.
+    /// All files that the restore writes, as the progress file lists them.
     fn planned_files(&self) -> Vec<PathBuf> {
         let mut files = Vec::new();
-        for (config, subfolder) in self.config_sets() {
+        for (config, subfolder) in self.inputs().config_sets() {
             files.extend(config.iter().map(|file| config_path(file, subfolder)));
         }
 
-        files.extend(disk_files::paths(&self.files, Path::new("")));
+        files.extend(self.listed_disk_paths());
         if self.request.is_instant() {
             files.extend(self.export_files());
         }
         files
     }
 
-    /// The configuration files of the VM and of each restored checkpoint, with their subfolder.
-    fn config_sets(&self) -> Vec<(&'a [ConfigFile], &'static str)> {
-        let manifest = self.manifest;
-        let mut sets = vec![(manifest.config.as_slice(), DEFINITION_FOLDER)];
+    /// The paths of the disk files, relative to the VM's folder if they are in it.
+    pub(crate) fn listed_disk_paths(&self) -> Vec<PathBuf> {
+        let paths = self.disk_paths();
+        let folder = &self.target.folder;
+        paths.iter().map(|path| path.strip_prefix(folder).unwrap_or(path).to_owned()).collect()
+    }
 
-        if self.inputs().restores_checkpoints() {
-            for checkpoint in &manifest.tree.checkpoints {
-                sets.push((checkpoint.config.as_slice(), CHECKPOINTS_FOLDER));
+    /// Creates the folders for disks on other volumes. Each is recorded only once it is this job's
+    /// own, because a failure removes what is recorded.
+    async fn claim_disk_folders(&mut self) -> Result<(), JobError> {
+        for (slot, folder) in self.target.disk_folders.clone() {
+            if !self.progress.disk_folders.values().any(|own_folder| *own_folder == folder) {
+                let new_folder = folder.clone();
+                blocking(move || location::create_folder(&new_folder, false)).await??;
             }
+            self.progress.disk_folders.insert(slot, folder);
         }
-        sets
+        Ok(())
     }
 
     async fn create_subfolders(&self) -> Result<(), JobError> {
-        let mut subfolders = vec![DISKS_FOLDER, DEFINITION_FOLDER];
+        let mut subfolders = vec![self.target.folder.join(DEFINITION_FOLDER)];
+        subfolders.extend(self.target.folders().iter().map(|folder| folder.join(DISKS_FOLDER)));
         if self.inputs().restores_checkpoints() {
-            subfolders.push(CHECKPOINTS_FOLDER);
+            subfolders.push(self.target.folder.join(CHECKPOINTS_FOLDER));
         }
 
         for subfolder in subfolders {
-            let folder = self.target.folder.join(subfolder);
-            let failed = JobError::file("make the folder", &folder);
-            let path = folder.clone();
-            blocking(move || std::fs::create_dir_all(path)).await?.map_err(failed)?;
+            let path = subfolder.clone();
+            let created = blocking(move || std::fs::create_dir_all(path)).await?;
+            created.map_err(JobError::file("make the folder", &subfolder))?;
         }
         Ok(())
     }

@@ -156,12 +156,14 @@ impl HyperV {
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
         let mut adjustments = Vec::new();
-        if let Err(e) = self.grant_access(vm, &new.folder).await {
-            adjustments.push(format!(
-                "the VM's account could not be given rights on {} ({e}); if it does not start with \"access denied\", grant \
-                 them: icacls FOLDER /grant \"NT VIRTUAL MACHINE\\{vm}:(OI)(CI)F\" /T",
-                new.folder.display()
-            ));
+        for folder in new.folders() {
+            if let Err(e) = self.grant_access(vm, folder).await {
+                adjustments.push(format!(
+                    "the VM's account could not be given rights on {} ({e}); if it does not start with \"access denied\", grant \
+                     them: icacls FOLDER /grant \"NT VIRTUAL MACHINE\\{vm}:(OI)(CI)F\" /T",
+                    folder.display()
+                ));
+            }
         }
         if let Some(protector) = &new.key_protector
             && let Err(e) = unless_lease_lost(self.set_key_protector(lease, vm, protector).await)?

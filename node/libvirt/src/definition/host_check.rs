@@ -128,7 +128,7 @@ impl Host {
             }
         };
         match path {
-            Ok(Some(path)) if path.has_root() && !path.starts_with(&new.folder) => {
+            Ok(Some(path)) if path.has_root() && !new.owns(&path) => {
                 let remedy = if path.parent() == Some(Path::new("/sys/class/net")) {
                     "--switch cannot map a macvtap adapter: give that host an interface of this \
                      name, or connect the VM to a bridge or network instead"

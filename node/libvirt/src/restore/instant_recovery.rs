@@ -107,6 +107,19 @@ impl InstantRecovery for Libvirt {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+
+    async fn pause_hydration(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.host.present(vm).await?.state == DomainState::Off {
+            return Ok(());
+        }
+        lease.may_mutate()?;
+
+        let jobs = self.host.client.qmp(vm, commands::query_block_jobs()).await?;
+        for command in StreamJob::pause_all(&jobs) {
+            self.host.client.qmp(vm, command).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Host {

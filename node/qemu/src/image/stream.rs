@@ -58,6 +58,14 @@ impl StreamJob {
         commands::block_stream(&self.id, &self.node)
     }
 
+    /// The commands that pause all stream jobs that are copying, and no job of another program.
+    #[must_use]
+    pub fn pause_all(jobs: &[BlockJobInfo]) -> Vec<Command> {
+        let is_copying =
+            |job: &&BlockJobInfo| job.device.starts_with(JOB_PREFIX) && job.status == "running";
+        jobs.iter().filter(is_copying).map(|job| commands::job_pause(&job.device)).collect()
+    }
+
     /// The command that flushes the image. It does not report a flush that fails.
     pub fn flush(&self) -> Command<String> {
         commands::human_monitor_command(&format!("qemu-io \"{}\" \"flush\"", self.node))
@@ -73,6 +81,20 @@ impl StreamJob {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_own_jobs_that_are_copying_are_paused() {
+        let paused = |device: &str, status: &str| {
+            let jobs = serde_json::json!([{
+                "device": device, "status": status, "io-status": "ok", "len": 4, "offset": 1,
+            }]);
+            let jobs: Vec<BlockJobInfo> = serde_json::from_value(jobs).expect("jobs");
+            StreamJob::pause_all(&jobs).len()
+        };
+        assert_eq!(paused("outrider-fill-vda", "running"), 1);
+        assert_eq!(paused("outrider-fill-vda", "pending"), 0);
+        assert_eq!(paused("mirror-vda", "running"), 0);
+    }
 
     #[test]
     fn a_paused_job_is_stopped_also_after_its_error_was_cleared() {

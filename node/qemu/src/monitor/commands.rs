@@ -79,6 +79,7 @@ commands! {
     // The job has to dismiss itself: QEMU 7.2 crashes when block nodes are listed before that.
     "block-stream" block_stream(job_id: &str, device: &str)
         { on_error: "stop", auto_finalize: false, auto_dismiss: true };
+    "job-pause" job_pause(id: &str);
     "job-resume" job_resume(id: &str);
     "job-finalize" job_finalize(id: &str);
     "job-cancel" job_cancel(id: &str);

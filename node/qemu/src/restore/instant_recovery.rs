@@ -75,6 +75,18 @@ impl InstantRecovery for Qemu {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+
+    async fn pause_hydration(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let Some(machine) = self.fleet.find(vm) else { return Ok(()) };
+        lease.may_mutate()?;
+
+        let jobs =
+            machine.qmp.execute(commands::query_block_jobs()).await.map_err(QemuError::from)?;
+        for command in StreamJob::pause_all(&jobs) {
+            machine.qmp.execute(command).await.map_err(QemuError::from)?;
+        }
+        Ok(())
+    }
 }
 
 /// Starts and finishes the jobs of a running VM; returns whether all its disks are detached from the

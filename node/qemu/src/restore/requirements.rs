@@ -68,7 +68,7 @@ pub(crate) fn effects(new: &NewVm, sockets: &Path) -> Result<RestoreEffects, Qem
         .into_iter()
         .map(|(file, _)| RequiredPath { kind: file.role, path: file.path });
     for RequiredPath { kind, path } in boot.chain(restored.required_paths()) {
-        if !path.starts_with(&new.folder) && !path.exists() {
+        if !new.owns(&path) && !path.exists() {
             missing.push(required(kind, path.display(), "provide it on that host"));
         }
     }

@@ -1,25 +1,27 @@
 //! The request of a restore with its manifest and its host, and the checks that need all three.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
 use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
 use outrider_proto::ids::JobId;
-use outrider_proto::manifest::{DiskManifest, Manifest};
-use outrider_proto::rpc::MissingResource;
+use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
+use outrider_proto::rpc::{DiskPlace, MissingResource};
 use outrider_proto::windows_names::{NodeName, ResourceName};
 
 use super::host;
 use super::location::{self, RestoreLocation};
 use crate::job::JobError;
 use crate::restore::request::{PointContent, RestoreRequest, StartMode};
+use crate::restore::space::volumes::HostVolumes;
 use crate::restore::start::{boot, instant_recovery};
 use crate::restore::without_vm::export;
 use crate::restore::write::disk_files::{self, DiskFile};
 use crate::restore::write::machine::MachinePoint;
 use crate::restore::{
-    DEFINITION_FOLDER, RestoreContext, RestoreReader, blocking, fetch_manifest, standby,
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, RestoreContext, RestoreReader, blocking, fetch_manifest,
+    standby,
 };
 
 /// Larger than the definitions and secrets that libvirt accepts.
@@ -115,11 +117,12 @@ impl<'a> RestoreInputs<'a> {
         Ok(warnings)
     }
 
-    /// Chooses the folder, and finds the VM that is replaced.
+    /// Chooses the folders, and finds the VM that is replaced.
     pub(crate) async fn locate(
         self,
         mut inventory: Inventory,
-        roots: &[(PathBuf, u64)],
+        volumes: &HostVolumes,
+        disks: &[DiskPlace],
         job: JobId,
     ) -> Result<RestoreLocation, JobError> {
         let original = self.manifest.vm.guid;
@@ -138,8 +141,10 @@ impl<'a> RestoreInputs<'a> {
 
         let manifest = self.manifest.clone();
         let request = self.request.clone();
-        let roots = roots.to_vec();
-        let choose = move || location::choose(&manifest, &request, &inventory, &roots, job);
+        let volumes = volumes.clone();
+        let disks = disks.to_vec();
+        let choose =
+            move || location::choose(&manifest, &request, &inventory, &volumes, &disks, job);
         let target = blocking(choose).await??;
 
         let is_new_copy = target.replaces.is_none() && target.progress.is_none();
@@ -150,7 +155,7 @@ impl<'a> RestoreInputs<'a> {
             )));
         }
 
-        for path in disk_files::paths(&self.disk_files(), &target.folder) {
+        for path in target.disk_paths(&self.disk_files()) {
             self.check_path(&path)?;
         }
         // Hyper-V names the definition by a GUID.
@@ -250,6 +255,18 @@ impl<'a> RestoreInputs<'a> {
 
     pub(crate) fn restores_checkpoints(self) -> bool {
         self.request.source.with_checkpoints && !self.manifest.tree.checkpoints.is_empty()
+    }
+
+    /// The configuration files of the VM and of each restored checkpoint, with their subfolder.
+    pub(crate) fn config_sets(self) -> Vec<(&'a [ConfigFile], &'static str)> {
+        let mut sets = vec![(self.manifest.config.as_slice(), DEFINITION_FOLDER)];
+
+        if self.restores_checkpoints() {
+            for checkpoint in &self.manifest.tree.checkpoints {
+                sets.push((checkpoint.config.as_slice(), CHECKPOINTS_FOLDER));
+            }
+        }
+        sets
     }
 
     /// The disk files that the restore writes.

@@ -1,5 +1,6 @@
 //! Chooses the folder of a restored VM, or finds the one that an earlier attempt began.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -7,14 +8,18 @@ use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{Inventory, VmSummary};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
+use outrider_proto::rpc::DiskPlace;
 
 use super::conflict::vm_to_replace;
+use super::places::{self, Predecessor};
 use crate::job::JobError;
-use crate::restore::blocking;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::progress::file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::restore::request::{Destination, RestoreRequest};
+use crate::restore::space::volumes::HostVolumes;
+use crate::restore::write::disk_files::DiskFile;
 use crate::restore::write::kept_disks::KeptFolder;
+use crate::restore::{DISKS_FOLDER, blocking};
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
 const MAX_FOLDER_NUMBER: usize = 1000;
@@ -25,7 +30,10 @@ const MAX_MISSING_FOLDERS: usize = 32;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RestoreLocation {
     pub(crate) name: String,
+    /// The folder with its definition, its first disk and the progress file.
     pub(crate) folder: PathBuf,
+    /// By slot, the folders of the disks that lie on other volumes.
+    pub(crate) disk_folders: BTreeMap<String, PathBuf>,
     /// The VM that is replaced.
     pub(crate) replaces: Option<VmGuid>,
     /// The progress that an earlier attempt of this job left in the folder.
@@ -37,40 +45,45 @@ pub(crate) struct RestoreLocation {
     pub(crate) claimed: bool,
 }
 
-/// Chooses the place, or returns why there is none. Blocks.
+/// Chooses the place for a VM with these disks, or returns why there is none. Blocks.
 pub(crate) fn choose(
     manifest: &Manifest,
     request: &RestoreRequest,
     inventory: &Inventory,
-    roots: &[(PathBuf, u64)],
+    volumes: &HostVolumes,
+    disks: &[DiskPlace],
     job: JobId,
 ) -> Result<RestoreLocation, JobError> {
     let name = request.vm_name(manifest).to_owned();
-    if let Some((folder, progress)) = begun(request, &name, roots, job)? {
+    if let Some((folder, progress)) = begun(request, &name, &volumes.roots, job)? {
         return resume(manifest, request, inventory, folder, progress);
     }
 
     // The point may be of another instance than the replaced VM, such as a standby on another volume.
     let replaces = vm_to_replace(manifest, request, inventory)?;
-    let predecessor = replaces.unwrap_or(manifest.vm.guid);
-    let predecessor = inventory.vms.iter().find(|vm| vm.guid == predecessor);
+    let find_vm = |guid| inventory.vms.iter().find(|vm| vm.guid == guid);
+    let predecessor = match replaces.and_then(find_vm) {
+        Some(replaced) => Predecessor::Replaced(replaced),
+        None => find_vm(manifest.vm.guid).map_or(Predecessor::Absent, Predecessor::Original),
+    };
 
-    let folder = match &request.destination {
+    let (folder, disk_folders) = match &request.destination {
         // The job takes over the folder of kept disks when it has checked them.
         Destination::Folder(folder) if KeptFolder::read(folder, manifest.point).is_some() => {
-            folder.clone()
+            (folder.clone(), BTreeMap::new())
         }
         Destination::Folder(folder) if has_content(folder)? => return Err(not_empty(folder)),
-        Destination::Folder(folder) => folder.clone(),
-        Destination::Below(parent) => free_folder(parent, &name)?,
-        Destination::Volume(volume) => {
-            free_folder(&root_for(&volume.to_string_lossy(), predecessor, roots)?, &name)?
+        Destination::Folder(folder) => (folder.clone(), BTreeMap::new()),
+        Destination::Below(parent) => (free_folder(parent, &name)?, BTreeMap::new()),
+        Destination::Volume(_) | Destination::AnyVolume => {
+            places::choose_folders(request, &name, predecessor, volumes, disks)?
         }
-        Destination::AnyVolume => free_folder(&root_for("", predecessor, roots)?, &name)?,
     };
+
     Ok(RestoreLocation {
         name,
         folder,
+        disk_folders,
         replaces,
         progress: None,
         unfinished: false,
@@ -87,11 +100,13 @@ fn resume(
     mut progress: ProgressFile,
 ) -> Result<RestoreLocation, JobError> {
     let name = request.vm_name(manifest).to_owned();
+    let disk_folders = progress.disk_folders.clone();
 
     // The attempt may have died after the VM was realized, and before it recorded that.
     let mut unfinished = false;
     if progress.made.is_none() {
-        let restored_vm = inventory.vms.iter().find(|vm| is_restored_vm(vm, &name, &folder));
+        let folders: Vec<&PathBuf> = disk_folders.values().chain([&folder]).collect();
+        let restored_vm = inventory.vms.iter().find(|vm| is_restored_vm(vm, &name, &folders));
         progress.made = restored_vm.map(|vm| vm.guid);
         unfinished = progress.made.is_some();
     }
@@ -105,6 +120,7 @@ fn resume(
     Ok(RestoreLocation {
         name,
         folder,
+        disk_folders,
         replaces,
         progress: Some(progress),
         unfinished,
@@ -112,10 +128,13 @@ fn resume(
     })
 }
 
-/// Whether a VM was made of the disks in this folder.
-fn is_restored_vm(vm: &VmSummary, name: &str, folder: &Path) -> bool {
-    let is_inside =
-        |path: &Path| path.starts_with(folder) || cfg!(windows) && is_within(path, folder);
+/// Whether a VM was made of the disks in these folders.
+fn is_restored_vm(vm: &VmSummary, name: &str, folders: &[&PathBuf]) -> bool {
+    let is_inside = |path: &Path| {
+        folders
+            .iter()
+            .any(|folder| path.starts_with(folder) || cfg!(windows) && is_within(path, folder))
+    };
     let own_disks = vm.disks.iter().filter(|disk| is_inside(Path::new(&disk.path))).count();
 
     // A restored VM may also have read-only and shared disks of the original.
@@ -135,7 +154,8 @@ pub(crate) fn begun(
         Destination::Folder(folder) => vec![folder.clone()],
         Destination::Below(parent) => begun_in(parent, name),
         Destination::Volume(_) | Destination::AnyVolume => {
-            roots.iter().flat_map(|(root, _)| begun_in(root, name)).collect()
+            let volumes = request.candidate_volumes(roots);
+            volumes.iter().flat_map(|volume| begun_in(volume, name)).collect()
         }
     };
 
@@ -173,26 +193,9 @@ fn not_empty(folder: &Path) -> JobError {
     JobError::TargetTaken(format!("the folder {folder} is not empty; name an empty or a new one"))
 }
 
-/// The volume that the plan of the restore names; otherwise the one with the original's disks;
-/// otherwise the one with the most free space.
-pub(crate) fn root_for(
-    planned: &str,
-    original: Option<&VmSummary>,
-    roots: &[(PathBuf, u64)],
-) -> Result<PathBuf, JobError> {
-    // It may have been removed since.
-    if let Some((root, _)) = roots.iter().find(|(root, _)| root == Path::new(planned)) {
-        return Ok(root.clone());
-    }
-    let of_original = original.and_then(|vm| vm.disks.first()).and_then(|disk| {
-        roots.iter().map(|(root, _)| root).find(|root| is_within(Path::new(&disk.path), root))
-    });
-    let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
-    of_original.or_else(widest).cloned().ok_or_else(|| {
-        JobError::TargetTaken(
-            "this host has no shared volume to restore to; name a folder with --to".into(),
-        )
-    })
+/// The listed volume with the most free space.
+pub(crate) fn roomiest_root(roots: &[(PathBuf, u64)]) -> Option<PathBuf> {
+    roots.iter().max_by_key(|(_, free_bytes)| *free_bytes).map(|(root, _)| root.clone())
 }
 
 /// A folder with the VM's name that does not exist yet. If the volume does not answer, this is an
@@ -201,7 +204,7 @@ pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> 
     // On Windows, every path on an unavailable volume appears not to exist.
     check_exists(root)?;
 
-    for folder in folders(root, name).take(MAX_FOLDER_NUMBER) {
+    for folder in folder_names(root, name).take(MAX_FOLDER_NUMBER) {
         match folder.symlink_metadata() {
             Ok(_) => {}
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(folder),
@@ -220,11 +223,11 @@ pub(crate) fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
         missing += usize::from(matches!(folder.try_exists(), Ok(false)));
         missing <= MAX_MISSING_FOLDERS
     };
-    folders(root, name).take(MAX_FOLDER_NUMBER).take_while(near).collect()
+    folder_names(root, name).take(MAX_FOLDER_NUMBER).take_while(near).collect()
 }
 
 /// Folder names for the VM: its name, then numbered ones.
-fn folders(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
+fn folder_names(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
     let safe: String = name
         .chars()
         .map(|c| if c.is_control() || "/\\:*?\"<>|".contains(c) { '_' } else { c })
@@ -249,6 +252,23 @@ fn has_content(folder: &Path) -> Result<bool, JobError> {
 }
 
 impl RestoreLocation {
+    /// The path of each disk file.
+    pub(crate) fn disk_paths(&self, files: &[DiskFile]) -> Vec<PathBuf> {
+        let folder_of = |file: &DiskFile| self.disk_folders.get(&file.slot).unwrap_or(&self.folder);
+        files.iter().map(|file| folder_of(file).join(DISKS_FOLDER).join(&file.name)).collect()
+    }
+
+    /// The VM's folders on other volumes than its own, each once.
+    pub(crate) fn other_folders(&self) -> Vec<PathBuf> {
+        let folders: BTreeSet<&PathBuf> = self.disk_folders.values().collect();
+        folders.into_iter().cloned().collect()
+    }
+
+    /// All folders of the VM, its own first.
+    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+        [vec![self.folder.clone()], self.other_folders()].concat()
+    }
+
     /// Whether an earlier attempt has begun to take the replaced VM out of service.
     pub(crate) fn has_stopped_old_vm(&self) -> bool {
         self.progress.as_ref().is_some_and(ProgressFile::has_stopped_old_vm)
@@ -262,7 +282,7 @@ impl RestoreLocation {
     pub(crate) async fn claim(&mut self, chosen_by_operator: bool) -> Result<(), JobError> {
         if !self.claimed {
             let folder = self.folder.clone();
-            blocking(move || make(&folder, chosen_by_operator)).await??;
+            blocking(move || create_folder(&folder, chosen_by_operator)).await??;
             self.claimed = true;
         }
         Ok(())
@@ -287,7 +307,7 @@ impl RestoreLocation {
 
 /// Creates a folder. An existing one is accepted only if it is empty and the operator chose it.
 /// Blocks.
-fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
+pub(crate) fn create_folder(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
     let parent = folder.parent().unwrap_or(folder);
     std::fs::create_dir_all(parent).map_err(JobError::file("make the folder", parent))?;
     match std::fs::create_dir(folder) {
@@ -322,7 +342,8 @@ pub(crate) mod tests {
         roots: &[(PathBuf, u64)],
         job: JobId,
     ) -> Result<RestoreLocation, JobError> {
-        super::choose(manifest, &request(work), inventory, roots, job)
+        let volumes = HostVolumes::new(roots.to_vec(), Vec::new());
+        super::choose(manifest, &request(work), inventory, &volumes, &[], job)
     }
 
     /// The manifest of a VM without disks.

@@ -1,90 +1,182 @@
 //! What a restore would do on this host, for `--dry-run` and the console's plan. Changes no VM.
+//!
+//! It reports the size of each disk, but does not check the space: the planner does that for all
+//! VMs of a plan together.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, TrialDepth, requirements};
+use outrider_hypervisor::{HostFacts, Hypervisor, NewVm, TrialDepth, requirements};
 use outrider_proto::ids::JobId;
 use outrider_proto::model::required;
-use outrider_proto::rpc::{RestorePreview, RestorePreviewRequest};
-use tokio::time::timeout_at;
+use outrider_proto::rpc::{DiskPlace, RestorePreview, RestorePreviewRequest};
+use tokio::time::{Instant, timeout_at};
 
+use super::guardians::{self, TpmAccess};
+use super::inputs::{self, RestoreInputs};
+use super::location::RestoreLocation;
+use super::{places, trial};
 use crate::job::JobError;
-use crate::restore::RestoreReader;
-use crate::restore::check::inputs::{self, RestoreInputs};
-use crate::restore::check::{guardians, trial};
 use crate::restore::finish::deletion;
 use crate::restore::request::RestoreRequest;
+use crate::restore::space::sizes::Precision;
+use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::kept_disks;
+use crate::restore::{RestoreReader, blocking};
 
 /// A saved state is as large as the memory of its VM.
 const MAX_TRIAL_BYTES: u64 = 1 << 30;
+const TRIAL_SKIPPED: &str =
+    "Hyper-V has not validated the VM in time; the restore does that first.";
+
+/// The host that answers a preview.
+#[derive(Clone, Copy)]
+pub(crate) struct PreviewHost<'a> {
+    pub(crate) hypervisor: &'a Arc<dyn Hypervisor>,
+    pub(crate) name: &'a str,
+    pub(crate) scratch: &'a Path,
+    pub(crate) state_dir: &'a Path,
+    /// Permits a trial import.
+    pub(crate) lease: &'a Lease,
+    /// All trial imports use the same folder.
+    pub(crate) trial_lock: &'a tokio::sync::Mutex<()>,
+}
 
 /// Fills `preview` as far as the checks pass.
 ///
 /// # Errors
 /// The one that the job would end with.
 pub(crate) async fn run(
-    hypervisor: &Arc<dyn Hypervisor>,
-    (host, scratch, state_dir): (&str, &Path, &Path),
-    (lease, trial_lock): (&Lease, &tokio::sync::Mutex<()>),
+    host: PreviewHost<'_>,
     reader: &RestoreReader,
     question: &RestorePreviewRequest,
     preview: &mut RestorePreview,
 ) -> Result<(), JobError> {
-    let trial_deadline = tokio::time::Instant::now() + Duration::from_millis(question.trial_ms);
+    let PreviewHost { hypervisor, state_dir, .. } = host;
+    let trial_deadline = Instant::now() + Duration::from_millis(question.trial_ms);
+
     let work = required("RestorePreviewRequest", "work", question.work.as_ref())?;
     let request = &RestoreRequest::parse(work)?;
     let manifest = &inputs::manifest(hypervisor, reader, request).await?;
-    let inputs = RestoreInputs { hypervisor, host, state_dir, reader, manifest, request };
+    let inputs =
+        RestoreInputs { hypervisor, host: host.name, state_dir, reader, manifest, request };
+
+    preview.keeps_a_switch = manifest.machine.keeps_a_switch(&work.switches);
+    if question.network_only {
+        return Ok(());
+    }
+
     preview.kept_disks = kept_disks::places(inputs).await?;
+
+    // The planner asks for the sizes alone when space is short.
+    if question.sizes_only {
+        let file_sizes = inputs.measure_files(Precision::Exact).await?;
+        preview.disks = places::unplaced(&inputs.disk_files(), &file_sizes);
+        return Ok(());
+    }
+
+    let volumes = HostVolumes::new(hypervisor.storage_roots().await?, Vec::new());
+    preview.disks = places::unplaced(&inputs.disk_files(), &inputs.size_files(&volumes).await?);
+
     let facts = hypervisor.host_facts().await?;
     preview.remarks = inputs.check_options(&facts)?;
+
+    // A caller who may not see a VM must not learn that it is in the way.
     let mut inventory = hypervisor.inventory().await?;
-    inventory.vms.retain(|vm| {
-        !question.ignore_conflicts
-            || vm.guid == manifest.vm.guid
-            || Some(vm.guid) == request.named_replacement()
-    });
-    let target =
-        inputs.locate(inventory, &hypervisor.storage_roots().await?, JobId::random()).await?;
-    let new = inputs.new_vm(&target, inputs.config().await?);
-    let mut effects = hypervisor.restore_effects(&new).await?;
-    if let Some(old) = target.replaces {
-        effects.files.extend(deletion::plan(inputs, old).await?.1);
+    if question.ignore_conflicts {
+        let named_vm = request.named_replacement();
+        inventory.vms.retain(|vm| vm.guid == manifest.vm.guid || Some(vm.guid) == named_vm);
     }
-    let replaces = target.replaces.is_some();
-    let startable = inputs.check_startable(&effects.missing, replaces);
-    preview.effects = Some(effects);
-    match guardians::provide(inputs, None, &facts, replaces).await? {
-        guardians::TpmAccess::Locked(why) => {
-            let lack = requirements::required("certificates", "of its guardian", &why);
-            preview.effects.get_or_insert_default().missing.push(lack);
+    let target = inputs.locate(inventory, &volumes, &preview.disks, JobId::random()).await?;
+    preview.disks = with_paths(inputs, &target, volumes, preview.disks.clone()).await?;
+
+    let new = inputs.new_vm(&target, inputs.config().await?);
+    add_effects(inputs, &facts, &new, preview).await?;
+
+    let has_trial = hypervisor.planned_vms().is_some_and(|vms| vms.validates_hardware(&new));
+    if has_trial && question.trial_ms > 0 {
+        let changes = try_import(host, inputs, new, trial_deadline).await?;
+        preview.remarks.extend(changes.unwrap_or_else(|| vec![TRIAL_SKIPPED.into()]));
+    }
+    Ok(())
+}
+
+/// Gives each disk its volume, and the path of the file that the VM gets attached.
+async fn with_paths(
+    inputs: RestoreInputs<'_>,
+    target: &RestoreLocation,
+    volumes: HostVolumes,
+    mut disks: Vec<DiskPlace>,
+) -> Result<Vec<DiskPlace>, JobError> {
+    let files = inputs.disk_files();
+    let named_folder = inputs.request.destination.named_folder();
+
+    for disk in &mut disks {
+        let paths = files.iter().zip(target.disk_paths(&files));
+        let own_paths = paths.filter(|(file, _)| file.slot == disk.slot);
+        if let Some((_, path)) = own_paths.min_by_key(|(file, _)| file.checkpoint.is_some()) {
+            disk.path = path.display().to_string();
+        }
+        disk.folder = named_folder.map(|folder| folder.display().to_string()).unwrap_or_default();
+    }
+
+    let located_disks = blocking(move || {
+        for disk in &mut disks {
+            disk.volume = volumes.name_of(Path::new(&disk.path));
+        }
+        disks
+    });
+    Ok(located_disks.await?)
+}
+
+/// Adds what the host lacks and what the restore deletes, also if that makes the job refuse.
+async fn add_effects(
+    inputs: RestoreInputs<'_>,
+    facts: &HostFacts,
+    new: &NewVm,
+    preview: &mut RestorePreview,
+) -> Result<(), JobError> {
+    let mut effects = inputs.hypervisor.restore_effects(new).await?;
+    if let Some(old_vm) = new.replaces {
+        effects.files.extend(deletion::plan(inputs, old_vm).await?.1);
+    }
+
+    let replaces_vm = new.replaces.is_some();
+    let startable = inputs.check_startable(&effects.missing, replaces_vm);
+    let effects = preview.effects.insert(effects);
+
+    match guardians::provide(inputs, None, facts, replaces_vm).await? {
+        TpmAccess::Locked(why) => {
+            effects.missing.push(requirements::required("certificates", "of its guardian", &why));
         }
         access => preview.remarks.extend(access.note()),
     }
-    startable?;
-    if question.trial_ms == 0
-        || !hypervisor.planned_vms().is_some_and(|it| it.validates_hardware(&new))
-    {
-        return Ok(());
+    startable.map(drop)
+}
+
+/// The changes that the VM's hardware needs; `None` if the trial does not end in time.
+async fn try_import(
+    host: PreviewHost<'_>,
+    inputs: RestoreInputs<'_>,
+    new: NewVm,
+    deadline: Instant,
+) -> Result<Option<Vec<String>>, JobError> {
+    let config_bytes: u64 = inputs.manifest.config.iter().map(|file| file.size).sum();
+    if config_bytes > MAX_TRIAL_BYTES {
+        return Ok(None);
     }
-    let changes = async {
-        if manifest.config.iter().map(|file| file.size).sum::<u64>() > MAX_TRIAL_BYTES {
-            return Ok(None);
-        }
-        let Ok(_only_trial) = timeout_at(trial_deadline, trial_lock.lock()).await else {
-            return Ok(None);
-        };
-        let trial = trial::validate_copy(inputs, lease, new, scratch, TrialDepth::Validate);
-        match timeout_at(trial_deadline, Box::pin(trial)).await {
-            Ok(changes) => changes.map(Some),
-            Err(_) => trial::clean_up(hypervisor.as_ref(), lease, scratch).await.map(|()| None),
-        }
+    let Ok(_only_trial) = timeout_at(deadline, host.trial_lock.lock()).await else {
+        return Ok(None);
     };
-    let skipped = "Hyper-V has not validated the VM in time; the restore does that first.";
-    preview.remarks.extend(changes.await?.unwrap_or_else(|| vec![skipped.into()]));
-    Ok(())
+
+    let trial = trial::validate_copy(inputs, host.lease, new, host.scratch, TrialDepth::Validate);
+    match timeout_at(deadline, Box::pin(trial)).await {
+        Ok(changes) => changes.map(Some),
+        Err(_) => {
+            trial::clean_up(host.hypervisor.as_ref(), host.lease, host.scratch).await?;
+            Ok(None)
+        }
+    }
 }

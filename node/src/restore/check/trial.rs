@@ -41,7 +41,8 @@ pub(crate) async fn validate_copy(
         // A registered VM must be neither listed nor connected.
         let name = standby_name(TRIAL_NAME, lease.job());
         new.networks.disconnect |= depth == TrialDepth::Register;
-        let copy = NewVm { name, definition, folder: folder.clone(), ..new };
+        let copy =
+            NewVm { name, definition, folder: folder.clone(), other_folders: Vec::new(), ..new };
         Ok(planned.validate_hardware(lease, &copy, depth).await?)
     };
     let result = Box::pin(validation).await;

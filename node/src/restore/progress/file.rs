@@ -4,6 +4,7 @@
 //! The file exists from before the first byte is written until the VM is complete. Outrider leaves
 //! a folder without this file alone.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -36,8 +37,11 @@ pub(crate) struct ProgressFile {
     pub(crate) point: PointId,
     /// Names of the disk files that are complete.
     pub(crate) disks: Vec<String>,
-    /// All files that the restore writes, relative to the folder. `None`: an agent of an older release
-    /// began, which did not record them.
+    /// By slot, the folders that the job has created for disks on other volumes.
+    #[serde(default)]
+    pub(crate) disk_folders: BTreeMap<String, PathBuf>,
+    /// All files that the restore writes, relative to the folder if they are in it. `None`: an agent of
+    /// an older release began, which did not record them.
     #[serde(default)]
     pub(crate) writes: Option<Vec<PathBuf>>,
     /// The disk file that is being written.
@@ -154,6 +158,7 @@ impl ProgressFile {
             job,
             point,
             disks: Vec::new(),
+            disk_folders: BTreeMap::new(),
             writes: Some(Vec::new()),
             unfinished: None,
             stopped: None,
@@ -238,12 +243,17 @@ impl ProgressFile {
         let path = folder.join(PROGRESS_FILE);
         let failed = |e: std::io::Error| JobError::file("write", &path)(e);
         let text = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
-        for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER, "."] {
-            let part = folder.join(part);
-            if part.is_dir() {
-                sync_dir(&part).map_err(|e| failed(std::io::Error::other(e)))?;
-            }
+
+        let subfolders =
+            [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER, "."];
+        let mut folders = subfolders.map(|subfolder| folder.join(subfolder)).to_vec();
+        for disk_folder in self.disk_folders.values() {
+            folders.extend([disk_folder.join(DISKS_FOLDER), disk_folder.clone()]);
         }
+        for folder in folders.iter().filter(|folder| folder.is_dir()) {
+            sync_dir(folder).map_err(|e| failed(std::io::Error::other(e)))?;
+        }
+
         write_atomic(&path, &text).map_err(|e| failed(std::io::Error::other(e)))
     }
 
@@ -257,6 +267,14 @@ impl ProgressFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_progress_file_of_an_older_agent_has_all_disks_in_its_own_folder() {
+        let written = ProgressFile::new(JobId::random(), PointId::random());
+        let mut older = serde_json::to_value(&written).expect("JSON");
+        older.as_object_mut().and_then(|keys| keys.remove("disk_folders")).expect("a key");
+        assert_eq!(serde_json::from_value::<ProgressFile>(older).expect("readable"), written);
+    }
 
     #[tokio::test]
     async fn a_progress_file_reads_back_and_is_of_one_job_only() {

@@ -11,7 +11,6 @@ use crate::restore::check::inputs::RestoreInputs;
 use crate::restore::check::location::RestoreLocation;
 use crate::restore::request::PointContent;
 use crate::restore::write::config::config_path;
-use crate::restore::write::disk_files;
 use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER};
 
 impl RestoreInputs<'_> {
@@ -32,6 +31,7 @@ impl RestoreInputs<'_> {
             disks_with_4k_sectors: with_4k_sectors.map(|disk| disk.slot.clone()).collect(),
             machine: machine.clone(),
             folder: target.folder.clone(),
+            other_folders: target.other_folders(),
             name: target.name.clone(),
             keep_guid: request.keeps_guid(),
             // A rebuilt original keeps the MAC addresses, even if it needs a new GUID.
@@ -73,7 +73,7 @@ impl RestoreInputs<'_> {
         target: &RestoreLocation,
     ) -> Vec<(String, PathBuf)> {
         let files = self.disk_files();
-        let paths = disk_files::paths(&files, &target.folder);
+        let paths = target.disk_paths(&files);
 
         let own_files = files.iter().zip(paths).filter(|(file, _)| file.checkpoint == checkpoint);
         own_files.map(|(file, path)| (file.slot.clone(), path)).collect()

@@ -34,7 +34,7 @@ pub(super) async fn new_record(
 ) -> Result<Record, JobError> {
     let root = match work.folder.as_str() {
         "" => {
-            location::root_for("", None, &host.hypervisor.storage_roots().await?).map_err(|_| {
+            location::roomiest_root(&host.hypervisor.storage_roots().await?).ok_or_else(|| {
                 JobError::HostUnsuitable(
                     "this host has no shared volume for standbys: name a \
              folder with `outrider standby edit GROUP --volume '*=FOLDER'`"

@@ -1,7 +1,8 @@
 //! A VM that runs from its recovery point while its disks are written.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,13 +13,15 @@ use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::record::Record;
+use outrider_proto::restore_space::SpaceShortage;
 use outrider_repository::{BackendError, ReadBackend};
 
 use crate::job::JobError;
 use crate::pipeline::JobCounters;
 use crate::restore::VmRestore;
+use crate::restore::register::replace;
 use crate::restore::request::RestoreRequest;
-use crate::restore::write::disk_files;
+use crate::restore::space::reserve;
 use crate::restore::{blocking, remove_file};
 
 /// Memory for chunks that were read lately, in bytes.
@@ -28,6 +31,7 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pauses before a failed copy is tried again. They double from the first to the longest.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rejects what this host cannot do, before anything is written.
 pub(crate) fn check_supported(
@@ -61,73 +65,73 @@ impl VmRestore<'_> {
     /// Creates images that read from the recovery point, and serves it to them. Images of an earlier
     /// attempt stay as they are.
     pub(crate) async fn export(&mut self) -> Result<(), JobError> {
-        let (context, reader) = (self.context, self.reader);
+        let context = self.context;
         context.lease.wait_to_mutate().await?;
-        let source =
-            Arc::new(ExportSource { store: reader.store.clone(), lease: context.lease.clone() });
-        let disks =
-            outrider_files::disks(source, reader.sealer.clone(), self.manifest, CACHE_BYTES);
-        let names: Vec<String> = self.files.iter().map(|file| file.name.clone()).collect();
-        let lent: Vec<ExportedDisk> = self
-            .disk_paths()
-            .into_iter()
-            .zip(&self.files)
-            .zip(disks)
-            .map(|((image, file), source)| ExportedDisk {
-                image,
-                create: (!self.progress.disks.contains(&file.name))
-                    .then(|| (file.disk.clone(), self.request.keeps_guid())),
-                source: Arc::new(source),
-            })
-            .collect();
-        // An earlier attempt may have died while it created them.
-        let begun: Vec<PathBuf> = lent
-            .iter()
-            .filter(|disk| disk.create.is_some())
-            .map(|disk| disk.image.clone())
-            .collect();
-        blocking(move || begun.iter().all(|image| remove_file(image))).await?;
-        let loan = supported(&*context.hypervisor)?
-            .export(&context.lease, &self.target.folder, lent)
-            .await?;
-        self.export = Some(loan);
-        self.progress.disks = names;
-        self.progress.keep(&self.target.folder).await
+        let disks = self.exported_disks();
+
+        // An earlier attempt may have died while it created the images.
+        let new_disks = disks.iter().filter(|disk| disk.create.is_some());
+        let new_images: Vec<PathBuf> = new_disks.map(|disk| disk.image.clone()).collect();
+        blocking(move || new_images.iter().all(|image| remove_file(image))).await?;
+
+        let instant_recovery = supported(&*context.hypervisor)?;
+        self.export =
+            Some(instant_recovery.export(&context.lease, &self.target.folder, disks).await?);
+
+        self.progress.disks = self.files.iter().map(|file| file.name.clone()).collect();
+        self.save_progress().await
     }
 
-    /// Starts a VM whose disks are exported, and completes them.
-    pub(crate) async fn run_exported(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
-        let attached =
-            if self.progress.hydrated { Ok(()) } else { hypervisor.attach(lease, vm).await };
-        let started = match attached {
-            Ok(()) => self.start(vm).await,
-            Err(e) => Err(e.into()),
-        };
-        if !self.progress.hydrated {
-            match &started {
-                Err(JobError::Hypervisor(e)) if e.is_absent() => {
-                    self.context.phase("writing disks");
-                }
-                Err(e) if e.retry() || e.is_superseded() => return started,
-                Ok(()) | Err(JobError::NotBooted(_)) => self.context.phase(RUNS_FROM_POINT),
-                Err(_) => self.context.phase("writing disks"),
-            }
-            // A VM that does not start or boot is kept to be looked at, so it needs its disks.
-            self.hydrate(vm).await?;
-            self.progress.hydrated = true;
-            self.progress.keep(&self.target.folder).await?;
+    fn exported_disks(&self) -> Vec<ExportedDisk> {
+        let store =
+            ExportSource { store: self.reader.store.clone(), lease: self.context.lease.clone() };
+        let sealer = self.reader.sealer.clone();
+        let sources = outrider_files::disks(Arc::new(store), sealer, self.manifest, CACHE_BYTES);
+
+        let mut disks = Vec::new();
+        for ((file, image), source) in self.files.iter().zip(self.disk_paths()).zip(sources) {
+            let is_new = !self.progress.disks.contains(&file.name);
+            let create = is_new.then(|| (file.disk.clone(), self.request.keeps_guid()));
+            disks.push(ExportedDisk { image, create, source: Arc::new(source) });
         }
+        disks
+    }
+
+    /// Starts a VM whose disks are exported, and hydrates them.
+    pub(crate) async fn run_exported(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let context = self.context;
+        let instant_recovery = supported(&*context.hypervisor)?;
+        let first_start = self.attach_and_start(instant_recovery, vm).await;
+
+        if !self.progress.hydrated {
+            match &first_start {
+                Err(JobError::Hypervisor(error)) if error.is_absent() => {
+                    context.phase("writing disks")
+                }
+                Err(error) if error.retry() || error.is_superseded() => return first_start,
+                Ok(()) | Err(JobError::NotBooted(_)) => context.phase(RUNS_FROM_POINT),
+                Err(_) => context.phase("writing disks"),
+            }
+
+            // A VM that does not start or boot is kept to be looked at, so it needs its disks.
+            let space = self.space.clone();
+            space.report_while(context, Box::pin(self.hydrate(vm))).await?;
+            self.progress.hydrated = true;
+            self.save_progress().await?;
+        }
+
         // It can join its cluster now.
         self.complete_registration(vm).await?;
         self.finish_export().await?;
-        match started {
+
+        match first_start {
             Ok(()) => self.note_if_off(vm).await,
             // The export, or a crash, may have been the obstacle.
             Err(JobError::Hypervisor(error)) => {
                 self.start(vm).await?;
                 self.notes.push(format!(
-                    "the VM was started only after its disks were complete, because its first start failed: {error}"
+                    "the VM was started only after its disks were complete, because its first \
+                     start failed: {error}"
                 ));
             }
             Err(error) => return Err(error),
@@ -135,9 +139,24 @@ impl VmRestore<'_> {
         Ok(())
     }
 
+    async fn attach_and_start(
+        &mut self,
+        instant_recovery: &dyn InstantRecovery,
+        vm: VmGuid,
+    ) -> Result<(), JobError> {
+        if !self.progress.hydrated {
+            instant_recovery.attach(&self.context.lease, vm).await?;
+        }
+        self.start(vm).await
+    }
+
     async fn note_if_off(&mut self, vm: VmGuid) {
-        let state = self.context.hypervisor.vm(vm).await;
-        if state.map_or_else(|e| e.is_absent(), |state| state.vm.power == PowerState::Off) {
+        let is_off = match self.context.hypervisor.vm(vm).await {
+            Ok(state) => state.vm.power == PowerState::Off,
+            Err(error) => error.is_absent(),
+        };
+
+        if is_off {
             self.notes.push(format!(
                 "VM {:?} stopped running on this host while its disks were copied; they are complete, so it can be started",
                 self.target.name
@@ -148,13 +167,15 @@ impl VmRestore<'_> {
     /// Ends the export of complete disks, and removes its files.
     async fn finish_export(&mut self) -> Result<(), JobError> {
         self.end_export().await;
+
         let files = self.export_files().into_iter().map(|file| self.target.folder.join(file));
         let mut files: Vec<PathBuf> = files.collect();
-        let stay = move || {
+        let remaining_files = blocking(move || {
             files.retain(|file| !remove_file(file));
             files
-        };
-        self.report_remaining(blocking(stay).await?);
+        });
+
+        self.report_remaining(remaining_files.await?);
         Ok(())
     }
 
@@ -171,9 +192,9 @@ impl VmRestore<'_> {
         }
     }
 
-    /// The files that the export keeps in the VM's folder, relative to it.
+    /// The files that the export keeps beside its images, as the progress file lists them.
     pub(crate) fn export_files(&self) -> Vec<PathBuf> {
-        let images = disk_files::paths(&self.files, Path::new(""));
+        let images = self.listed_disk_paths();
         let instant = self.context.hypervisor.instant_recovery();
         instant.map_or_else(Vec::new, |instant| instant.export_files(&images))
     }
@@ -181,52 +202,93 @@ impl VmRestore<'_> {
     /// Waits until the disks of the VM are complete. The VM depends on the recovery point until
     /// then, so a copy that fails is repeated and not given up.
     async fn hydrate(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
-        let mut pause = FIRST_RETRY_INTERVAL;
-        let (stats, total) = (&self.reader.stats, self.manifest.disks.iter().map(|d| d.size).sum());
-        JobCounters::set(&stats.changed_bytes, total);
-        let left = |left: u64| JobCounters::set(&stats.read_bytes, total.saturating_sub(left));
+        let context = self.context;
+        let lease = &context.lease;
+        let instant_recovery = supported(&*context.hypervisor)?;
+        let volumes = self.space.volume_paths();
+
+        let reader = self.reader;
+        let total_bytes: u64 = self.manifest.disks.iter().map(|disk| disk.size).sum();
+        let remaining_bytes = AtomicU64::new(total_bytes);
+        JobCounters::set(&reader.stats.changed_bytes, total_bytes);
+        let report_remaining = |bytes: u64| {
+            remaining_bytes.store(bytes, Ordering::Relaxed);
+            JobCounters::set(&reader.stats.read_bytes, total_bytes.saturating_sub(bytes));
+        };
+
+        let mut retry_interval = FIRST_RETRY_INTERVAL;
         loop {
-            match hypervisor.hydrate(lease, vm, &left).await {
-                Ok(()) => break,
-                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),
-                Err(e @ HypervisorError::RemovedWhileExported { .. }) => {
-                    self.progress.hydrated = true;
-                    self.progress.keep(&self.target.folder).await?;
-                    self.finish_export().await?;
-                    self.note_replaced_files();
-                    return Err(JobError::HostUnsuitable(format!(
-                        "{e}. Its disks are complete, with all that it wrote, and stay in {}: make a VM with them, or remove the folder",
-                        self.target.folder.display()
-                    )));
+            if remaining_bytes.load(Ordering::Relaxed) > 0
+                && let Some(shortage) = reserve::shortage(&volumes).await
+            {
+                if let Err(error) = instant_recovery.pause_hydration(lease, vm).await {
+                    tracing::warn!(%error, "cannot pause the hydration of a VM's disks");
                 }
-                Err(e @ HypervisorError::IncompleteDisk { .. }) => {
-                    // Not recorded: after a crash, the next attempt has to examine the disk again.
-                    self.progress.hydrated = true;
-                    self.finish_export().await?;
-                    self.note_replaced_files();
-                    return Err(JobError::HostUnsuitable(format!(
-                        "{e}. The VM stays: save what it has written, and restore the recovery point again"
-                    )));
-                }
-                Err(e) => {
-                    tracing::warn!(error = %e, "hydration of a running VM's disks failed; will retry");
-                    lease.report_wait(&format!(
-                        "{e}; the VM continues reading from the recovery point, and the copy is repeated"
-                    ));
-                    tokio::time::sleep(pause).await;
-                    pause = (2 * pause).min(MAX_RETRY_INTERVAL);
-                }
+                wait_for_space(lease, &volumes, shortage).await?;
+            }
+
+            let copied = tokio::select! {
+                biased;
+                copied = instant_recovery.hydrate(lease, vm, &report_remaining) => copied,
+                () = reserve_reached_while_copying(&volumes, &remaining_bytes) => continue,
+            };
+
+            let Err(error) = copied else { break };
+
+            self.check_retryable(error).await?;
+            tokio::time::sleep(retry_interval).await;
+            retry_interval = (2 * retry_interval).min(MAX_RETRY_INTERVAL);
+        }
+
+        report_remaining(0);
+        Ok(())
+    }
+
+    /// Returns if the hydration can be repeated after this error.
+    async fn check_retryable(&mut self, error: HypervisorError) -> Result<(), JobError> {
+        match error {
+            HypervisorError::Lease(lost) => Err(lost.into()),
+            HypervisorError::NoSuchVm { .. } => Err(self.removed()),
+            HypervisorError::RemovedWhileExported { .. } => {
+                self.progress.hydrated = true;
+                self.save_progress().await?;
+                self.finish_export().await?;
+                self.note_replaced_files();
+
+                let folders = self.target.folders();
+                let folders: Vec<_> =
+                    folders.iter().map(|folder| folder.to_string_lossy()).collect();
+                Err(JobError::HostUnsuitable(format!(
+                    "{error}. Its disks are complete, with all that it wrote, and stay in {}: \
+                     make a VM with them, or remove the folder",
+                    folders.join(" and ")
+                )))
+            }
+            HypervisorError::IncompleteDisk { .. } => {
+                // Not recorded: after a crash, the next attempt has to examine the disk again.
+                self.progress.hydrated = true;
+                self.finish_export().await?;
+                self.note_replaced_files();
+
+                Err(JobError::HostUnsuitable(format!(
+                    "{error}. The VM stays: save what it has written, and restore the recovery \
+                     point again"
+                )))
+            }
+            _ => {
+                tracing::warn!(%error, "hydration of a running VM's disks failed; will retry");
+                self.context.lease.report_wait(&format!(
+                    "{error}; the VM continues reading from the recovery point, and the copy is \
+                     repeated"
+                ));
+                Ok(())
             }
         }
-        left(0);
-        Ok(())
     }
 
     fn note_replaced_files(&mut self) {
         if let Some(old) = &self.progress.replaced {
-            let files = crate::restore::register::replace::listed(&old.disks);
+            let files = replace::listed(&old.disks);
             self.notes.push(format!("the files of the VM that it replaced stay, too: {files}"));
         }
     }
@@ -239,6 +301,38 @@ impl VmRestore<'_> {
             self.target.name
         ))
     }
+}
+
+/// Returns when a volume is at its reserve, and there is still data to copy.
+async fn reserve_reached_while_copying(volumes: &[PathBuf], remaining_bytes: &AtomicU64) {
+    loop {
+        reserve::reached(volumes).await;
+        if remaining_bytes.load(Ordering::Relaxed) > 0 {
+            return;
+        }
+    }
+}
+
+/// Unlike other restores, this one waits at the reserve: a failure would discard the running VM with
+/// all that it has written.
+async fn wait_for_space(
+    lease: &Lease,
+    volumes: &[PathBuf],
+    shortage: SpaceShortage,
+) -> Result<(), JobError> {
+    lease.report_wait(&format!(
+        "{}; the VM continues reading from the recovery point, and its disks are copied when you \
+         free space there",
+        reserve::describe(&shortage)
+    ));
+
+    while reserve::shortage(volumes).await.is_some() {
+        lease.check()?;
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
+    }
+
+    lease.report_wait("");
+    Ok(())
 }
 
 /// Reads chunks for disks that are in use.

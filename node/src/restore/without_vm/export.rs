@@ -11,6 +11,8 @@ use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest, StreamManifest};
 use outrider_repository::read_stream;
 
+use crate::restore::space::reserve;
+use crate::restore::space::sizes::{DiskSource, Precision};
 use crate::restore::write::{disk, disk_files};
 use crate::restore::{
     DISKS_FOLDER, MachinePoint, RestoreError, RestoreReader, blocking, remove_file, safe_name,
@@ -33,9 +35,50 @@ pub async fn export_disks(
     if let Some(stream) = &manifest.stream {
         return write_stream(reader, stream, dir).await;
     }
+
+    let sources: Vec<DiskSource<'_>> =
+        manifest.disks.iter().map(|disk| DiskSource { disk, parent: None, machine }).collect();
+    Box::pin(check_space(reader, &sources, manifest.chunk_size, dir)).await?;
+
     let disks = MachinePoint::sources(machine, &manifest.disks);
     let work = write_disks(reader, manifest, machine, kind, foreign, dir);
     disk::counted(reader, disks, manifest.chunk_size, work).await
+}
+
+/// Refuses disks that do not fit beside the reserve of their volume.
+async fn check_space(
+    reader: &RestoreReader,
+    sources: &[DiskSource<'_>],
+    chunk_size: u32,
+    dir: &Path,
+) -> Result<(), RestoreError> {
+    // Measuring costs requests at a provider, which a roomy volume does not need.
+    let full_bytes = sources.iter().map(|source| source.disk.size).fold(0, u64::saturating_add);
+    if check_bytes(dir, full_bytes).await.is_ok() {
+        return Ok(());
+    }
+
+    let mut needed_bytes = 0;
+    for source in sources {
+        let is_preallocated = cfg!(windows) && source.disk.fixed && source.parent.is_none();
+        needed_bytes += if is_preallocated {
+            source.disk.size
+        } else {
+            source.dynamic_bytes(reader, chunk_size, Precision::Exact).await
+        };
+    }
+    check_bytes(dir, needed_bytes).await
+}
+
+async fn check_bytes(dir: &Path, bytes: u64) -> Result<(), RestoreError> {
+    let folder = dir.to_owned();
+    let Err(shortage) = blocking(move || reserve::check(&folder, bytes)).await? else {
+        return Ok(());
+    };
+
+    let refusal = format!("{shortage}; free space there, or name a folder on another volume");
+    let source = io::Error::new(ErrorKind::StorageFull, refusal);
+    Err(DiskError::Io { path: dir.to_owned(), op: "write to", source }.into())
 }
 
 async fn write_stream(
@@ -43,11 +86,24 @@ async fn write_stream(
     stream: &StreamManifest,
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
+    check_bytes(dir, stream.size).await?;
+
     let mut files = ExportedFiles::default();
     let path = files.add(dir, safe_name(&stream.file_name, "stream"))?;
     let failed = |source| DiskError::Io { path: path.clone(), op: "write", source };
     let mut file = tokio::fs::File::from_std(create_private(&path).map_err(failed)?);
-    read_stream(&*reader.store, &reader.sealer, stream, &mut file).await?;
+
+    let volumes = [dir.to_owned()];
+    tokio::select! {
+        biased;
+        read = read_stream(&*reader.store, &reader.sealer, stream, &mut file) => {
+            read?;
+        }
+        shortage = reserve::reached(&volumes) => {
+            return Err(reserve::write_error(&path, &shortage).into());
+        }
+    }
+
     file.sync_all().await.map_err(failed)?;
     drop(file);
     files.finish(dir).await
@@ -109,7 +165,9 @@ async fn write_disks(
     for (index, disk) in manifest.disks.iter().enumerate() {
         let name = safe_name(&disk.file_name, &format!("disk{index}"));
         let path = files.add(dir, named_as(&name, kind.extension(disk)))?;
-        let create = move |path: &Path, disk: &DiskManifest| kind.create(path, disk, foreign);
+        let create = move |path: &Path, disk: &DiskManifest| {
+            kind.create(path, disk, foreign).map(|disk| reserve::guard(disk, path))
+        };
         match machine.filter(|_| disk.layers.is_empty()) {
             Some(machine) => {
                 let (file, like) = (path.clone(), disk.clone());
@@ -186,6 +244,16 @@ pub async fn export_tree(
     dir: &Path,
 ) -> Result<Vec<TreeFile>, RestoreError> {
     let files = disk_files::with_checkpoints(manifest, image_extension);
+    let sources: Vec<DiskSource<'_>> = files
+        .iter()
+        .map(|file| DiskSource {
+            disk: &file.disk,
+            parent: disk_files::parent_root(&files, file),
+            machine: None,
+        })
+        .collect();
+    Box::pin(check_space(reader, &sources, manifest.chunk_size, dir)).await?;
+
     let folder = dir.join(DISKS_FOLDER);
     let made = |source| DiskError::Io { path: dir.to_owned(), op: "make the folder", source };
     std::fs::create_dir_all(&folder).map_err(made)?;
@@ -194,12 +262,15 @@ pub async fn export_tree(
     let paths = paths.collect::<Result<Vec<_>, _>>()?;
     for (file, path) in files.iter().zip(&paths) {
         let parent = file.over.map(|over| paths[over].clone());
-        let below = file.over.and_then(|over| files[over].disk.layers.last()).map(|l| l.root);
+        let below = disk_files::parent_root(&files, file);
         let create = {
             let (path, like) = (path.clone(), file.disk.clone());
-            move || match parent {
-                Some(parent) => new_child(&path, &parent),
-                None => new_image(&path, &like, true),
+            move || {
+                let disk = match parent {
+                    Some(parent) => new_child(&path, &parent),
+                    None => new_image(&path, &like, true),
+                };
+                disk.map(|disk| reserve::guard(disk, &path))
             }
         };
         disk::write(reader, &file.disk, below, manifest.chunk_size, path, create).await?;

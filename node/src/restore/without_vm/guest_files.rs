@@ -4,6 +4,7 @@
 mod into_vm;
 mod relay;
 mod same_place;
+mod size;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::model::parse;
 use outrider_proto::record::Record;
+use outrider_proto::restore_space::SpaceShortage;
 use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
 use outrider_repository::{BackendError, ReadBackend};
 use parking_lot::Mutex;
@@ -25,6 +27,7 @@ use tokio::runtime::Handle;
 
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
 use crate::restore::without_vm::private_folder::make_private;
 use crate::restore::{RestoreReader, blocking, fetch_manifest};
 
@@ -32,6 +35,7 @@ use crate::restore::{RestoreReader, blocking, fetch_manifest};
 const CACHE_BYTES: usize = 64 << 20;
 /// Number of failed files that a job names.
 const MAX_REPORTED_FAILURES: usize = 20;
+const WAYS_OUT: &str = "free space there, name a folder on another volume, or restore fewer files";
 /// The errors that the sandbox of a systemd unit causes, and the settings that end them.
 const SANDBOX_ERRORS: [(&str, &str); 2] =
     [("Read-only file system", "ProtectSystem=no"), ("not permitted", "RestrictSUIDSGID=no")];
@@ -57,6 +61,7 @@ pub(crate) async fn run(
             stats: stats.clone(),
             runtime: Handle::current(),
             failure: Mutex::default(),
+            shortage: Mutex::default(),
         };
         Arc::new(attempt).restore(&mut warnings).await.err().map(with_sandbox_hint)
     };
@@ -113,6 +118,8 @@ struct FileRestore {
     runtime: Handle,
     /// Set when storage has failed as a whole, so that not every further file waits for it.
     failure: Mutex<Option<BackendError>>,
+    /// Set when the target's volume has reached its reserve. No more data is read then.
+    shortage: Mutex<Option<SpaceShortage>>,
 }
 
 impl FileRestore {
@@ -135,6 +142,9 @@ impl FileRestore {
         let attempt = Arc::clone(&self);
         let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
         context.lease.check()?;
+        if let Some(shortage) = self.shortage.lock().take() {
+            return Err(reserve::stopped(&shortage));
+        }
         if let Some(failure) = self.failure.lock().take() {
             return Err(failure.into());
         }
@@ -177,8 +187,15 @@ impl FileRestore {
         });
         let mut doubts: Vec<String> = doubts.collect();
         doubts.dedup();
-        let progress =
-            &mut |so_far: &TransferReport| JobCounters::set(&self.stats.read_bytes, so_far.bytes);
+
+        let space = self.claim_space(&places)?;
+        let progress = &mut |so_far: &TransferReport| {
+            JobCounters::set(&self.stats.read_bytes, so_far.bytes);
+            if let Some(space) = &space {
+                space.report_written(&self.context, so_far.bytes);
+            }
+        };
+
         let mut target = self.target(&places)?;
         if self.work.in_place && cfg!(unix) {
             same_place::check(volumes, &places, self.work.folder.as_ref())?;
@@ -186,6 +203,35 @@ impl FileRestore {
         let report = transfer(&places, &mut *target, progress)
             .map_err(|error| JobError::Files(error.to_string()))?;
         Ok((report, doubts))
+    }
+
+    /// The folder that is written, if it is on a host of VMs. A guest's own file systems have no reserve.
+    fn host_folder(&self) -> Option<PathBuf> {
+        let is_on_host = self.context.source.hypervisor().is_some() && !self.work.into_vm;
+        is_on_host.then(|| PathBuf::from(&self.work.folder))
+    }
+
+    /// Refuses files that do not fit. A later attempt does not know which of them are there
+    /// already, so only the reserve stops it. Blocks.
+    fn claim_space(&self, places: &[GuestFile<'_>]) -> Result<Option<SpaceGuard>, JobError> {
+        let Some(path) = self.host_folder().filter(|_| !self.resumes) else { return Ok(None) };
+
+        let needs = vec![SpaceNeed { path, bytes: size::needed_bytes(places) }];
+        self.runtime.block_on(SpaceGuard::admit(&self.context, needs, WAYS_OUT)).map(Some)
+    }
+
+    /// Files are written as their data arrives, so refusing a read stops even a large one.
+    async fn check_reserve(&self) -> Result<(), BackendError> {
+        let Some(folder) = self.host_folder() else { return Ok(()) };
+        let new_shortage = reserve::shortage(&[folder]).await;
+
+        // The partial file is removed after the refusal, and the next one must not take its space.
+        let mut shortage = self.shortage.lock();
+        *shortage = shortage.take().or(new_shortage);
+        match &*shortage {
+            Some(shortage) => Err(BackendError::Refused { reason: reserve::describe(shortage) }),
+            None => Ok(()),
+        }
     }
 
     fn is_through_hypervisor(&self) -> bool {
@@ -261,6 +307,8 @@ impl ReadBackend for FileRestore {
             .lease
             .check()
             .map_err(|error| BackendError::Fenced { reason: error.to_string() })?;
+        self.check_reserve().await?;
+
         let failure = || self.failure.lock();
         if let Some(failure) = failure().clone() {
             return Err(failure);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::{DiskAttachment, HypervisorError};
-use outrider_process::io::fs::{free_space, sync_dir};
+use outrider_process::io::fs::sync_dir;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::space::sizes::{DiskSource, Precision};
+use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
 use crate::restore::without_vm::export::named_as;
 use crate::restore::without_vm::private_folder::make_private;
 use crate::restore::write::disk;
@@ -22,6 +24,7 @@ use crate::restore::{RestoreContext, RestoreReader, blocking, fetch_manifest, sa
 
 /// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
 const INCOMPLETE: &str = "incomplete";
+const WAYS_OUT: &str = "free space there, or name a folder on another volume";
 
 pub(crate) async fn run(
     context: &RestoreContext,
@@ -130,24 +133,28 @@ async fn write(
     let staging = folder.join(INCOMPLETE);
     remove_folder(&staging).await.map_err(JobError::file("remove", &staging))?;
     tokio::fs::create_dir(&staging).await.map_err(JobError::file("make the folder", &staging))?;
-    let data = disk::data_bytes(reader, &[(disk.clone(), None)], chunk_size).await;
-    JobCounters::set(&reader.stats.changed_bytes, data);
-    // A full volume pauses the VMs that run from it.
-    let (needed, volume) = (if disk.fixed { disk.size } else { data }, folder.to_owned());
-    if blocking(move || free_space(&volume).is_ok_and(|free| free < needed)).await? {
-        return Err(JobError::HostUnsuitable(format!(
-            "the disk needs at least {} MiB, more than is free in {} on host {}: choose another folder",
-            needed >> 20,
-            folder.display(),
-            context.host
-        )));
-    }
+
     // A name for each lease: a stale attempt removes its own file when it fails.
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let partial = staging.join(format!("{}-{name}", context.lease.epoch()));
-    let (hypervisor, path, like) = (context.hypervisor.clone(), partial.clone(), disk.clone());
-    let create = move || hypervisor.create_disk(&path, &like, false);
-    let written = disk::write(reader, disk, None, chunk_size, &partial, create).await?;
+
+    let source = DiskSource { disk, parent: None, machine: None };
+    let needed_bytes = if disk.fixed {
+        disk.size
+    } else {
+        source.dynamic_bytes(reader, chunk_size, Precision::Exact).await
+    };
+    let need = SpaceNeed { path: partial.clone(), bytes: needed_bytes };
+    let space = SpaceGuard::admit(context, vec![need], WAYS_OUT).await?;
+
+    let hypervisor = context.hypervisor.clone();
+    let path = partial.clone();
+    let like = disk.clone();
+    let create = move || Ok(reserve::guard(hypervisor.create_disk(&path, &like, false)?, &path));
+    let writing = Box::pin(disk::write(reader, disk, None, chunk_size, &partial, create));
+    let counted = disk::counted(reader, vec![(disk.clone(), None)], chunk_size, writing);
+    let written = space.report_while(context, counted).await?;
+
     context.metrics.restored_bytes.inc_by(written);
     context.lease.check()?;
     let (complete, folder) = (file.to_owned(), folder.to_owned());

@@ -11,6 +11,7 @@ use outrider_proto::page::FANOUT;
 use super::disk;
 use crate::job::JobError;
 use crate::pipeline::TreeReader;
+use crate::restore::space::reserve;
 use crate::restore::{RestoreError, RestoreReader, blocking, safe_name};
 
 /// Path of a configuration file, relative to the VM's folder.
@@ -37,7 +38,14 @@ pub(crate) async fn write_config_file(
         return Err(incomplete().into());
     }
 
+    // A small file is written in any case: a restore that has stopped the old VM has to go on.
     let size = file.size;
+    if tree.is_some() {
+        let new_path = path.to_owned();
+        let checked = blocking(move || reserve::check(&new_path, size)).await?;
+        checked.map_err(|shortage| reserve::stopped(&shortage))?;
+    }
+
     let new_path = path.to_owned();
     let output = Arc::new(blocking(move || create_private(&new_path, size)).await??);
 

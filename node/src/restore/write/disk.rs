@@ -159,6 +159,50 @@ pub(crate) async fn data_bytes(
     total
 }
 
+/// How much space these disks take in files that allocate whole units of `unit_bytes`. Unlike
+/// [`data_bytes`], it reads the leaf pages.
+pub(crate) async fn allocated_bytes(
+    reader: &RestoreReader,
+    disks: &[(DiskManifest, Option<ChunkId>)],
+    chunk_size: u32,
+    unit_bytes: u64,
+) -> u64 {
+    let mut total_bytes = 0;
+
+    for (disk, parent) in disks {
+        let Some(layer) = disk.layers.last() else { continue };
+        let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *parent);
+        let mut units = AllocatedUnits { unit_bytes, end: 0, total_bytes: 0 };
+
+        // Writing meets the same error, and reports it.
+        while let Ok(parts) = leaves.next_window(reader, 0).await
+            && !parts.is_empty()
+        {
+            for chunk in parts.iter().flat_map(|part| &part.chunks) {
+                units.add(chunk.offset, chunk.len as u64);
+            }
+        }
+        total_bytes += units.total_bytes;
+    }
+    total_bytes
+}
+
+/// Sums the units that ascending ranges touch.
+struct AllocatedUnits {
+    unit_bytes: u64,
+    /// The end of the last unit so far.
+    end: u64,
+    total_bytes: u64,
+}
+
+impl AllocatedUnits {
+    fn add(&mut self, offset: u64, len: u64) {
+        let start = self.end.max(offset - offset % self.unit_bytes);
+        self.end = self.end.max((offset + len).next_multiple_of(self.unit_bytes));
+        self.total_bytes += self.end - start;
+    }
+}
+
 /// Removes the file on drop, unless it is complete.
 pub(crate) struct PartialFileGuard {
     path: PathBuf,
@@ -378,5 +422,17 @@ mod tests {
             .await
             .expect_err("it fails");
         assert!(store.reads() - before < 4 * 128, "the rest is not fetched");
+    }
+
+    #[test]
+    fn a_file_that_is_not_sparse_takes_each_block_that_it_touches_once() {
+        let allocated = |unit_bytes| {
+            let mut units = AllocatedUnits { unit_bytes, end: 0, total_bytes: 0 };
+            for (offset, len) in [(0, 1), (5, 1), (31, 2), (200, 1)] {
+                units.add(offset, len);
+            }
+            units.total_bytes
+        };
+        assert_eq!((allocated(1), allocated(32)), (5, 96));
     }
 }

@@ -4,9 +4,9 @@
 //! chain is a full disk, and the others are differencing disks over the file of the layer that they
 //! follow.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use outrider_proto::ids::CheckpointId;
+use outrider_proto::ids::{CheckpointId, ChunkId};
 use outrider_proto::manifest::{DiskManifest, FrozenLayer, ImageFormat, Layer, Manifest};
 
 /// A disk file to be written.
@@ -141,9 +141,10 @@ fn child_extension(disk: &DiskManifest) -> &'static str {
     }
 }
 
-/// The paths of the files in the VM's folder.
-pub(crate) fn paths(files: &[DiskFile], folder: &Path) -> Vec<PathBuf> {
-    files.iter().map(|f| folder.join(crate::restore::DISKS_FOLDER).join(&f.name)).collect()
+/// The root of the tree of a file's parent.
+pub(crate) fn parent_root(files: &[DiskFile], file: &DiskFile) -> Option<ChunkId> {
+    let parent = files.get(file.over?)?;
+    parent.disk.layers.last().map(|layer| layer.root)
 }
 
 #[cfg(test)]

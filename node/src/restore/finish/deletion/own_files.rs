@@ -31,6 +31,11 @@ pub(crate) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
     for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER] {
         remove_empty(&folder.join(part));
     }
+    for disk_folder in progress.disk_folders.values() {
+        remove_empty(&disk_folder.join(DISKS_FOLDER));
+        // Fails if others have put files there, as intended.
+        let _ = std::fs::remove_dir(disk_folder);
+    }
     for file in [PARTIAL_PROGRESS_FILE, PROGRESS_FILE].map(|name| folder.join(name)) {
         gone(&file, std::fs::remove_file(&file))?;
     }
@@ -108,6 +113,24 @@ mod tests {
     use outrider_proto::ids::{JobId, PointId};
 
     use super::*;
+
+    #[test]
+    fn the_disks_and_folders_on_other_volumes_go_too() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let [folder, other_folder] = ["1/sql", "2/sql"].map(|name| dir.path().join(name));
+        let disk = other_folder.join(DISKS_FOLDER).join("data.vhdx");
+        std::fs::create_dir_all(&folder).expect("made");
+        std::fs::create_dir_all(other_folder.join(DISKS_FOLDER)).expect("made");
+        std::fs::write(&disk, b"half").expect("written");
+
+        let mut progress = ProgressFile::new(JobId::random(), PointId::random());
+        progress.disk_folders.insert("1".into(), other_folder.clone());
+        progress.will_write([disk]);
+        progress.save(&folder).expect("written");
+
+        assert!(remove(&folder, &progress).expect("removed"));
+        assert!(!folder.exists() && !other_folder.exists());
+    }
 
     #[test]
     fn what_others_put_beside_a_restore_stays_and_all_that_it_wrote_goes() {

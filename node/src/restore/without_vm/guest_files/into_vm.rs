@@ -14,10 +14,9 @@ use outrider_hypervisor::{GuestFileCopy, Hypervisor, HypervisorError};
 use super::{FileRestore, staging};
 use crate::job::{JobContext, JobError};
 use crate::restore::remove_file;
+use crate::restore::space::reserve;
 use crate::restore::without_vm::private_folder::in_scratch;
 
-/// Space that stays free in the scratch folder, which is usually on the host's system disk.
-const RESERVED_BYTES: u64 = 256 << 20;
 /// After so many failed copies in a row, the cause is the VM and not the files.
 const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 
@@ -78,11 +77,9 @@ impl Target for GuestTarget<'_> {
                 "another file got the same name; restore this one separately".into(),
             ));
         }
-        let needed = stat.size.saturating_add(RESERVED_BYTES);
-        if outrider_process::io::fs::free_space(&self.dir).is_ok_and(|free| free < needed) {
+        if let Err(shortage) = reserve::check(&self.dir, stat.size) {
             return Err(TargetError::This(format!(
-                "it needs {} MiB of free space in `scratch_dir` of host {}",
-                needed.div_ceil(1 << 20),
+                "{shortage}; free space there, or give host {} another `scratch_dir`",
                 context.host
             )));
         }
