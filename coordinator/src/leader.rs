@@ -32,7 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
 
 pub(crate) use self::board::AlarmBoard;
-pub(crate) use self::ids::{RandomIds, backup, new_job, operator_ticket, test_job};
+pub(crate) use self::ids::{RandomIds, backup, new_job, operator_ticket};
 pub use self::queries::JobOutlook;
 pub(crate) use self::runner::Runner;
 pub use self::screenshots::Screenshot;

@@ -30,6 +30,7 @@ pub mod progress;
 pub mod protection;
 mod pruning;
 pub mod receipts;
+pub mod restores;
 mod retention;
 pub mod schedule;
 pub mod sessions;

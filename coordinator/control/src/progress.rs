@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_proto::rpc::SpaceClaim;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::jobs::log::JobStep;
@@ -31,6 +32,8 @@ pub struct JobProgress {
     pub waits: String,
     /// When this leader learned that the VM runs from its recovery point, Unix milliseconds.
     pub runs_since_ms: Option<u64>,
+    /// What the job has yet to write on each volume. Empty if its agent has not said.
+    pub space_claims: Vec<SpaceClaim>,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +97,12 @@ impl ProgressTracker {
     /// The jobs whose VMs run from their recovery points, and since when.
     pub(crate) fn instant_recoveries(&self) -> BTreeMap<JobId, u64> {
         self.jobs.iter().filter_map(|(job, at)| Some((*job, at.runs_since_ms?))).collect()
+    }
+
+    pub(crate) fn space_claims(&self) -> BTreeMap<JobId, Vec<SpaceClaim>> {
+        let reporting = self.jobs.iter().filter(|(_, progress)| !progress.space_claims.is_empty());
+
+        reporting.map(|(job, progress)| (*job, progress.space_claims.clone())).collect()
     }
 
     pub(crate) fn is_waiting(&self, job: JobId) -> bool {

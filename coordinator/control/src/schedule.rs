@@ -45,6 +45,8 @@ pub struct LeaderFacts {
     pub storage_outage: Vec<String>,
     /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
     pub instant_recoveries: BTreeMap<JobId, u64>,
+    /// What running jobs have yet to write on each volume, if their agents have reported it.
+    pub space_claims: BTreeMap<JobId, Vec<outrider_proto::rpc::SpaceClaim>>,
 }
 
 /// An action that is due.

@@ -75,6 +75,18 @@ pub fn can_read(state: &State, host: &str) -> bool {
     state.members.level >= levels::READ_TESTS && state.agent_version(host) >= Some((0, 4))
 }
 
+/// A test VM has no network, and is started only if it has to boot.
+pub fn test_options(has_to_boot: bool) -> RestoreOptions {
+    let check = BootCheck { timeout_ms: BOOT_TIMEOUT_MS, ..BootCheck::default() };
+
+    RestoreOptions {
+        disconnect: true,
+        discard_saved_state: true,
+        boot_check: has_to_boot.then_some(check),
+        ..RestoreOptions::default()
+    }
+}
+
 /// The recovery point of a test restore, and the place where the VM is made.
 #[derive(Debug)]
 pub struct TestRestoreRequest {
@@ -89,17 +101,11 @@ pub struct TestRestoreRequest {
 
 impl TestRestoreRequest {
     pub fn job(self, vm: VmKey, group: Option<GroupId>, ids: &dyn IdSource) -> NewJob {
-        let check = BootCheck { timeout_ms: BOOT_TIMEOUT_MS, ..BootCheck::default() };
         ids.new_job(vm, group, |id| {
             Work::Restore(Box::new(Restore {
                 folder: self.folder,
                 kind: RestoreKind::Test(TestRestore::default()),
-                options: RestoreOptions {
-                    disconnect: true,
-                    discard_saved_state: true,
-                    boot_check: self.boot.then_some(check),
-                    ..RestoreOptions::default()
-                },
+                options: test_options(self.boot),
                 ..Restore::copy(self.point, self.manifest, self.host, test_vm_name(id))
             }))
         })

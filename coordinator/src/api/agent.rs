@@ -243,6 +243,8 @@ impl Agent for AgentService {
             let job: Option<JobId> = model::parse_optional("AskRequest", "job_id", &r.job_id)?;
             let vm = r.vm.as_ref().map(VmKey::try_from).transpose()?;
             let reply = self.read(|state| answer(state, &peer.name, job, vm.as_ref()));
+            let reply =
+                reply.map(|reply| rpc::AskReply { space_claims: self.claims_before(job), ..reply });
             reply.ok_or_else(|| {
                 status(
                     &error_code::DENIED,
@@ -268,6 +270,17 @@ impl Agent for AgentService {
                     format!("{peer} is a guest, and restores no VMs"),
                 ));
             }
+
+            // A forgotten VM has no change tracking to end. When it is listed again, its first
+            // incarnation is higher than those of its points.
+            let is_forgotten = self.read(|state| {
+                !state.vms.contains_key(&vm)
+                    && state.jobs.get(job).is_some_and(|job| matches!(job.work, Work::Restore(_)))
+            });
+            if is_forgotten {
+                return Ok(rpc::RaiseIncarnationReply::default());
+            }
+
             match self.propose(Change::RaiseIncarnation { job, epoch, vm, why: r.why }).await? {
                 Outcome::Incarnation(n) => Ok(rpc::RaiseIncarnationReply { incarnation: n.0 }),
                 other => Err(unexpected(&other)),
@@ -475,6 +488,18 @@ impl AgentService {
                 forgotten: found.is_none(),
             }
         })
+    }
+
+    /// What other jobs have yet to write on the volumes that a restore or a standby writes to.
+    fn claims_before(&self, job: Option<JobId>) -> Vec<rpc::SpaceClaim> {
+        let writes = self.read(|state| {
+            let job = job.and_then(|id| state.jobs.get(id));
+            job.filter(|job| matches!(job.work, Work::Restore(_) | Work::Standby(_))).cloned()
+        });
+        let Some(job) = writes else { return Vec::new() };
+
+        let live = self.leader.live();
+        self.read(|state| outrider_control::restores::claims_before(state, &live, &job))
     }
 
     fn duty(&self, id: CleanupTaskId, job: JobId) -> rpc::DutyReply {

@@ -349,11 +349,6 @@ impl OperatorService {
         Ok(rpc::ListPointsReply { points })
     }
 
-    pub async fn restore(&self, r: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
-        let job = self.read(|state| restores::feasible_job(state, r))?;
-        self.create(job).await
-    }
-
     pub async fn create_join_token(
         &self,
         request: rpc::CreateJoinTokenRequest,

@@ -2,7 +2,6 @@
 
 use outrider_control::ids::IdSource;
 use outrider_control::leases::tickets;
-use outrider_control::test_restores::TestRestoreRequest;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::ids::{CleanupTaskId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_state::facts::BackupKind;
@@ -44,11 +43,6 @@ pub(crate) fn new_job(
     work: impl FnOnce(JobId) -> Work,
 ) -> NewJob {
     (&RandomIds as &dyn IdSource).new_job(vm, group, work)
-}
-
-/// Creates the job of a test restore that an operator asked for.
-pub(crate) fn test_job(vm: VmKey, group: Option<GroupId>, request: TestRestoreRequest) -> NewJob {
-    request.job(vm, group, &RandomIds)
 }
 
 /// Issues a ticket with which an operator's machine may read a point.

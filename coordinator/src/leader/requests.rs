@@ -2,7 +2,6 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use outrider_control::offsite::{NoWorker, PROBE_TIMEOUT};
 use outrider_control::orphans::VmSurvey;
@@ -14,9 +13,6 @@ use tokio::sync::oneshot;
 
 use super::Leader;
 use super::term::{AgentConnection, Session};
-
-/// Time limit for all answers about free space. A plan without some of them is better than none.
-const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a host could not be surveyed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -189,14 +185,14 @@ impl Leader {
         }
     }
 
-    /// The free space of hosts, and of these folders on each. Hosts that do not answer in time are
+    /// The free space of hosts, and what else they are asked. Hosts that do not answer in time are
     /// missing: their agents are unreachable, or older than the question.
     pub(crate) async fn free_space(
         &self,
-        hosts: BTreeMap<String, Vec<String>>,
+        questions: BTreeMap<String, rpc::RoomQuestion>,
+        deadline: tokio::time::Instant,
     ) -> BTreeMap<String, rpc::RoomAnswer> {
-        let deadline = tokio::time::Instant::now() + FREE_SPACE_TIMEOUT;
-        let answers = hosts.into_iter().map(|(host, folders)| {
+        let answers = questions.into_iter().map(|(host, question)| {
             let (caller, answer) = oneshot::channel();
             self.with_term(|term, _| {
                 let Some(agent) = term.agents.get_mut(&host) else { return };
@@ -205,11 +201,7 @@ impl Leader {
                 agent.free_space.insert(number, caller);
                 term.send_to_agent(
                     &host,
-                    agent_down::What::Room(rpc::RoomQuestion {
-                        number,
-                        folders,
-                        ..Default::default()
-                    }),
+                    agent_down::What::Room(rpc::RoomQuestion { number, ..question }),
                 );
             });
             async move { Some((host, tokio::time::timeout_at(deadline, answer).await.ok()?.ok()?)) }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use outrider_control::leases::preview_request;
+use outrider_control::restores::{PointFacts, PointQuestion};
 use outrider_control::standby::plan;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{self, PlanItem, agent_down};
@@ -60,20 +61,52 @@ impl Leader {
         deadline: Instant,
         with_trial: bool,
     ) -> Option<rpc::RestorePreview> {
+        // The rest of the time is for the answer.
+        let trial_time = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let trial_ms = if with_trial { trial_time.as_millis() as u64 } else { 0 };
+
+        self.ask_for_preview(job, deadline, |request| {
+            request.ignore_conflicts = ignore_conflicts;
+            request.trial_ms = trial_ms;
+        })
+        .await
+    }
+
+    /// What the host of a planned job reads in its point. Empty if it has not answered in time.
+    pub(crate) async fn ask_about_point(
+        &self,
+        job: &NewJob,
+        question: PointQuestion,
+        deadline: Instant,
+    ) -> PointFacts {
+        let answer = self.ask_for_preview(job, deadline, |request| match question {
+            PointQuestion::Network => request.network_only = true,
+            PointQuestion::Sizes => request.sizes_only = true,
+        });
+
+        let rpc::RestorePreview { disks, kept_disks, keeps_a_switch, .. } =
+            answer.await.unwrap_or_default();
+        PointFacts { disks, kept_disks, keeps_a_switch }
+    }
+
+    async fn ask_for_preview(
+        &self,
+        job: &NewJob,
+        deadline: Instant,
+        adjust: impl FnOnce(&mut rpc::RestorePreviewRequest),
+    ) -> Option<rpc::RestorePreview> {
         if Instant::now() >= deadline {
             return None;
         }
-        // The rest of the time is for the answer.
-        let trial_time = (deadline - Instant::now()) * 3 / 4;
-        let trial_ms = if with_trial { trial_time.as_millis() as u64 } else { 0 };
+
         let (caller, answer) = oneshot::channel();
         self.with_term(|term, cx| {
-            let (host, request) = preview_request(job, cx)?;
+            let (host, mut request) = preview_request(job, cx)?;
             let (agent, number) = (term.agents.get_mut(host)?, self.next_serial());
             agent.previews.retain(|_, caller| !caller.is_closed());
             agent.previews.insert(number, caller);
-            let request =
-                rpc::RestorePreviewRequest { number, ignore_conflicts, trial_ms, ..request };
+            request.number = number;
+            adjust(&mut request);
             term.send_to_agent(host, agent_down::What::RestorePreview(request));
             Some(())
         })??;

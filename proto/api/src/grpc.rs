@@ -33,7 +33,7 @@ macro_rules! grpc_calls {
                 ListJobs = list_jobs(ListJobsRequest) -> ListJobsReply, Retry;
                 CancelJob = cancel_job(CancelJobRequest) -> Job, Retry;
                 ListPoints = list_points(ListPointsRequest) -> ListPointsReply, Retry;
-                Restore = restore(RestoreRequest) -> Job, Once;
+                Restore = restore(RestoreRequest) -> Job, Once, waits_for_hosts: |_| true;
                 ReadAccess = grant_access(ReadAccessRequest) -> ReadAccessReply, Retry;
                 CreateJoinToken = create_join_token(CreateJoinTokenRequest) -> JoinToken, Retry;
                 ListJoinTokens = list_join_tokens(ListJoinTokensRequest)
@@ -78,14 +78,16 @@ macro_rules! grpc_calls {
             }
             Plans {
                 PlanRestore = plan_restore(RestoreRequest) -> RestorePlan, Retry,
-                    waits_for_hosts: |r| !r.skip_preview;
+                    waits_for_hosts: |_| true;
             }
             Restores {
                 PlanRestores = plan_restores(RestoresRequest) -> RestoresPlan, Retry,
-                    waits_for_hosts: |r| r.options.as_ref().is_some_and(|it| !it.skip_preview);
-                StartRestores = start_restores(RestoresRequest) -> RestoresPlan, Once;
+                    waits_for_hosts: |r| r.options.is_some();
+                StartRestores = start_restores(RestoresRequest) -> RestoresPlan, Once,
+                    waits_for_hosts: |_| true;
                 RestoreFiles = restore_files(RestoreFilesRequest) -> Job, Once;
-                RestoreDisk = restore_disk(RestoreDiskRequest) -> Job, Once;
+                RestoreDisk = restore_disk(RestoreDiskRequest) -> Job, Once,
+                    waits_for_hosts: |_| true;
             }
             Standbys {
                 ListStandbys = list_standbys(ListStandbysRequest) -> StandbyList, Retry;

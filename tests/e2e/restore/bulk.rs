@@ -80,3 +80,38 @@ async fn lost_vms_come_back_in_their_order_and_a_repeated_command_restores_nothi
     assert_eq!((proof.result.as_str(), proof.disks_only), ("proven", true), "{proof:?}");
     assert_eq!(fabric.lab.state().await.expect("the lab").vms.len(), 3, "the test VM is removed");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forgotten_vm_comes_back_under_its_guid_as_its_plan_and_its_job_say() {
+    let fabric = Fabric::start(Plan::default()).await;
+    let original = fabric.vm("db", "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up("db", BackupKind::Full).await;
+
+    fabric.lab.delete_vm("db").await.expect("deleted");
+    eventually("it is forgotten", async || {
+        let forgotten = fabric.operator.cli(&["vm", "forget", "db"]);
+        if forgotten.code == Some(0) { Ok(()) } else { Err(forgotten.stderr) }
+    })
+    .await;
+
+    // The lab's volumes are on one disk, so which of them has more space changes by the second.
+    let folder = fabric.dir().join("Volume2").join("back").display().to_string();
+    let restore = ["restore", "--json", "--vm", "db", "--to", &folder, "--keep-guid"];
+    let plan = fabric.operator.cli(&[&restore[..], &["--dry-run"]].concat()).json();
+    let ended = fabric.operator.cli(&[&restore[..], &["--wait"]].concat());
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+
+    let restored = fabric.seen("db").await;
+    assert_eq!(restored.id, original.id);
+    fabric.assert_disks_are(&restored, &point).await;
+
+    let mut outline = plan["plan"]["outline"].clone();
+    assert_eq!(outline["intent"], "recover");
+    assert_eq!(outline["disks"][0]["path"], json!(restored.disks[0].chain[0]));
+
+    // Only a dry run asks the host for the names of the files.
+    outline["disks"][0]["path"] = json!("");
+    let job_id = restores(&fabric).await.remove(0).job_id;
+    let job = fabric.operator.cli(&["job", "show", "--json", &job_id]).json();
+    assert_eq!(job["job"]["outline"], outline, "{job}");
+}

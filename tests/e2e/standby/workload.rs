@@ -135,10 +135,10 @@ async fn a_plan_knows_what_the_current_instance_holds_and_where_it_is() {
     run(&fabric, "group create gold --vm web");
     let first = fabric.operator.backed_up("web", BackupKind::Full).await;
     let latest = fabric.operator.backed_up("web", BackupKind::Incremental).await;
-    for (point, is_done) in [(latest, true), (first, false)] {
+    for point in [latest, first] {
         run(&fabric, &format!("restore --point {} --overwrite --wait", point.point_id));
         let plan = run(&fabric, "restore --group gold --overwrite --dry-run").to_string();
-        assert_eq!(plan.contains("restored already"), is_done, "{plan}");
+        assert!(plan.contains(r#""intent":"replace""#), "no request was interrupted: {plan}");
     }
     for option in ["--overwrite", "--power-on"] {
         let plan = run(&fabric, &format!("restore --vm web {option} --to-host beta --dry-run"));

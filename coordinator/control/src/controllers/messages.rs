@@ -97,6 +97,7 @@ impl Controllers {
                     total_bytes: p.total_bytes,
                     waits: p.waits,
                     runs_since_ms: None,
+                    space_claims: p.space_claims,
                 };
                 self.progress.record(&id.name, lease, progress, cx)
             }

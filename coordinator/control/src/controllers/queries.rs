@@ -60,6 +60,7 @@ impl Controllers {
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),
             instant_recoveries: self.progress.instant_recoveries(),
+            space_claims: self.progress.space_claims(),
         }
     }
 

@@ -169,7 +169,7 @@ impl OperatorService {
         found.ok_or_else(|| unknown_job(&text))
     }
 
-    /// A job with its log.
+    /// A job with its log, and a restore with its plan.
     pub fn logged_job(&self, id: JobId) -> Result<rpc::Job, Status> {
         let steps = self.leader.timeline(id).steps.into_iter().map(|step| rpc::JobStep {
             lease_epoch: step.epoch.0,
@@ -177,7 +177,11 @@ impl OperatorService {
             phase: step.phase,
             waits: step.waits,
         });
-        Ok(rpc::Job { steps: steps.collect(), ..self.job(id)? })
+        let outline = self.read(|state| match &state.jobs.get(id)?.work {
+            Work::Restore(restore) => outrider_control::restores::outline(state, restore),
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+        });
+        Ok(rpc::Job { steps: steps.collect(), outline, ..self.job(id)? })
     }
 
     pub(super) fn job(&self, id: JobId) -> Result<rpc::Job, Status> {

@@ -304,6 +304,33 @@ pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameErr
     keys.pop().ok_or_else(|| NameError::UnknownVm(text.to_owned()))
 }
 
+/// Like [`vm_with_points`], for reading a VM's data. People restore the VM that they have lost, so an
+/// existing VM does not win the name against a lost one that existed at the same time.
+pub(super) fn vm_to_restore(state: &State, text: &str) -> Result<VmKey, NameError> {
+    let text: &str = &vm_spelling(state, text)?;
+    let key = vm_with_points(state, text)?;
+    let Some(vm) = state.vms.get(&key).filter(|vm| vm.name == text) else { return Ok(key) };
+
+    let is_rival = |(other_key, other): &(&VmKey, &Vm)| {
+        other.name == text
+            && other.gone_since_ms.is_some_and(|gone_ms| gone_ms > vm.first_seen_ms)
+            && is_primary(other_key)
+            && other_key.guid != key.guid
+            && state.workload_id(other_key) != state.workload_id(&key)
+            && state.latest(other_key).is_some()
+    };
+    let rivals = Vec::from_iter(state.vms.iter().filter(is_rival).map(|(rival, _)| rival));
+    if rivals.is_empty() || state.latest(&key).is_none() {
+        return Ok(key);
+    }
+
+    let mut ids = vec![with_latest_point(state, &key)];
+    ids.extend(
+        rivals.into_iter().map(|rival| format!("the lost {}", with_latest_point(state, rival))),
+    );
+    Err(NameError::Ambiguous { what: "VM", name: text.to_owned(), ids })
+}
+
 fn is_running_somewhere(state: &State, key: &VmKey) -> bool {
     let host = state.vms.get(key).and_then(|vm| state.hosts.get(vm.host.as_ref()?));
     is_there(state, key) && host.is_some_and(|host| host.up)
@@ -421,7 +448,7 @@ pub(super) fn point<'s>(state: &'s State, id: &str, vm: &str) -> Result<&'s Poin
             _ => error,
         });
     }
-    let key = vm_with_points(state, vm)?;
+    let key = vm_to_restore(state, vm)?;
     state.latest(&key).ok_or_else(|| no_points(state, vm))
 }
 

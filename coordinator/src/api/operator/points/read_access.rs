@@ -53,7 +53,7 @@ pub(in crate::api) fn find(
     if !r.vm.is_empty() {
         return choose(
             state,
-            &names::vm_with_points(state, &r.vm).map_err(named)?,
+            &names::vm_to_restore(state, &r.vm).map_err(named)?,
             r,
             doubt,
             now_ms,

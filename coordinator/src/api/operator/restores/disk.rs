@@ -1,66 +1,106 @@
-//! Parses a request to restore one disk onto a host, and to attach it to a VM.
+//! Starts the restore of one disk onto a host, where it may be attached to a VM.
+
+use std::collections::BTreeMap;
 
 use outrider_control::protection::flaws;
+use outrider_control::restores::{
+    DiskSpace, HostFacts, PlanInputs, PointFacts, PointQuestion, place_single_disk,
+    require_feature, require_hypervisor,
+};
 use outrider_proto::ids::JobId;
 use outrider_proto::model::{HostFeature, find_disk};
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
+use outrider_state::facts::DiskInfo;
+use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{DiskRestore, NewJob, Restore, RestoreKind, Work};
+use outrider_state::points::Point;
 use tonic::Status;
 
 use super::files::own_folder;
-use crate::api::operator::names;
+use super::planning::halfway_to;
+use super::refused;
+use crate::access::actor;
 use crate::api::operator::refusals::{named, no_host};
+use crate::api::operator::{OperatorService, names};
 use crate::leader::new_job;
 
-pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, Status> {
-    let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
-    let has_disks = point.workload_kind().supports(WorkloadAction::RestoreDisk);
-    if let Some(why) = flaws::disks_only_refusal(point).filter(|_| !has_disks) {
-        return Err(Status::failed_precondition(why));
+/// A request whose names are resolved.
+struct DiskRequest {
+    /// The job before its space is checked.
+    job: NewJob,
+    restore: Restore,
+    disk: DiskInfo,
+}
+
+impl OperatorService {
+    pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
+        let deadline = self.preview_deadline();
+        let mut request = self.read(|state| resolve(state, &request))?;
+
+        let folders = vec![request.restore.folder.clone()];
+        let question = rpc::RoomQuestion { folders, ..rpc::RoomQuestion::default() };
+        let questions = BTreeMap::from([(request.restore.host.clone(), question)]);
+        let rooms = self.leader.free_space(questions, halfway_to(deadline)).await;
+        let facts = HostFacts { rooms, ..HostFacts::default() };
+
+        let mut space = self.place_disk(&mut request, &facts, None);
+        if space == DiskSpace::NeedsMeasuring {
+            let answer = self.leader.ask_about_point(&request.job, PointQuestion::Sizes, deadline);
+            let measured = answer.await;
+            space = self.place_disk(&mut request, &facts, Some(&measured));
+        }
+
+        // If the host has not measured the disk in time, it does so before it writes.
+        if let DiskSpace::Refused(refusal) = space {
+            return Err(refused(&refusal));
+        }
+        self.create(NewJob { work: Work::Restore(Box::new(request.restore)), ..request.job }).await
     }
-    let at =
-        find_disk(point.disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str())), &r.disk);
-    let disk = &point.disks
-        [at.map_err(|e| Status::invalid_argument(format!("in recovery point {}, {e}", point.id)))?];
-    let attach_to = match r.attach_to.as_str() {
+
+    fn place_disk(
+        &self,
+        request: &mut DiskRequest,
+        facts: &HostFacts,
+        measured: Option<&PointFacts>,
+    ) -> DiskSpace {
+        let live = self.leader.live();
+        let scope = actor::scope();
+        let now_ms = self.leader.member().clock().unix_millis();
+
+        self.read(|state| {
+            let inputs = PlanInputs { state, live: &live, facts, scope: &scope.0, now_ms };
+            place_single_disk(inputs, &mut request.restore, &request.disk, measured)
+        })
+    }
+}
+
+fn resolve(state: &State, request: &rpc::RestoreDiskRequest) -> Result<DiskRequest, Status> {
+    let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
+    let disk = disk_of(point, &request.disk)?;
+
+    let attach_to = match request.attach_to.as_str() {
         "" => None,
         name => Some(names::vm(state, name).map_err(named)?),
     };
     let target = attach_to.as_ref().and_then(|key| state.vms.get(key));
-    let host = match target {
-        Some(vm) => {
-            let host = vm.host.clone().filter(|host| {
-                vm.is_workable()
-                    && (r.host.is_empty() || names::host(state, &r.host).as_ref() == Ok(host))
-            });
-            host.ok_or_else(|| {
-                Status::failed_precondition(format!(
-                    "VM {:?} is not available on {}; see `outrider vm list`, and leave the host open",
-                    vm.name,
-                    if r.host.is_empty() { "any host" } else { &r.host }
-                ))
-            })?
-        }
-        None if r.host.is_empty() => {
-            state.vms.get(&point.vm).and_then(|vm| vm.host.clone()).ok_or_else(|| no_host(point))?
-        }
-        None => r.host,
-    };
-    let host = names::host(state, &host).map_err(named)?;
-    super::require_hypervisor(state, &host)?;
+
+    let host = host_of(state, point, target, &request.host)?;
+    require_hypervisor(state, &host).map_err(|refusal| refused(&refusal))?;
     if attach_to.is_some() {
-        let lack = "attach a disk to a VM; restore it into a folder, and attach it yourself";
-        super::require(state, &host, HostFeature::DiskAttachment, lack)?;
+        let action = "attach a disk to a VM; restore it into a folder, and attach it yourself";
+        require_feature(state, &host, HostFeature::DiskAttachment, action)
+            .map_err(|refusal| refused(&refusal))?;
     }
-    let beside = target.and_then(|vm| vm.traits.folders.first());
-    let parent =
-        Some(&r.folder).filter(|folder| !folder.is_empty()).or(beside).ok_or_else(|| {
-            Status::invalid_argument(
-                "name a folder on the host for the disk, or a VM to attach it to",
-            )
-        })?;
+
+    let named_folder = Some(&request.folder).filter(|folder| !folder.is_empty());
+    let Some(parent) = named_folder.or_else(|| target?.traits.folders.first()) else {
+        return Err(Status::invalid_argument(
+            "name a folder on the host for the disk, or a VM to attach it to",
+        ));
+    };
+
     let id = JobId::random();
     let name = target.map_or(&point.vm_name, |vm| &vm.name).clone();
     let restore = Restore {
@@ -72,5 +112,48 @@ pub(crate) fn job(state: &State, r: rpc::RestoreDiskRequest) -> Result<NewJob, S
         }),
         ..Restore::copy(point.id, point.manifest, host, name)
     };
-    Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })
+
+    let job = new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore.clone())));
+    Ok(DiskRequest { job: NewJob { id, ..job }, restore, disk: disk.clone() })
+}
+
+/// The disk with this id, slot or number.
+fn disk_of<'p>(point: &'p Point, wanted: &str) -> Result<&'p DiskInfo, Status> {
+    let has_disks = point.workload_kind().supports(WorkloadAction::RestoreDisk);
+    if let Some(reason) = flaws::disks_only_refusal(point).filter(|_| !has_disks) {
+        return Err(Status::failed_precondition(reason));
+    }
+
+    let disks = point.disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str()));
+    match find_disk(disks, wanted) {
+        Ok(index) => Ok(&point.disks[index]),
+        Err(error) => {
+            Err(Status::invalid_argument(format!("in recovery point {}, {error}", point.id)))
+        }
+    }
+}
+
+/// The host of the VM that gets the disk; otherwise the named host, or where the point's VM ran last.
+fn host_of(
+    state: &State,
+    point: &Point,
+    target: Option<&Vm>,
+    named_host: &str,
+) -> Result<String, Status> {
+    let Some(vm) = target else {
+        let last_host = state.vms.get(&point.vm).and_then(|vm| vm.host.as_deref());
+        let host = Some(named_host).filter(|host| !host.is_empty()).or(last_host);
+        return names::host(state, host.ok_or_else(|| no_host(point))?).map_err(named);
+    };
+
+    let is_meant = |host: &String| {
+        named_host.is_empty() || names::host(state, named_host).as_ref() == Ok(host)
+    };
+    vm.host.clone().filter(|host| vm.is_workable() && is_meant(host)).ok_or_else(|| {
+        Status::failed_precondition(format!(
+            "VM {:?} is not available on {}; see `outrider vm list`, and leave the host open",
+            vm.name,
+            if named_host.is_empty() { "any host" } else { named_host }
+        ))
+    })
 }

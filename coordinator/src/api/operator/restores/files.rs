@@ -1,5 +1,6 @@
 //! Parses a request to restore files into a running VM or onto a host.
 
+use outrider_control::restores::require_feature;
 use outrider_proto::ids::JobId;
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
@@ -48,7 +49,8 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         let lack = format!(
             "copy files into a VM; restore them onto a host, or to your own machine, or {cure}"
         );
-        super::require(state, &host, HostFeature::GuestFileCopy, &lack)?;
+        require_feature(state, &host, HostFeature::GuestFileCopy, &lack)
+            .map_err(|refusal| super::refused(&refusal))?;
     }
     // The path on a chosen volume does not show where that is mounted. On Linux the agent knows.
     let is_guest_path = disk == 0 && volume.is_empty();

@@ -1,79 +1,134 @@
-//! Adds to a plan what only the host knows: the files that it would delete, and what it lacks.
+//! Lets the hosts check a plan. They add the path of each disk, the files that they would delete, and
+//! what they lack.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::restores::{PlannedVm, Step};
 use outrider_proto::rpc;
 use tokio::time::Instant;
 
+use super::answers;
 use crate::access::actor;
 use crate::api::operator::OperatorService;
+use crate::leader::RandomIds;
 
 /// How long a plan waits for its hosts.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 /// For gRPC clients that announce no deadline. The command line before 0.3.0 gives up soon after.
 const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
+const NOT_CHECKED: &str = "The host has not checked this plan, so it lists no files: plan again \
+                           with fewer VMs, or upgrade its agent if that is older than 0.3.0.";
+const NOT_VALIDATED: &str =
+    "Hyper-V has not validated the VM in time; the restore does that first.";
+
 impl OperatorService {
     pub(super) fn preview_deadline(&self) -> Instant {
         let is_short = self.caller.has_unknown_deadline;
+
         Instant::now() + if is_short { SHORT_PREVIEW_TIMEOUT } else { PREVIEW_TIMEOUT }
     }
 
-    /// Previews the restores of one host. Trial imports are slow, so they get the remaining time.
-    pub(super) async fn host_previews(
+    /// All hosts are asked at once, and each about one VM at a time.
+    pub(super) async fn add_previews(
+        &self,
+        rows: Vec<(&PlannedVm, &mut rpc::PlannedRestore)>,
+        deadline: Instant,
+    ) {
+        let mut by_host: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for (vm, row) in rows {
+            if vm.step == Step::Restore {
+                by_host.entry(&vm.host).or_default().push((vm, row));
+            }
+        }
+
+        let mut conversations = Vec::new();
+        for (host, rows) in by_host {
+            conversations.push(async move {
+                let vms = Vec::from_iter(rows.iter().map(|(vm, _)| *vm));
+                let previews = self.previews_of_host(host, &vms, deadline).await;
+
+                for ((_, row), preview) in rows.into_iter().zip(previews) {
+                    add_preview(row, preview);
+                }
+            });
+        }
+        futures::future::join_all(conversations).await;
+    }
+
+    /// Trial imports are slow, so they get only the time that the other checks of all VMs leave.
+    async fn previews_of_host(
         &self,
         host: &str,
-        requests: Vec<rpc::RestoreRequest>,
+        vms: &[&PlannedVm],
         deadline: Instant,
     ) -> Vec<rpc::RestorePreview> {
+        let is_alone = vms.len() == 1;
         let mut previews = Vec::new();
-        for request in &requests {
-            previews.push(self.host_preview(request.clone(), deadline, false).await);
+        for vm in vms {
+            previews.push(self.preview_on_host(vm, deadline, is_alone).await);
         }
-        if self.read(|state| state.hosts.get(host).is_none_or(|it| it.hypervisor != "hyperv")) {
+
+        let makes_trials = self
+            .read(|state| state.hosts.get(host).is_some_and(|host| host.hypervisor == "hyperv"));
+        if is_alone || !makes_trials {
             return previews;
         }
-        let mut longest = Duration::from_secs(1);
-        for (preview, request) in previews.iter_mut().zip(requests) {
+
+        let mut longest_trial = Duration::from_secs(1);
+        for (preview, vm) in previews.iter_mut().zip(vms) {
             if preview.effects.is_none() || !preview.obstacles.is_empty() {
                 continue;
             }
-            let began = Instant::now();
-            let tried = match began + longest * 2 < deadline {
-                true => Some(self.host_preview(request, deadline, true).await),
-                false => None,
-            };
-            longest = longest.max(began.elapsed());
-            let skipped = "Hyper-V has not validated the VM in time; the restore does that first.";
-            match tried.filter(|it| it.effects.is_some()) {
-                Some(tried) => *preview = tried,
-                None => preview.remarks.push(skipped.into()),
+
+            let started = Instant::now();
+            let mut trial = rpc::RestorePreview::default();
+            if started + longest_trial * 2 < deadline {
+                trial = self.preview_on_host(vm, deadline, true).await;
+            }
+            longest_trial = longest_trial.max(started.elapsed());
+
+            if trial.effects.is_some() {
+                *preview = trial;
+            } else {
+                preview.remarks.push(NOT_VALIDATED.to_owned());
             }
         }
         previews
     }
 
-    pub(super) async fn host_preview(
+    async fn preview_on_host(
         &self,
-        request: rpc::RestoreRequest,
+        vm: &PlannedVm,
         deadline: Instant,
         with_trial: bool,
     ) -> rpc::RestorePreview {
-        let answer = match self.read(|state| super::job(state, request)) {
-            Ok(job) => {
-                self.leader
-                    .preview_restore(&job, actor::scope().is_confined(), deadline, with_trial)
-                    .await
-            }
-            Err(_) => None,
+        let Some(job) = self.read(|state| vm.job(state, None, &RandomIds)) else {
+            return rpc::RestorePreview::default();
         };
-        let mut preview = answer.unwrap_or_default();
-        if preview.effects.is_none() && preview.obstacles.is_empty() {
-            preview.remarks.push(
-                "The host has not checked this plan, so it lists no files: plan again with fewer VMs, or upgrade its agent if that is older than 0.3.0."
-                    .into(),
-            );
+
+        let hides_other_vms = actor::scope().is_confined();
+        let answer = self.leader.preview_restore(&job, hides_other_vms, deadline, with_trial).await;
+        answer.unwrap_or_default()
+    }
+}
+
+fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
+    if !preview.obstacles.is_empty() {
+        answers::mark_blocked(row, preview.obstacles);
+    } else if preview.effects.is_none() {
+        row.remarks.push(NOT_CHECKED.to_owned());
+    }
+    row.remarks.extend(preview.remarks);
+    row.effects = preview.effects;
+
+    for disk in row.outline.iter_mut().flat_map(|outline| &mut outline.disks) {
+        let mut checked_disks = preview.disks.iter();
+        let same_disk =
+            checked_disks.find(|other| other.disk_id == disk.disk_id && other.slot == disk.slot);
+        if let Some(checked) = same_disk {
+            disk.path.clone_from(&checked.path);
         }
-        preview
     }
 }

@@ -1,15 +1,70 @@
-use outrider_control::test_restores::TestRestoreRequest;
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_control::restores::{self, HostFacts, PlanInputs};
+use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
 use outrider_state::facts::DiskInfo;
 use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::inventory::hosts::Host;
 use outrider_state::jobs::AttemptReport;
-use outrider_state::testing::{World, key};
-use outrider_state::{Change, Outcome};
+use outrider_state::testing::{World, key, sighting};
+use outrider_state::{Change, Outcome, State};
 
 use super::*;
-use crate::api::operator::restores;
-use crate::leader::test_job;
+use crate::api::operator::names;
+
+type Rooms = BTreeMap<String, rpc::RoomAnswer>;
+
+/// A row of the answer, with what the planner has made of its VM.
+#[derive(Debug)]
+struct Row {
+    step: Step,
+    shown: rpc::PlannedRestore,
+    planned: Option<PlannedVm>,
+}
+
+#[derive(Debug)]
+struct Plan {
+    vms: Vec<Row>,
+    volumes: Vec<rpc::PlannedVolume>,
+}
+
+/// Takes a request through the same steps as a call does, with these answers of the hosts.
+fn plan(
+    state: &State,
+    live: &LeaderFacts,
+    rooms: &Rooms,
+    request: &rpc::RestoresRequest,
+    now_ms: u64,
+) -> Result<Plan, Status> {
+    let request = RestoreCall::Many(request.clone()).resolve(state, live)?;
+    let facts = HostFacts { rooms: rooms.clone(), ..HostFacts::default() };
+    let inputs = PlanInputs { state, live, facts: &facts, scope: &BTreeSet::new(), now_ms };
+    let plan = restores::plan(inputs, &request.intents);
+
+    let mut vms = Vec::new();
+    for vm in plan.vms {
+        vms.push(Row { step: vm.step, shown: answers::row(state, &vm, &[]), planned: Some(vm) });
+    }
+    for shown in request.unresolved {
+        let step = if shown.state == answers::THERE { Step::There(None) } else { Step::Blocked };
+        vms.push(Row { step, shown, planned: None });
+    }
+
+    vms.sort_by_key(|row| (row.shown.order.unwrap_or(u32::MAX), row.shown.name.clone()));
+    Ok(Plan { vms, volumes: plan.volumes })
+}
+
+/// Creates the job of a row.
+fn start(w: &mut World, row: &Row) -> JobId {
+    let planned = row.planned.as_ref().expect("it has an intent");
+    let job = planned.job(&w.state, None, &RandomIds).expect("it can start");
+
+    let id = job.id;
+    w.apply(Change::CreateJob(Box::new(job)));
+    id
+}
 
 const GIB: u64 = 1 << 30;
 
@@ -95,14 +150,12 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is unreachable")), "{vm3:?}");
     assert_eq!((first.volumes[0].needed_bytes, first.volumes[0].vms), (30 * GIB, 2));
 
-    let job = restores::job(&w.state, vm2.request.clone()).expect("it can start");
-    let id = job.id;
-    w.apply(Change::CreateJob(Box::new(job)));
+    let id = start(&mut w, vm2);
     assert_eq!(steps(&planned(&w))[1], ("vm2", Step::UnderWay(id)));
     let host = vm2.shown.host.clone();
     let Outcome::Leased(epoch) = w.lease(id, &host) else { panic!("not leased") };
     let made = w.vm(9, &host);
-    w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&made, "vm2"))));
+    w.apply(Change::VmSeen(Box::new(sighting(&made, "vm2"))));
     let report = AttemptReport {
         data_safe: true,
         host_clean: true,
@@ -116,7 +169,7 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
 }
 
 #[test]
-fn in_place_the_newest_good_point_comes_back_once_on_the_vms_own_host() {
+fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
     let mut w = World::new();
     let (vm, old) = backed_up(&mut w, 1, "hv2", 1);
     let before = w.now;
@@ -143,11 +196,10 @@ fn in_place_the_newest_good_point_comes_back_once_on_the_vms_own_host() {
     request.before_unix_ms = 1;
     assert!(obstacle(&planned(&w, &request), "vm1").contains("later than the time"));
 
-    // The same point is not restored twice, but another one is.
+    // The VM may have been damaged again, so even the same point is restored again.
     request.before_unix_ms = 0;
-    let job = restores::job(&w.state, newest.vms[0].request.clone()).expect("it can start");
-    let id = job.id;
-    w.apply(Change::CreateJob(Box::new(job)));
+    let id = start(&mut w, &newest.vms[0]);
+    assert_eq!(planned(&w, &request).vms[0].step, Step::UnderWay(id));
     let Outcome::Leased(epoch) = w.lease(id, "hv2") else { panic!("not leased") };
     let restored_vm = Some(vm);
     let report = AttemptReport {
@@ -157,10 +209,7 @@ fn in_place_the_newest_good_point_comes_back_once_on_the_vms_own_host() {
         ..AttemptReport::default()
     };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
-    assert_eq!(planned(&w, &request).vms[0].step, Step::There(Some(id)));
-    w.now += REPEAT_WINDOW_MS;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore, "it is wanted again");
-    w.now -= REPEAT_WINDOW_MS;
     request.before_unix_ms = before;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
 }
@@ -189,7 +238,7 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
     let planned = plan(&w.state, &live, &rooms, &request, w.now).expect("a plan");
     let first = &planned.vms[0];
     assert_eq!((first.shown.vm_name.as_str(), first.step), ("vm1", Step::Restore));
-    assert!(obstacle(&planned, "vm2").contains("up to 80.0 GiB"), "{planned:?}");
+    assert!(obstacle(&planned, "vm2").contains("needs 80.0 GiB"), "{planned:?}");
     assert!(obstacle(&planned, "vm3").contains("restored as \"vm3\""), "vm5 comes first");
     assert!(obstacle(&planned, "vm4").contains("not empty"));
     assert!(obstacle(&planned, "web").contains("vm list"));
@@ -211,7 +260,7 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
 #[test]
 fn a_test_on_demand_runs_once_beside_the_vm() {
     let mut w = World::new();
-    let (vm, point) = backed_up(&mut w, 1, "hv2", 1);
+    backed_up(&mut w, 1, "hv2", 1);
     group(&mut w);
     let answering = ["hv1", "hv2"];
     let (live, rooms) = (live(&answering), rooms(&answering, 100, &[]));
@@ -220,17 +269,7 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
     let first = planned(&w);
     assert_eq!(steps(&first), [("vm1", Step::Restore)], "{first:?}");
     assert_eq!(first.vms[0].shown.host, "hv2", "where the VM runs");
-    let manifest = w.state.points.get(&point).expect("there").manifest;
-    let test = TestRestoreRequest {
-        point,
-        manifest,
-        host: "hv2".into(),
-        folder: String::new(),
-        boot: true,
-    };
-    let job = test_job(vm, None, test);
-    let id = job.id;
-    w.apply(Change::CreateJob(Box::new(job)));
+    let id = start(&mut w, &first.vms[0]);
     assert_eq!(steps(&planned(&w)), [("vm1", Step::UnderWay(id))]);
     assert_eq!(key(1), w.state.jobs.get(id).expect("there").vm);
 }
@@ -240,7 +279,7 @@ fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
     w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
     w.now += 60_000;
     let vm = w.vm(n, "hv1");
-    w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&vm, "erp"))));
+    w.apply(Change::VmSeen(Box::new(sighting(&vm, "erp"))));
     let point = back_up(w, &vm, "hv1", gib);
     (vm, point)
 }
@@ -250,7 +289,8 @@ fn outcome(w: &World, request: &rpc::RestoresRequest) -> (Vec<String>, usize) {
     let (live, rooms) = (live(&["hv1"]), rooms(&["hv1"], 100, &[]));
     let plan = plan(&w.state, &live, &rooms, request, w.now).expect("a plan");
     let with = |step: Step| plan.vms.iter().filter(move |planned| planned.step == step);
-    (with(Step::Restore).map(|p| p.request.point_id.clone()).collect(), with(Step::Blocked).count())
+    let points = with(Step::Restore).filter_map(|row| row.shown.point.as_ref());
+    (points.map(|point| point.point_id.clone()).collect(), with(Step::Blocked).count())
 }
 
 #[test]
@@ -262,7 +302,7 @@ fn after_repeated_losses_a_group_brings_back_the_last_vm_of_a_name() {
         w.apply(Change::VmGone { vm });
         assert_eq!(outcome(&w, &of_group()), (vec![point.to_string()], 0), "loss of VM {n}");
     }
-    let refused = crate::api::operator::names::point(&w.state, "", "erp").expect_err("three VMs");
+    let refused = names::point(&w.state, "", "erp").expect_err("three VMs");
     assert!(refused.to_string().contains("latest recovery point"), "{refused}");
 }
 
@@ -292,7 +332,8 @@ fn a_member_that_a_vm_outside_the_group_has_replaced_is_blocked() {
 fn a_request_has_a_limit() {
     let vms = vec![rpc::WantedVm::default(); crate::MAX_RESTORES + 1];
     let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
-    let refused = questions(&World::new().state, &live(&[]), &request).expect_err("too many");
+    let refused =
+        RestoreCall::Many(request).resolve(&World::new().state, &live(&[])).expect_err("too many");
     assert!(refused.message().contains("at most 5000"), "{refused}");
 }
 
@@ -328,4 +369,39 @@ fn outside_its_realm_a_point_goes_to_its_own_hypervisor_before_one_that_converts
     assert_eq!(chosen(&["a-other", "b-converts", "c-own"]), "c-own");
     assert_eq!(chosen(&["a-other", "b-converts"]), "b-converts");
     assert_eq!(chosen(&["a-other"]), "");
+}
+
+#[test]
+fn the_name_of_a_lost_vm_does_not_pass_to_one_that_existed_beside_it() {
+    let mut w = World::new();
+    let (lost, _) = erp(&mut w, 1, 1);
+    let (drill_copy, _) = erp(&mut w, 2, 1);
+    w.apply(Change::VmGone { vm: lost.clone() });
+
+    let refused = names::point(&w.state, "", "erp").expect_err("two VMs").to_string();
+    assert!(refused.contains(&lost.to_string()), "{refused}");
+    assert!(refused.contains(&drill_copy.to_string()), "{refused}");
+
+    w.apply(Change::VmGone { vm: drill_copy });
+    let (_, point_of_new_vm) = erp(&mut w, 3, 1);
+    assert_eq!(names::point(&w.state, "", "erp").expect("it came later").id, point_of_new_vm);
+}
+
+#[test]
+fn a_group_brings_back_its_lost_member_although_another_cluster_has_the_name() {
+    let mut w = World::new();
+    let (lost, point) = erp(&mut w, 1, 1);
+    w.group_with("all", &lost);
+
+    w.attach("west1", "west");
+    let namesake = VmKey { realm: "west".into(), ..key(2) };
+    w.apply(Change::VmSeen(Box::new(sighting(&namesake, "erp"))));
+    w.place(&namesake, "west1");
+    w.apply(Change::VmGone { vm: lost });
+
+    let hosts = ["hv1", "west1"];
+    let planned = plan(&w.state, &live(&hosts), &rooms(&hosts, 100, &[]), &of_group(), w.now);
+    let row = planned.expect("a plan").vms.remove(0);
+    assert_eq!((row.step, row.shown.host.as_str()), (Step::Restore, "hv1"));
+    assert_eq!(row.shown.point.expect("chosen").point_id, point.to_string());
 }

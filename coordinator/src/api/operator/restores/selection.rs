@@ -1,12 +1,12 @@
-//! The VMs that a request names, each with its recovery point and what it is to become. Pure.
+//! The VMs that a request names, each with its recovery point. Pure.
 
 use std::collections::BTreeSet;
 
+use outrider_control::restores::Selection;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
-use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::points::{Point, order};
 use tonic::Status;
@@ -16,28 +16,16 @@ use crate::MAX_RESTORES;
 use crate::api::operator::names;
 use crate::api::operator::refusals::named;
 
-/// Characters that file names on Windows must not contain.
-const NOT_IN_NAMES: &str = "/\\:*?\"<>|";
-/// Stands for the names of test VMs in a plan.
-const TEST_VM: &str = "outrider-test-*";
-/// In the name for several VMs, the own name of each.
-const OWN_NAME: char = '*';
-
 /// A VM of the request.
 #[derive(Debug)]
 pub(super) struct SelectedVm<'s> {
     pub(super) wanted: rpc::WantedVm,
+    pub(super) selection: Selection,
     /// The VM's name, or what was typed if there is no such VM.
     pub(super) vm_name: String,
     pub(super) vm: Option<VmKey>,
     /// The recovery point, or why there is none.
     pub(super) point: Result<&'s Point, String>,
-    /// Name of the restored VM.
-    pub(super) name: String,
-    /// Its folder. Empty: the host makes one.
-    pub(super) folder: String,
-    /// Space that the content of its disks takes at most.
-    pub(super) bytes: u64,
     pub(super) remarks: Vec<String>,
 }
 
@@ -45,7 +33,7 @@ pub(super) struct SelectedVm<'s> {
 ///
 /// # Errors
 /// What is wrong with the request as a whole.
-pub(super) fn choose<'s>(
+pub(super) fn select<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
 ) -> Result<Vec<SelectedVm<'s>>, Status> {
@@ -55,50 +43,39 @@ pub(super) fn choose<'s>(
             request.vms.len()
         )));
     }
-    let mut wanted = request.vms.clone();
-    if !request.group.is_empty() {
-        wanted.extend(members(state, request)?);
+
+    let is_alone = request.vms.len() == 1 && request.group.is_empty();
+    let mut selected_vms = Vec::new();
+    for wanted in &request.vms {
+        let selection = if is_alone {
+            Selection::Only
+        } else if request.before_unix_ms > 0 || !wanted.point_id.is_empty() {
+            Selection::ListedWithPoint
+        } else {
+            Selection::Listed
+        };
+        selected_vms.push(select_point(state, request, wanted.clone(), selection));
     }
-    if wanted.is_empty() {
+
+    if !request.group.is_empty() {
+        for wanted in members(state, request)? {
+            selected_vms.push(select_point(state, request, wanted, Selection::GroupMember));
+        }
+        drop_successors(state, &mut selected_vms);
+        if !request.test {
+            drop_predecessors(state, &mut selected_vms, requested_time(request));
+        }
+    }
+
+    if selected_vms.is_empty() {
         return Err(Status::invalid_argument("name the VMs to restore, or a group that has some"));
     }
-    let options = request.options.clone().unwrap_or_default();
-    if wanted.len() > 1 && !options.new_name.is_empty() && !options.new_name.contains(OWN_NAME) {
-        return Err(Status::invalid_argument(format!(
-            "{} VMs cannot all be named {:?}: write * for the own name of each, such as \"*-copy\", or name each in a map",
-            wanted.len(),
-            options.new_name
-        )));
-    }
-    let before_ms = match request.before_unix_ms {
-        0 => u64::MAX,
-        before => before,
-    };
-    let mut chosen: Vec<SelectedVm<'s>> = wanted
-        .into_iter()
-        .map(|wanted| {
-            let change_ms = request.before_change.then(|| change_time(state, &wanted.vm)).flatten();
-            let mut vm = one(state, wanted, &options, before_ms.min(change_ms.unwrap_or(u64::MAX)));
-            if request.before_change && vm.wanted.point_id.is_empty() {
-                vm.point = vm.point.and_then(|point| assessed(state, point));
-            }
-            vm
-        })
-        .collect();
-    if request.test {
-        // Each test VM gets a name of its own, and a folder in the one that was named.
-        for chosen in &mut chosen {
-            TEST_VM.clone_into(&mut chosen.name);
-            chosen.folder.clone_from(&options.target_folder);
-        }
-    }
-    if !request.group.is_empty() {
-        drop_successors(state, &mut chosen);
-        if !request.test {
-            drop_predecessors(state, &mut chosen, before_ms);
-        }
-    }
-    Ok(chosen)
+    Ok(selected_vms)
+}
+
+/// The time before which the points must have been taken, Unix milliseconds.
+fn requested_time(request: &rpc::RestoresRequest) -> u64 {
+    if request.before_unix_ms == 0 { u64::MAX } else { request.before_unix_ms }
 }
 
 fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::WantedVm>, Status> {
@@ -144,8 +121,8 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
 }
 
 /// The moment after the last point that precedes the VM's unusual change.
-fn change_time(state: &State, vm: &str) -> Option<u64> {
-    let (held, _) = state.unusual_change_of(&names::vm_with_points(state, vm).ok()?)?;
+fn change_time(state: &State, vm: &VmKey) -> Option<u64> {
+    let (held, _) = state.unusual_change_of(vm)?;
     Some(state.last_intact(held).taken_ms.saturating_add(1))
 }
 
@@ -161,61 +138,66 @@ fn assessed<'s>(state: &State, point: &'s Point) -> Result<&'s Point, String> {
     }
 }
 
-fn one<'s>(
+fn select_point<'s>(
     state: &'s State,
+    request: &rpc::RestoresRequest,
     wanted: rpc::WantedVm,
-    options: &rpc::RestoreRequest,
-    before_ms: u64,
+    selection: Selection,
 ) -> SelectedVm<'s> {
-    let (vm, point) = point(state, &wanted, before_ms);
-    let known = vm.as_ref().and_then(|vm| state.vms.get(vm));
-    let vm_name = match (known, &point) {
-        (Some(vm), _) => vm.name.clone(),
-        (None, Ok(point)) => point.vm_name.clone(),
-        (None, Err(_)) => wanted.vm.clone(),
+    let mut selected = SelectedVm {
+        vm_name: wanted.vm.clone(),
+        vm: None,
+        point: Err(String::new()),
+        remarks: Vec::new(),
+        wanted,
+        selection,
     };
-    let of_point = point.as_ref().map_or(&vm_name, |point| &point.vm_name);
-    let name = match (wanted.name.as_str(), options.new_name.as_str()) {
-        ("", "") => of_point.clone(),
-        ("", pattern) => pattern.replace(OWN_NAME, of_point),
-        (name, _) => name.to_owned(),
-    };
-    let folder = match (wanted.folder.as_str(), options.target_folder.as_str()) {
-        ("", "") => String::new(),
-        ("", parent) => below(parent, &name),
-        (folder, _) => folder.to_owned(),
-    };
-    let remarks = match &point {
-        Ok(point) => remarks(state, point, known, wanted.point_id.is_empty().then_some(before_ms)),
-        Err(_) => Vec::new(),
-    };
-    let bytes = point.as_ref().map_or(0, |point| content_bytes(state, point));
-    SelectedVm { vm_name, vm, point, name, folder, bytes, remarks, wanted }
+    let mut before_ms = None;
+
+    if selected.wanted.point_id.is_empty() {
+        match names::vm_to_restore(state, &selected.wanted.vm) {
+            Ok(vm) => {
+                let change_ms = change_time(state, &vm).filter(|_| request.before_change);
+                let limit_ms = requested_time(request).min(change_ms.unwrap_or(u64::MAX));
+
+                selected.point = latest_before(state, &vm, &selected.wanted.vm, limit_ms);
+                if request.before_change {
+                    selected.point = selected.point.and_then(|point| assessed(state, point));
+                }
+                selected.vm = Some(vm);
+                before_ms = Some(limit_ms);
+            }
+            Err(error) => selected.point = Err(error.to_string()),
+        }
+    } else {
+        let point = names::point(state, &selected.wanted.point_id, "");
+        selected.vm = point.as_ref().ok().map(|point| point.vm.clone());
+        selected.point = point.map_err(|error| error.to_string());
+    }
+
+    let listed_vm = selected.vm.as_ref().and_then(|vm| state.vms.get(vm));
+    if let Ok(point) = selected.point {
+        selected.vm_name.clone_from(&point.vm_name);
+        selected.remarks = remarks(state, point, listed_vm, before_ms);
+    }
+    if let Some(vm) = listed_vm {
+        selected.vm_name.clone_from(&vm.name);
+    }
+    selected
 }
 
-/// The VM, and its recovery point or the reason why there is none.
-fn point<'s>(
+/// `typed_name` is what the operator has written for `vm`.
+fn latest_before<'s>(
     state: &'s State,
-    wanted: &rpc::WantedVm,
+    vm: &VmKey,
+    typed_name: &str,
     before_ms: u64,
-) -> (Option<VmKey>, Result<&'s Point, String>) {
-    if !wanted.point_id.is_empty() {
-        let found = names::point(state, &wanted.point_id, "");
-        return (found.as_ref().ok().map(|p| p.vm.clone()), found.map_err(|e| e.to_string()));
-    }
-    let vm = match names::vm_with_points(state, &wanted.vm) {
-        Ok(vm) => vm,
-        Err(error) => return (None, Err(error.to_string())),
-    };
-    let found =
-        state.latest_before(&vm, before_ms).ok_or_else(|| match state.points.of(&vm).count() {
-            0 => names::no_points(state, &wanted.vm).to_string(),
-            1 => "its only recovery point was taken later than the time given".to_owned(),
-            points => {
-                format!("all of its {points} recovery points were taken later than the time given")
-            }
-        });
-    (Some(vm), found)
+) -> Result<&'s Point, String> {
+    state.latest_before(vm, before_ms).ok_or_else(|| match state.points.of(vm).count() {
+        0 => names::no_points(state, typed_name).to_string(),
+        1 => "its only recovery point was taken later than the time given".to_owned(),
+        count => format!("all of its {count} recovery points were taken later than the time given"),
+    })
 }
 
 /// `before_ms`: set if the newest point that was taken before that time was wanted. Those after the
@@ -242,32 +224,6 @@ fn remarks(state: &State, point: &Point, vm: Option<&Vm>, before_ms: Option<u64>
     remarks
 }
 
-/// A folder for a VM of this name.
-fn below(parent: &str, name: &str) -> String {
-    let safe = |c: char| if c.is_control() || NOT_IN_NAMES.contains(c) { '_' } else { c };
-    let name: String = name.chars().map(safe).collect();
-    let name = name.trim_matches(['.', ' ']);
-    let separator = if parent.contains('\\') { '\\' } else { '/' };
-    let name = if name.is_empty() { "restored" } else { name };
-    format!("{}{separator}{name}", parent.trim_end_matches(['/', '\\']))
-}
-
-/// Space that the content of a point's disks takes at most. Restored disks are sparse, so this is
-/// what the last full backup before the point found, and what has changed since.
-fn content_bytes(state: &State, point: &Point) -> u64 {
-    let size: u64 = point.disks.iter().map(|disk| disk.size_bytes).sum();
-    let history = state.history(&point.vm);
-    let until = history.iter().rev().skip_while(|p| p.id != point.id);
-    let mut bytes = 0_u64;
-    for point in until.filter(|p| p.incarnation == point.incarnation) {
-        bytes = bytes.saturating_add(point.stats.changed_bytes);
-        if point.kind != BackupKind::Incremental && point.stats.changed_bytes > 0 {
-            return bytes.min(size);
-        }
-    }
-    size
-}
-
 #[cfg(test)]
 mod tests {
     use outrider_state::Outcome;
@@ -283,7 +239,7 @@ mod tests {
         let (job, epoch) = w.leased(&vm, "hv1");
         assert!(matches!(w.commit(job, epoch), Outcome::Committed(_)));
         let wanted = rpc::WantedVm { point_id: first.to_string(), ..rpc::WantedVm::default() };
-        let chosen = one(&w.state, wanted, &rpc::RestoreRequest::default(), u64::MAX);
+        let chosen = select_point(&w.state, &Default::default(), wanted, Selection::Only);
         assert_eq!(chosen.point.map(|point| point.id), Ok(first));
         assert_eq!(chosen.remarks, Vec::<String>::new());
     }
@@ -300,16 +256,9 @@ mod tests {
         let [newest, clean] = [false, true].map(|before_change| {
             let vms = vec![rpc::WantedVm { vm: vm.to_string(), ..Default::default() }];
             let request = rpc::RestoresRequest { vms, before_change, ..Default::default() };
-            choose(&w.state, &request).expect("valid").remove(0).point.map(|point| point.id)
+            select(&w.state, &request).expect("valid").remove(0).point.map(|point| point.id)
         });
         assert_eq!(newest, Ok(second));
         assert!(clean.expect_err("refused").contains(&first.to_string()));
-    }
-
-    #[test]
-    fn the_folder_of_a_vm_fits_its_host_whatever_the_vm_is_called() {
-        assert_eq!(below(r"D:\vms\", "web: 1"), r"D:\vms\web_ 1");
-        assert_eq!(below("/srv/vms", "위성/2."), "/srv/vms/위성_2");
-        assert_eq!(below(r"\\files\vms", "..."), r"\\files\vms\restored");
     }
 }

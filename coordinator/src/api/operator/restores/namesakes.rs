@@ -9,9 +9,10 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::is_primary;
+use outrider_state::jobs::{Continuation, Work};
 use outrider_state::points::order;
 
-use super::chosen::SelectedVm;
+use super::selection::SelectedVm;
 use crate::api::operator::names::with_latest_point;
 
 /// Leaves out the members of a group that another member has replaced, and blocks those that a VM
@@ -52,40 +53,30 @@ pub(super) fn drop_predecessors(state: &State, chosen: &mut Vec<SelectedVm<'_>>,
 }
 
 /// Whether a VM continues another one of its name: its history begins after the other's has ended,
-/// and it was restored from the other, or the other was gone by then.
+/// and it was restored for the other, or appeared when the other was gone.
 fn replaces(state: &State, new: &VmKey, old: &VmKey) -> bool {
-    let (first, last) = (state.history(new).first().copied(), state.history(old).pop());
-    let (Some(first), Some(last), Some(vm)) = (first, last, state.vms.get(old)) else {
+    let Some(first_point) = state.history(new).first().copied() else { return false };
+    let Some(last_point) = state.history(old).pop() else { return false };
+    let (Some(new_vm), Some(old_vm)) = (state.vms.get(new), state.vms.get(old)) else {
         return false;
     };
-    let is_lost = vm.gone_since_ms.is_some()
-        || vm.host.as_ref().and_then(|host| state.hosts.get(host)).is_none_or(|host| !host.up);
-    let was_gone =
-        vm.gone_since_ms.is_some_and(|since| since <= first.committed_ms) && !state.is_off(vm);
-    let restored =
-        || state.jobs.iter().any(|job| job.vm == *old && job.restored_vm.as_ref() == Some(new));
-    order::is_later(first, last) && (was_gone || is_lost && restored())
+
+    let old_host = old_vm.host.as_ref().and_then(|host| state.hosts.get(host));
+    let is_lost = old_vm.gone_since_ms.is_some() || old_host.is_none_or(|host| !host.up);
+    let came_later = !state.is_off(old_vm)
+        && old_vm.gone_since_ms.is_some_and(|gone_ms| gone_ms <= new_vm.first_seen_ms);
+
+    order::is_later(first_point, last_point)
+        && (came_later || is_lost && was_restored_for(state, new, old))
 }
 
-/// For each VM, why it cannot have its name: another VM of the request, with a later recovery
-/// point, is to have it.
-pub(super) fn name_conflicts(state: &State, all: &[SelectedVm<'_>]) -> Vec<Option<String>> {
-    let mut owners = BTreeMap::new();
-    for (at, chosen) in all.iter().enumerate() {
-        let Ok(point) = chosen.point else { continue };
-        let owner = owners.entry(&chosen.name).or_insert((at, point));
-        if order::is_later(point, owner.1) {
-            *owner = (at, point);
-        }
-    }
-    let conflict = |(at, chosen): (usize, &SelectedVm<'_>)| {
-        let (_, other) = owners.get(&chosen.name).filter(|(owner, _)| *owner != at)?;
-        Some(format!(
-            "another VM of this request is restored as {:?}, too: {}; give this one, {}, another name in a map",
-            chosen.name,
-            with_latest_point(state, &other.vm),
-            with_latest_point(state, chosen.vm.as_ref()?)
-        ))
-    };
-    all.iter().enumerate().map(conflict).collect()
+/// The copy of a drill was restored from its original, but not for it.
+fn was_restored_for(state: &State, new: &VmKey, old: &VmKey) -> bool {
+    state.jobs.iter().any(|job| {
+        let Work::Restore(restore) = &job.work else { return false };
+
+        job.vm == *old
+            && job.restored_vm.as_ref() == Some(new)
+            && restore.options.continues != Continuation::Nothing
+    })
 }

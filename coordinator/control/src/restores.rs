@@ -1,0 +1,245 @@
+//! Plans restores of VMs. Pure.
+//!
+//! Every request becomes one [`RestoreIntent`] for each VM, whether it comes from the command line,
+//! the console or a script. [`plan`] turns the intents, the state and the [`HostFacts`] into a
+//! [`RestorePlan`]. A dry run shows that plan, and [`PlannedVm::job`] stores it in a job. The agent
+//! checks it again before it acts, because the facts may have changed by then.
+//!
+//! Each VM passes these steps, and each step has a module:
+//!
+//! 1. `intent` decides whether the VM is replaced, recovered, copied or tested.
+//! 2. `skips` leaves out a VM that needs no job.
+//! 3. `hosts` chooses the host.
+//! 4. `job` decides the id of the VM, what it replaces, and whose history it continues.
+//! 5. `space` places each disk, and checks that it fits.
+//! 6. `obstacles` and `warnings` list what the operator has to know.
+
+mod facts;
+mod hosts;
+mod intent;
+mod job;
+mod obstacles;
+mod skips;
+mod space;
+#[cfg(test)]
+mod tests;
+mod warnings;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::{GroupId, JobId, VmKey};
+use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Restore, RestorePurpose};
+use outrider_state::points::Point;
+
+pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
+pub use self::intent::{Presence, RestoreIntent, RestoreWishes, Selection, present_name};
+pub use self::job::outline;
+pub use self::obstacles::{PlanRefusal, require_feature, require_hypervisor};
+use self::skips::EarlierJobs;
+pub use self::skips::LEFT_ALONE;
+use self::space::Volumes;
+pub use self::space::{DiskSpace, claims_before, place_single_disk};
+use crate::schedule::LeaderFacts;
+use crate::test_restores::only_reads;
+
+/// All that a plan depends on, except the intents.
+#[derive(Debug, Clone, Copy)]
+pub struct PlanInputs<'a> {
+    pub state: &'a State,
+    pub live: &'a LeaderFacts,
+    pub facts: &'a HostFacts,
+    /// The groups whose VMs the plan may mention. Empty: the caller may see all VMs.
+    pub scope: &'a BTreeSet<GroupId>,
+    pub now_ms: u64,
+}
+
+/// What happens to all VMs of a request.
+#[derive(Debug)]
+pub struct RestorePlan {
+    pub vms: Vec<PlannedVm>,
+    /// The volumes that get disks.
+    pub volumes: Vec<rpc::PlannedVolume>,
+    /// The id of the interrupted request that this one finishes.
+    pub resumed_run: Option<JobId>,
+}
+
+/// What happens to one VM.
+#[derive(Debug)]
+pub struct PlannedVm {
+    pub intent: RestoreIntent,
+    pub step: Step,
+    /// Empty if no host could be chosen.
+    pub host: String,
+    /// The parameters of its job. `None` if it is skipped, or if the request contradicts itself.
+    pub restore: Option<Restore>,
+    /// The most space that its disks take, bytes.
+    pub needed_bytes: u64,
+    /// What its host should be asked about the point, to make this plan exact.
+    pub question: Option<PointQuestion>,
+    pub findings: Findings,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    Restore,
+    /// This job is restoring the same point.
+    UnderWay(JobId),
+    /// The VM needs no restore. If a job has restored it from the same point, this is that job.
+    There(Option<JobId>),
+    /// An operator has to decide something first.
+    Blocked,
+}
+
+/// What the operator has to know about the restore of one VM.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Why no job may be created, even if the operator insists. Its text is among the obstacles.
+    pub refusal: Option<PlanRefusal>,
+    /// Why the job would fail or wait.
+    pub obstacles: Vec<String>,
+    /// Harm that the restore may do. Clients show these before they start it.
+    pub warnings: Vec<String>,
+    pub remarks: Vec<String>,
+}
+
+impl Findings {
+    fn refuse(&mut self, refusal: PlanRefusal) {
+        self.obstacles.push(refusal.to_string());
+        self.refusal.get_or_insert(refusal);
+    }
+}
+
+/// Plans the restores of one request. An obstacle of one VM holds up no other VM.
+pub fn plan(inputs: PlanInputs<'_>, intents: &[RestoreIntent]) -> RestorePlan {
+    let state = inputs.state;
+
+    // Large VMs choose their places first, because small ones fit into what is left.
+    let mut queue = Vec::from_iter(intents);
+    queue.sort_by_cached_key(|intent| {
+        (intent.order(), Reverse(space::estimated_bytes(state, &intent.point)))
+    });
+
+    let mut planner = Planner::new(inputs, intents);
+    let mut vms = Vec::from_iter(queue.into_iter().map(|intent| planner.plan_vm(intent)));
+
+    // An estimate for one VM can take the space that another one needs, so all are measured.
+    if vms.iter().any(|vm| vm.question == Some(PointQuestion::Sizes)) {
+        for vm in vms.iter_mut().filter(|vm| vm.needed_bytes > 0) {
+            vm.question = Some(PointQuestion::Sizes);
+        }
+    }
+
+    RestorePlan { vms, volumes: planner.volumes.planned(), resumed_run: planner.earlier.run() }
+}
+
+/// The inputs, and what the VMs that were planned so far have taken.
+struct Planner<'a> {
+    inputs: PlanInputs<'a>,
+    earlier: EarlierJobs<'a>,
+    volumes: Volumes<'a>,
+    /// The VMs that exist and that the caller may see, by name.
+    vms_by_name: BTreeMap<&'a str, Vec<(&'a VmKey, &'a Vm)>>,
+    /// For each name that new VMs want in one place, the intent that gets it.
+    name_owners: BTreeMap<obstacles::NameClaim<'a>, &'a RestoreIntent>,
+    /// Hosts with the folders that VMs of this plan get.
+    taken_folders: BTreeSet<(String, String)>,
+}
+
+impl<'a> Planner<'a> {
+    fn new(inputs: PlanInputs<'a>, intents: &'a [RestoreIntent]) -> Self {
+        let mut vms_by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, vm) in &inputs.state.vms {
+            if vm.gone_since_ms.is_none() && inputs.may_mention(key) {
+                vms_by_name.entry(vm.name.as_str()).or_default().push((key, vm));
+            }
+        }
+
+        let earlier = EarlierJobs::new(inputs, intents);
+        let to_restore = intents.iter().filter(|intent| earlier.skip(intent).is_none());
+
+        Self {
+            inputs,
+            volumes: Volumes::new(inputs),
+            vms_by_name,
+            name_owners: obstacles::name_owners(to_restore),
+            taken_folders: BTreeSet::new(),
+            earlier,
+        }
+    }
+
+    fn plan_vm(&mut self, intent: &'a RestoreIntent) -> PlannedVm {
+        let mut vm = PlannedVm {
+            intent: intent.clone(),
+            step: Step::Blocked,
+            host: String::new(),
+            restore: None,
+            needed_bytes: 0,
+            question: None,
+            findings: Findings::default(),
+        };
+
+        if let Some(skip) = self.earlier.skip(intent) {
+            vm.step = skip.step;
+            vm.host = skip.host;
+            if skip.step == Step::Blocked {
+                vm.findings.obstacles.push(skip.reason);
+            } else {
+                vm.findings.remarks.push(skip.reason);
+            }
+        } else if let Err(refusal) = self.plan_job(intent, &mut vm) {
+            vm.findings.refuse(refusal);
+        }
+        vm
+    }
+
+    fn plan_job(
+        &mut self,
+        intent: &'a RestoreIntent,
+        vm: &mut PlannedVm,
+    ) -> Result<(), PlanRefusal> {
+        let state = self.inputs.state;
+
+        vm.host = self.choose_host(intent)?;
+        let namesakes = self.vms_named(&intent.name, &vm.host).len();
+        let mut restore = job::parameters(state, intent, &vm.host, namesakes)?;
+
+        if intent.purpose == RestorePurpose::Test && only_reads(state, &intent.point, &vm.host) {
+            obstacles::of_reading(self.inputs, intent, &vm.host, &mut vm.findings);
+        } else {
+            self.find_obstacles(intent, &restore, &mut vm.findings);
+            self.volumes.place(intent, &mut restore, vm);
+            self.find_warnings(intent, &restore, vm);
+        }
+
+        if vm.findings.obstacles.is_empty() {
+            vm.step = Step::Restore;
+            self.volumes.take(&restore);
+            self.taken_folders.insert((restore.host.clone(), restore.folder.clone()));
+        }
+        vm.restore = Some(restore);
+        Ok(())
+    }
+
+    /// The existing VMs of this name on a host.
+    fn vms_named(&self, name: &str, host: &str) -> Vec<(&'a VmKey, &'a Vm)> {
+        let namesakes = self.vms_by_name.get(name).into_iter().flatten().copied();
+
+        namesakes.filter(|(_, vm)| vm.host.as_deref() == Some(host)).collect()
+    }
+}
+
+impl PlanInputs<'_> {
+    fn may_mention(&self, vm: &VmKey) -> bool {
+        self.scope.is_empty()
+            || self.state.group_of(vm).is_some_and(|(group, _)| self.scope.contains(&group))
+    }
+}
+
+/// The size of all disks of a point, as their guest sees them.
+pub fn disk_bytes(point: &Point) -> u64 {
+    point.disks.iter().map(|disk| disk.size_bytes).fold(0, u64::saturating_add)
+}

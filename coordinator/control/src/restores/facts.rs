@@ -1,0 +1,110 @@
+//! What a plan needs to know and only the hosts can tell.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::jobs::RestorePurpose;
+
+use super::hosts;
+use super::intent::{Presence, RestoreIntent};
+use crate::schedule::LeaderFacts;
+
+/// The answers of the hosts. What is missing is unknown, and the plan says so.
+#[derive(Debug, Clone, Default)]
+pub struct HostFacts {
+    /// The answers to [`room_questions`], by host.
+    pub rooms: BTreeMap<String, rpc::RoomAnswer>,
+    /// The answers to each [`PointQuestion`], by point and by the name of the restored VM.
+    pub points: BTreeMap<(PointId, String), PointFacts>,
+}
+
+/// A question for which a host has to read the recovery point. It is asked only if a first plan
+/// depends on the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PointQuestion {
+    /// Whether the VM would be connected to a switch of its original.
+    Network,
+    /// That, and how much space its disks take.
+    Sizes,
+}
+
+/// What a host has read in a recovery point.
+#[derive(Debug, Clone, Default)]
+pub struct PointFacts {
+    /// The disks with the space that they take. Empty if they were not measured.
+    pub disks: Vec<rpc::DiskPlace>,
+    /// The files that a failed restore of this point has left. The next one takes them over.
+    pub kept_disks: Vec<rpc::DiskPlace>,
+    /// Whether an adapter returns to the switch that it had.
+    pub keeps_a_switch: Option<bool>,
+}
+
+impl HostFacts {
+    pub(super) fn of_point(&self, intent: &RestoreIntent) -> Option<&PointFacts> {
+        self.points.get(&(intent.point.id, intent.name.clone()))
+    }
+
+    /// Where the disks of an existing VM lie. Empty if its agent is of version 0.4.0 or older.
+    pub(super) fn present_disks(&self, state: &State, vm: &VmKey) -> Vec<rpc::DiskLocation> {
+        let host = state.vms.get(vm).and_then(|vm| vm.host.as_ref());
+        let Some(answer) = host.and_then(|host| self.rooms.get(host)) else { return Vec::new() };
+
+        let guid = vm.guid.to_string();
+        answer.disks.iter().filter(|disk| disk.vm.eq_ignore_ascii_case(&guid)).cloned().collect()
+    }
+
+    /// The cluster node that owns the role of a lost VM.
+    pub(super) fn role_owner(&self, state: &State, vm: &VmKey) -> Option<&str> {
+        let guid = vm.guid.to_string();
+
+        self.rooms
+            .iter()
+            .filter(|(host, _)| state.hosts.get(*host).is_some_and(|host| host.realm == vm.realm))
+            .flat_map(|(_, answer)| &answer.roles)
+            .find(|role| role.vm.eq_ignore_ascii_case(&guid))
+            .map(|role| role.owner.as_str())
+    }
+}
+
+/// The question for each host that one of the VMs may go to.
+pub fn room_questions(
+    state: &State,
+    live: &LeaderFacts,
+    intents: &[RestoreIntent],
+) -> BTreeMap<String, rpc::RoomQuestion> {
+    let mut questions: BTreeMap<String, rpc::RoomQuestion> = BTreeMap::new();
+
+    for intent in intents {
+        let existing_vm = intent.existing_vm();
+        let presence = Presence::of(state, live, existing_vm);
+
+        let mut hosts = hosts::candidates(state, live, intent);
+        if intent.purpose == RestorePurpose::Recover {
+            // Any node of its cluster may own a role that has outlived the VM.
+            hosts.extend(hosts::of_realm(state, live, &intent.instance.realm));
+            hosts.retain(|host| intent.wishes.allows_host(host));
+        }
+
+        for host in hosts {
+            let question = questions.entry(host.clone()).or_default();
+            if !intent.wishes.folder.is_empty() {
+                question.folders.push(intent.wishes.folder.clone());
+            }
+            if presence == Presence::On(&host) {
+                question.vms.push(existing_vm.guid.to_string());
+            } else if intent.purpose == RestorePurpose::Recover {
+                question.lost_vms.push(intent.instance.guid.to_string());
+            }
+        }
+    }
+
+    for question in questions.values_mut() {
+        for list in [&mut question.folders, &mut question.vms, &mut question.lost_vms] {
+            list.sort();
+            list.dedup();
+        }
+    }
+    questions
+}

@@ -1,0 +1,231 @@
+//! Turns what an operator has asked for into what the restore is meant to achieve.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::source::GUEST_PREFIX;
+use outrider_proto::standby::is_standby_name;
+use outrider_proto::workload::WorkloadAction;
+use outrider_state::State;
+use outrider_state::jobs::{RestoreKind, RestoreOptions, RestorePurpose};
+use outrider_state::points::Point;
+use outrider_state::workloads::WorkloadId;
+
+use super::hosts::answers;
+use crate::schedule::LeaderFacts;
+
+/// Stands for the name of a test VM, which follows from the id of its job.
+const TEST_VM_NAME: &str = "outrider-test-*";
+
+/// The restore of one workload. All names in it are resolved.
+#[derive(Debug, Clone)]
+pub struct RestoreIntent {
+    pub workload: WorkloadId,
+    /// The instance for which the job runs: the current one, unless the point is of a branch.
+    pub instance: VmKey,
+    pub point: Point,
+    pub purpose: RestorePurpose,
+    /// The name of the restored VM.
+    pub name: String,
+    pub wishes: RestoreWishes,
+}
+
+/// What an operator has asked for one VM. The planner decides what is left open.
+#[derive(Debug, Clone)]
+pub struct RestoreWishes {
+    pub selection: Selection,
+    /// [`RestoreKind::Vm`], [`RestoreKind::Instant`] or [`RestoreKind::Test`].
+    pub kind: RestoreKind,
+    pub name: Option<String>,
+    /// The hosts to choose from. Empty: the planner finds them.
+    pub hosts: Vec<String>,
+    /// The folder of the VM, or the one in which a test VM gets its own. Empty: the host makes one.
+    pub folder: String,
+    /// The VM that the operator has named by its id to be replaced.
+    pub replace: Option<VmKey>,
+    pub options: RestoreOptions,
+    /// Lower numbers are restored first, and VMs without a number last.
+    pub order: Option<u32>,
+    /// The pause after the restores with lower numbers, milliseconds.
+    pub delay_ms: u64,
+}
+
+/// How the request has named a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selection {
+    /// The request names this VM alone.
+    Only,
+    /// The request lists it beside others, and asks for a particular point or time.
+    ListedWithPoint,
+    /// The request lists it beside others, to bring back those that are lost.
+    Listed,
+    /// The request names its group, to bring back the members that are lost.
+    GroupMember,
+}
+
+/// Whether an instance exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence<'a> {
+    /// This host has it, and answers.
+    On(&'a str),
+    /// This host had it, and does not answer. The VM may still run there.
+    Unreachable(&'a str),
+    /// No host has it, or it was forgotten.
+    Lost,
+}
+
+impl<'a> Presence<'a> {
+    pub fn of(state: &'a State, live: &LeaderFacts, instance: &VmKey) -> Self {
+        let Some(vm) = state.vms.get(instance).filter(|vm| vm.gone_since_ms.is_none()) else {
+            return Self::Lost;
+        };
+
+        let host = vm.host.as_deref().unwrap_or_default();
+        if answers(state, live, host) { Self::On(host) } else { Self::Unreachable(host) }
+    }
+}
+
+impl RestoreWishes {
+    /// A restore of one VM with the default options.
+    pub fn plain() -> Self {
+        Self {
+            selection: Selection::Only,
+            kind: RestoreKind::Vm,
+            name: None,
+            hosts: Vec::new(),
+            folder: String::new(),
+            replace: None,
+            options: RestoreOptions::default(),
+            order: None,
+            delay_ms: 0,
+        }
+    }
+
+    /// Whether the operator has left the hosts open, or has named this one.
+    pub fn allows_host(&self, host: &str) -> bool {
+        self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == host)
+    }
+
+    /// Whether the request leaves the VM alone because `host` still has it.
+    pub fn leaves_vm_alone(&self, host: &str) -> bool {
+        matches!(self.selection, Selection::Listed | Selection::GroupMember)
+            && self.name.is_none()
+            && !self.options.overwrite
+            && self.allows_host(host)
+    }
+
+    fn asks_to_replace(&self) -> bool {
+        self.options.overwrite || self.replace.is_some()
+    }
+}
+
+impl RestoreIntent {
+    pub fn new(state: &State, live: &LeaderFacts, point: &Point, wishes: RestoreWishes) -> Self {
+        let instance = instance_for(state, point, &wishes);
+        let name = match (&wishes.kind, &wishes.name) {
+            (RestoreKind::Test(_), _) => TEST_VM_NAME.to_owned(),
+            (_, Some(name)) => name.clone(),
+            (_, None) if is_vm(point) => present_name(state, instance, point),
+            // A machine comes back beside itself, so it needs another name.
+            (_, None) => {
+                let machine = point.vm_name.trim_start_matches(GUEST_PREFIX).replace(':', "-");
+                format!("{machine}-restored")
+            }
+        };
+
+        Self {
+            workload: state.workload_id(instance),
+            instance: instance.clone(),
+            point: point.clone(),
+            purpose: purpose_of(state, live, instance, point, &wishes),
+            name,
+            wishes,
+        }
+    }
+
+    /// The VM that is replaced, or else the original.
+    pub(super) fn existing_vm(&self) -> &VmKey {
+        match &self.purpose {
+            RestorePurpose::Replace(vm) => vm,
+            RestorePurpose::Recover | RestorePurpose::Copy | RestorePurpose::Test => &self.instance,
+        }
+    }
+
+    pub(super) fn order(&self) -> u32 {
+        self.wishes.order.unwrap_or(u32::MAX)
+    }
+}
+
+/// The name that an instance has now, or had last. The point may hold an earlier one.
+pub fn present_name(state: &State, instance: &VmKey, point: &Point) -> String {
+    let listed_name = state.vms.get(instance).map(|vm| &vm.name);
+    let last_name = listed_name.or_else(|| state.latest(instance).map(|latest| &latest.vm_name));
+
+    // Under the name of a standby, the restored VM would never be backed up.
+    last_name.filter(|name| !is_standby_name(name)).unwrap_or(&point.vm_name).clone()
+}
+
+/// A point of a branch replaces the current instance only if the operator gives that one's name.
+fn instance_for<'a>(state: &'a State, point: &'a Point, wishes: &RestoreWishes) -> &'a VmKey {
+    if !wishes.asks_to_replace() || state.vms.contains_key(&point.vm) {
+        return &point.vm;
+    }
+
+    let current = state.workloads.current(point.origin());
+    let has_its_name =
+        state.vms.get(current).is_some_and(|vm| wishes.name.as_ref() == Some(&vm.name));
+    if has_its_name && state.workloads.lineage(current).is_some() { current } else { &point.vm }
+}
+
+fn purpose_of(
+    state: &State,
+    live: &LeaderFacts,
+    instance: &VmKey,
+    point: &Point,
+    wishes: &RestoreWishes,
+) -> RestorePurpose {
+    if matches!(wishes.kind, RestoreKind::Test(_)) {
+        return RestorePurpose::Test;
+    }
+    if let Some(other) = &wishes.replace {
+        return RestorePurpose::Replace(other.clone());
+    }
+
+    let own_name = present_name(state, instance, point);
+    let keeps_name = wishes.name.as_ref().is_none_or(|name| *name == own_name);
+    if !is_vm(point) || !(keeps_name || wishes.options.keep_guid) {
+        return RestorePurpose::Copy;
+    }
+
+    let overwrite = wishes.options.overwrite;
+    match Presence::of(state, live, instance) {
+        Presence::On(host) if overwrite && wishes.allows_host(host) => {
+            RestorePurpose::Replace(instance.clone())
+        }
+        Presence::On(_) => RestorePurpose::Copy,
+        Presence::Unreachable(host) if overwrite && waits_for_host(wishes, host) => {
+            RestorePurpose::Replace(instance.clone())
+        }
+        // Nothing says that the host is down, and nobody recovers a VM without its network.
+        Presence::Unreachable(host) if wishes.options.disconnect && is_up(state, host) => {
+            RestorePurpose::Copy
+        }
+        Presence::Lost if state.workloads.is_branch(instance) => RestorePurpose::Copy,
+        Presence::Unreachable(_) | Presence::Lost => RestorePurpose::Recover,
+    }
+}
+
+/// A request for many VMs goes on without a host that does not answer, unless it names that host.
+fn waits_for_host(wishes: &RestoreWishes, host: &str) -> bool {
+    if wishes.hosts.is_empty() {
+        wishes.selection == Selection::Only
+    } else {
+        wishes.hosts == [host]
+    }
+}
+
+fn is_up(state: &State, host: &str) -> bool {
+    state.hosts.get(host).is_some_and(|host| host.up)
+}
+
+pub(super) fn is_vm(point: &Point) -> bool {
+    point.workload_kind().supports(WorkloadAction::RestoreInPlace)
+}

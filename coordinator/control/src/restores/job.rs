@@ -1,0 +1,229 @@
+//! Decides the parameters of a restore's job, and describes them for operators.
+
+use outrider_proto::ids::{JobId, VmKey};
+use outrider_proto::rpc;
+use outrider_state::inventory::vms::is_primary;
+use outrider_state::jobs::{
+    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, Work,
+};
+use outrider_state::points::test_restores::test_vm_name;
+use outrider_state::{State, levels};
+
+use super::intent::{RestoreIntent, Selection, is_vm};
+use super::{PlanRefusal, PlannedVm};
+use crate::ids::IdSource;
+use crate::test_restores::{only_reads, recovery_plan};
+use crate::wire;
+
+/// All parameters but the places of the disks. `namesakes` counts the host's VMs that have the name.
+pub(super) fn parameters(
+    state: &State,
+    intent: &RestoreIntent,
+    host: &str,
+    namesakes: usize,
+) -> Result<Restore, PlanRefusal> {
+    let point = &intent.point;
+    let mut options = intent.wishes.options.clone();
+
+    let replaced_id = replaced_id(state, intent, host, namesakes)?;
+    options.keep_guid = can_keep_guid(state, intent, host, replaced_id)?;
+    options.overwrite |= replaced_id.is_some();
+    options.replace = replaced_id.map(|vm| vm.guid.to_string()).unwrap_or_default();
+
+    // An agent that cannot run the VM from the point starts it at the end.
+    options.power_on |= intent.wishes.kind == RestoreKind::Instant;
+    // The old disks may have what the point has lost.
+    options.keep_replaced |= options.zero_lost;
+
+    let makes_no_vm = intent.purpose == RestorePurpose::Test && only_reads(state, point, host);
+    if makes_no_vm && recovery_plan(state, point).is_none() {
+        options.boot_check = None;
+    }
+
+    options.continues = continuation(state, intent, host);
+    options.purpose = Some(intent.purpose.clone());
+
+    Ok(Restore {
+        kind: intent.wishes.kind.clone(),
+        folder: intent.wishes.folder.clone(),
+        options,
+        ..Restore::copy(point.id, point.manifest, host.to_owned(), intent.name.clone())
+    })
+}
+
+/// The VM that the host must be told to replace. By itself, it replaces only the instance that was
+/// backed up, and only if its GUID or its name singles it out.
+fn replaced_id<'a>(
+    state: &State,
+    intent: &'a RestoreIntent,
+    host: &str,
+    namesakes: usize,
+) -> Result<Option<&'a VmKey>, PlanRefusal> {
+    // Agents of older releases replace whatever has the name on their host.
+    let is_there = |key: &VmKey| {
+        state.vms.get(key).is_some_and(|vm| {
+            vm.name == intent.name && vm.host.as_deref().is_none_or(|own| own == host)
+        })
+    };
+
+    let Some(named) = &intent.wishes.replace else {
+        let is_later_instance =
+            intent.instance != *intent.point.origin() && state.tracks_workloads();
+        let is_ambiguous = namesakes > 1 && !intent.wishes.options.keep_guid;
+
+        let is_replaced = intent.wishes.options.overwrite
+            && (is_later_instance || is_ambiguous)
+            && is_there(&intent.instance);
+        return Ok(is_replaced.then_some(&intent.instance));
+    };
+
+    if is_there(named) {
+        return Ok(Some(named));
+    }
+    let vm = state.vms.get(named);
+    Err(PlanRefusal::ReplacesElsewhere {
+        vm: Box::new(named.clone()),
+        vm_name: vm.map(|vm| vm.name.clone()).unwrap_or_default(),
+        vm_host: vm.and_then(|vm| vm.host.clone()).unwrap_or_else(|| "-".to_owned()),
+        name: intent.name.clone(),
+        host: host.to_owned(),
+    })
+}
+
+/// A host can only keep the GUID that is in the point. It does not see that a VM with another GUID is
+/// the same workload, and would start a second one beside it.
+fn can_keep_guid(
+    state: &State,
+    intent: &RestoreIntent,
+    host: &str,
+    replaced_id: Option<&VmKey>,
+) -> Result<bool, PlanRefusal> {
+    if !intent.wishes.options.keep_guid {
+        return Ok(false);
+    }
+
+    let instance = &intent.instance;
+    let later_instance = state.vms.get(instance).filter(|vm| {
+        instance.guid != intent.point.origin().guid
+            && vm.gone_since_ms.is_none()
+            && state.hosts.get(host).is_some_and(|host| host.realm == instance.realm)
+            && state.tracks_workloads()
+    });
+
+    match later_instance {
+        None => Ok(true),
+        Some(_) if replaced_id == Some(instance) => Ok(false),
+        Some(vm) => Err(PlanRefusal::HasLaterInstance {
+            name: vm.name.clone(),
+            host: vm.host.clone().unwrap_or_else(|| "-".to_owned()),
+        }),
+    }
+}
+
+fn continuation(state: &State, intent: &RestoreIntent, host: &str) -> Continuation {
+    let instance = &intent.instance;
+    let existing_vm = state.vms.get(instance).filter(|vm| vm.gone_since_ms.is_none());
+    let is_lost = existing_vm.is_none();
+
+    // This job succeeds only if the VM was deleted a moment ago, which the state knows by its end.
+    let wants_its_place =
+        existing_vm.is_some_and(|vm| vm.name == intent.name && vm.host.as_deref() == Some(host));
+    if intent.purpose == RestorePurpose::Copy && wants_its_place {
+        return Continuation::Undecided;
+    }
+
+    let takes_over = match &intent.purpose {
+        RestorePurpose::Replace(vm) => {
+            vm == instance || is_lost && !state.workloads.is_branch(instance)
+        }
+        RestorePurpose::Recover => true,
+        RestorePurpose::Copy | RestorePurpose::Test => false,
+    };
+    let can_take_over =
+        is_vm(&intent.point) && is_primary(instance) && state.failover_refusal(instance).is_none();
+
+    if takes_over && can_take_over {
+        Continuation::Workload(intent.workload.clone())
+    } else {
+        Continuation::Nothing
+    }
+}
+
+impl PlannedVm {
+    /// The job that carries this plan out. `None` if the VM is skipped or refused outright.
+    ///
+    /// `run` is the id that the jobs of one request share. The first of them gives it its own.
+    pub fn job(&self, state: &State, run: Option<JobId>, ids: &dyn IdSource) -> Option<NewJob> {
+        let intent = &self.intent;
+        let mut restore = self.restore.clone()?;
+
+        // Older coordinators would drop these fields, and then disagree with this one.
+        if state.members.level < levels::RESTORE_PLANS {
+            restore.options.disk_places.clear();
+            restore.options.continues = Continuation::Undecided;
+            restore.options.purpose = None;
+        }
+
+        Some(ids.new_job(intent.instance.clone(), None, |id| {
+            if intent.purpose == RestorePurpose::Test {
+                restore.name = test_vm_name(id);
+            } else if intent.wishes.selection != Selection::Only {
+                restore.turn = Some(RestoreOrder {
+                    run: run.unwrap_or(id),
+                    order: intent.order(),
+                    delay_ms: intent.wishes.delay_ms,
+                });
+            }
+            Work::Restore(Box::new(restore))
+        }))
+    }
+}
+
+/// What a plan and its job show of a restore. `None` if no plan has made the job.
+pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> {
+    let options = &restore.options;
+    let point = state.points.get(&restore.point);
+
+    let (intent, replaced) = match options.purpose.as_ref()? {
+        RestorePurpose::Replace(vm) => ("replace", Some(vm)),
+        RestorePurpose::Recover => ("recover", None),
+        RestorePurpose::Copy => ("copy", None),
+        RestorePurpose::Test => ("test", None),
+    };
+
+    let is_in_cluster =
+        state.hosts.get(&restore.host).is_some_and(|host| host.cluster_node.is_some());
+    let cluster_role = if !is_in_cluster {
+        "none"
+    } else if options.highly_available {
+        "create"
+    } else if replaced.is_some() || options.keep_guid {
+        "keep"
+    } else {
+        "none"
+    };
+
+    let continues = match &options.continues {
+        Continuation::Workload(workload) => workload.to_string(),
+        Continuation::Nothing | Continuation::Undecided => String::new(),
+    };
+    let kept_guid = point.filter(|_| options.keep_guid).map(|point| point.origin().guid);
+    let switches = options.switches.iter().cloned();
+
+    Some(rpc::RestoreOutline {
+        intent: intent.to_owned(),
+        guid: kept_guid.map(|guid| guid.to_string()).unwrap_or_default(),
+        disks: wire::disk_places(restore, point),
+        disconnect: options.disconnect,
+        switches: switches.map(|(from, to)| rpc::SwitchChoice { from, to }).collect(),
+        cluster_role: cluster_role.to_owned(),
+        replaces: replaced.map(|vm| vm.guid.to_string()).unwrap_or_default(),
+        keeps_replaced_disks: replaced.is_some() && options.keep_replaced,
+        starts: starts_vm(restore),
+        continues,
+    })
+}
+
+pub(super) fn starts_vm(restore: &Restore) -> bool {
+    restore.options.power_on || restore.options.boot_check.is_some()
+}

@@ -1,0 +1,355 @@
+//! Finds why a restore would fail, wait or do harm.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::model::HostFeature;
+use outrider_proto::restore_space::SpaceShortage;
+use outrider_proto::shell::quote;
+use outrider_proto::workload::WorkloadAction;
+use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Restore, RestoreKind, RestorePurpose};
+use outrider_state::points::order;
+use outrider_state::retention::moment;
+
+use super::hosts::answers;
+use super::intent::{RestoreIntent, is_vm};
+use super::{Findings, PlanInputs, Planner};
+use crate::protection::flaws;
+use crate::test_restores::{can_read, recovery_plan};
+
+/// Why no job is created for a restore.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PlanRefusal {
+    #[error(
+        "no host that could run VM {vm:?} is there: start one with its agent, or name one with \
+         --to-host"
+    )]
+    NoHost { vm: String },
+    #[error(
+        "VM {vm} is {vm_name:?} on host {vm_host}, and the restored one is to be {name:?} on host \
+         {host}: it can only replace a VM with its name on its host; choose both with --name and \
+         --to-host"
+    )]
+    ReplacesElsewhere {
+        vm: Box<VmKey>,
+        vm_name: String,
+        vm_host: String,
+        name: String,
+        host: String,
+    },
+    #[error(
+        "VM {name:?} exists on host {host}: replace it there under that name with --overwrite, or \
+         restore a copy without --keep-guid"
+    )]
+    HasLaterInstance { name: String, host: String },
+    /// The text names the command that restores the point's data without a VM.
+    #[error("{explanation}")]
+    NoVmInPoint { explanation: String },
+    #[error("host {host} has no hypervisor: choose another host, or use `outrider export`")]
+    NoHypervisor { host: String },
+    #[error("host {host} {platform}, and cannot {action}")]
+    MissingFeature { host: String, platform: String, action: String },
+    #[error(
+        "a machine is restored only as a new VM, which starts when its disks are written: leave \
+         out --instant, --keep-guid, --overwrite and --replace"
+    )]
+    MachineInPlace,
+    #[error("on host {host}, {shortage}; {ways_out}")]
+    NoSpace { host: String, shortage: Box<SpaceShortage>, ways_out: &'static str },
+}
+
+/// Refuses a host that runs no VMs.
+pub fn require_hypervisor(state: &State, host: &str) -> Result<(), PlanRefusal> {
+    if state.hosts.get(host).is_none_or(|host| host.capabilities().runs_vms()) {
+        return Ok(());
+    }
+
+    Err(PlanRefusal::NoHypervisor { host: host.to_owned() })
+}
+
+/// Refuses a way to restore that a host's hypervisor does not offer. `action` follows "cannot".
+pub fn require_feature(
+    state: &State,
+    name: &str,
+    feature: HostFeature,
+    action: &str,
+) -> Result<(), PlanRefusal> {
+    let Some(host) = state.hosts.get(name).filter(|host| !host.supports(feature)) else {
+        return Ok(());
+    };
+
+    let platform = if host.capabilities().runs_vms() {
+        format!("runs {}", host.hypervisor)
+    } else {
+        "has no hypervisor".to_owned()
+    };
+    Err(PlanRefusal::MissingFeature { host: name.to_owned(), platform, action: action.to_owned() })
+}
+
+/// A name, and the cluster or the hosts where a VM is to have it.
+pub(super) type NameClaim<'a> = (&'a str, &'a [String], &'a str);
+
+fn name_claim(intent: &RestoreIntent) -> Option<NameClaim<'_>> {
+    let hosts = intent.wishes.hosts.as_slice();
+    let realm = if hosts.is_empty() { intent.instance.realm.as_str() } else { "" };
+
+    let makes_new_vm = matches!(intent.purpose, RestorePurpose::Recover | RestorePurpose::Copy);
+    makes_new_vm.then_some((intent.name.as_str(), hosts, realm))
+}
+
+/// Of several VMs that want one name, the one with the latest point gets it.
+pub(super) fn name_owners<'a>(
+    intents: impl Iterator<Item = &'a RestoreIntent>,
+) -> BTreeMap<NameClaim<'a>, &'a RestoreIntent> {
+    let mut owners = BTreeMap::new();
+
+    for intent in intents {
+        let Some(claim) = name_claim(intent) else { continue };
+        let owner = owners.entry(claim).or_insert(intent);
+        if order::is_later(&intent.point, &owner.point) {
+            *owner = intent;
+        }
+    }
+    owners
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn find_obstacles(
+        &self,
+        intent: &'a RestoreIntent,
+        restore: &Restore,
+        findings: &mut Findings,
+    ) {
+        let PlanInputs { state, live, .. } = self.inputs;
+        let point = &intent.point;
+
+        // The operator may still start a damaged point: the job fails only at the lost data.
+        findings.obstacles.extend(flaws::obstacles(state, point, &live.storage_outage));
+        if let Some(explanation) = flaws::disks_only_refusal(point) {
+            findings.refusal = Some(PlanRefusal::NoVmInPoint { explanation });
+            // No other host or name would help.
+            return;
+        }
+
+        if let Err(refusal) = check_host_suits(state, intent, restore) {
+            findings.refuse(refusal);
+        }
+        let obstacles = [
+            self.name_obstacle(intent, restore),
+            self.rival_obstacle(intent),
+            self.folder_obstacle(intent, restore),
+            busy_obstacle(state, intent, restore),
+            self.host_obstacle(&restore.host),
+            conversion_obstacle(state, intent, &restore.host),
+        ];
+        findings.obstacles.extend(obstacles.into_iter().flatten());
+    }
+
+    /// The VM on the restore's host that has its name or its GUID.
+    pub(super) fn vm_in_the_way(
+        &self,
+        intent: &RestoreIntent,
+        restore: &Restore,
+    ) -> Option<(&'a VmKey, &'a Vm)> {
+        let state = self.inputs.state;
+        let on_host = |key: &VmKey| {
+            let (key, vm) = state.vms.get_key_value(key)?;
+            let is_there = vm.gone_since_ms.is_none() && vm.host.as_ref() == Some(&restore.host);
+            (is_there && self.inputs.may_mention(key)).then_some((key, vm))
+        };
+
+        if let RestorePurpose::Replace(vm) = &intent.purpose {
+            return on_host(vm);
+        }
+
+        let realm = state.hosts.get(&restore.host)?.realm.clone();
+        let same_guid = on_host(&VmKey { realm, ..intent.point.origin().clone() });
+        same_guid
+            .filter(|_| restore.options.keep_guid)
+            .or_else(|| self.vms_named(&restore.name, &restore.host).pop())
+    }
+
+    fn name_obstacle(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+        if matches!(intent.purpose, RestorePurpose::Replace(_)) {
+            return None;
+        }
+        let (key, Vm { name, .. }) = self.vm_in_the_way(intent, restore)?;
+        let host = &restore.host;
+
+        if !restore.options.overwrite {
+            return Some(format!(
+                "a VM named {name:?} is on host {host} already: choose another name with --name, \
+                 or restore in its place with --overwrite"
+            ));
+        }
+        Some(format!(
+            "VM {name:?} on host {host} is another VM than that of the recovery point: choose \
+             another name, or replace it with `--replace {}`",
+            quote(key)
+        ))
+    }
+
+    fn rival_obstacle(&self, intent: &'a RestoreIntent) -> Option<String> {
+        let owner = *self.name_owners.get(&name_claim(intent)?)?;
+        if std::ptr::eq(owner, intent) {
+            return None;
+        }
+
+        Some(format!(
+            "another VM of this request is restored as {:?}, too: {}, from its recovery point of \
+             {}; give this one, {}, another name in a map",
+            intent.name,
+            owner.instance,
+            moment(owner.point.taken_ms),
+            intent.instance
+        ))
+    }
+
+    fn folder_obstacle(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+        let Restore { host, folder, .. } = restore;
+        if folder.is_empty() {
+            return None;
+        }
+
+        // Each test VM gets a folder of its own in the one that was named.
+        let needs_it_empty = intent.purpose != RestorePurpose::Test;
+        if needs_it_empty && self.taken_folders.contains(&(host.clone(), folder.clone())) {
+            return Some(format!(
+                "another VM of this request goes to the folder {folder}, too: choose another one"
+            ));
+        }
+
+        let answer = self.inputs.facts.rooms.get(host)?;
+        let room = answer.folders.iter().find(|room| room.path == *folder)?;
+        if room.occupied && needs_it_empty {
+            Some(format!(
+                "the folder {folder} on host {host} is not empty: name an empty or a new one"
+            ))
+        } else if !room.error.is_empty() {
+            Some(format!("the folder {folder} on host {host} cannot be used: {}", room.error))
+        } else {
+            None
+        }
+    }
+
+    fn host_obstacle(&self, name: &str) -> Option<String> {
+        let PlanInputs { state, live, .. } = self.inputs;
+        let host = state.hosts.get(name)?;
+
+        if host.draining.is_some() {
+            Some(format!("host {name} is leaving the fabric: choose another one"))
+        } else if !host.up {
+            Some(format!("host {name} is down: start it, or choose another one"))
+        } else if !live.attached.contains_key(name) {
+            Some(format!(
+                "the agent on host {name} is unreachable: start it, or choose another host"
+            ))
+        } else if live.failing_inventories.contains(name) {
+            Some(format!(
+                "host {name} cannot list its VMs: run `outrider node doctor` there, or choose \
+                 another"
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+fn check_host_suits(
+    state: &State,
+    intent: &RestoreIntent,
+    restore: &Restore,
+) -> Result<(), PlanRefusal> {
+    require_hypervisor(state, &restore.host)?;
+    if is_vm(&intent.point) {
+        return Ok(());
+    }
+
+    let options = &restore.options;
+    if options.keep_guid || options.overwrite || restore.kind == RestoreKind::Instant {
+        return Err(PlanRefusal::MachineInPlace);
+    }
+    let action =
+        "make a VM of a machine: choose a Hyper-V or libvirt host with an agent of this release";
+    require_feature(state, &restore.host, HostFeature::MachineRestore, action)
+}
+
+fn busy_obstacle(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let options = &restore.options;
+
+    if let Some(refusal) = state.failover_refusal(&intent.instance)
+        && (options.overwrite || options.keep_guid)
+    {
+        return Some(refusal.to_string());
+    }
+
+    let job = state.jobs.active(&intent.instance).filter(|_| options.overwrite)?;
+    Some(format!("a {} of this VM is under way: wait for it, or cancel it", job.work.name()))
+}
+
+/// The hypervisor of a point and that of a host, if they differ.
+pub(super) struct Conversion<'a> {
+    pub(super) from: &'a str,
+    pub(super) to: &'a str,
+    pub(super) is_possible: bool,
+}
+
+pub(super) fn conversion<'a>(
+    state: &'a State,
+    intent: &RestoreIntent,
+    host: &str,
+) -> Option<Conversion<'a>> {
+    let source = state.hosts.get(intent.point.hosts.last()?)?;
+    let target = state.hosts.get(host).filter(|host| host.capabilities().runs_vms())?;
+    let rank = target.capabilities().restore_rank(&source.hypervisor);
+
+    let has_definition = intent.point.workload_kind().profile().has_definition;
+    (has_definition && rank != Some(0)).then_some(Conversion {
+        from: &source.hypervisor,
+        to: &target.hypervisor,
+        is_possible: rank.is_some(),
+    })
+}
+
+fn conversion_obstacle(state: &State, intent: &RestoreIntent, host: &str) -> Option<String> {
+    let Conversion { from, to, is_possible } = conversion(state, intent, host)?;
+
+    (!is_possible).then(|| {
+        format!(
+            "host {host} runs {to} and cannot make a VM of a recovery point of {from}: choose \
+             another host, or use `outrider export`"
+        )
+    })
+}
+
+/// The obstacles of a test restore that reads the point, and makes no VM.
+pub(super) fn of_reading(
+    inputs: PlanInputs<'_>,
+    intent: &RestoreIntent,
+    host: &str,
+    findings: &mut Findings,
+) {
+    let PlanInputs { state, live, .. } = inputs;
+    let point = &intent.point;
+    let kind = point.workload_kind();
+    let obstacles = &mut findings.obstacles;
+
+    if !kind.supports(WorkloadAction::TestRestore) {
+        let noun = kind.profile().noun;
+        obstacles.push(format!("a {noun} has no test restore: use `outrider verify content`"));
+    } else if !answers(state, live, host) {
+        obstacles.push(format!(
+            "the agent on host {host} is unreachable: start it, or name another host"
+        ));
+    } else if !can_read(state, host) {
+        obstacles.push(format!("upgrade host {host} and all coordinators first"));
+    }
+
+    let has_to_boot = intent.wishes.options.boot_check.is_some();
+    if has_to_boot && !point.vm.profile().has_disks && recovery_plan(state, point).is_none() {
+        let reason = "a stream does not boot: `outrider verify restore` reads every byte of it";
+        obstacles.push(reason.to_owned());
+    }
+}

@@ -1,0 +1,236 @@
+//! Finds what an operator should know before a restore, although it does not stop the restore.
+
+use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::shell::quote;
+use outrider_state::State;
+use outrider_state::facts::Consistency;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Continuation, Restore, RestorePurpose};
+use outrider_state::points::Point;
+
+use super::intent::{Presence, RestoreIntent, Selection, present_name};
+use super::job::starts_vm;
+use super::obstacles::{Conversion, conversion};
+use super::{PlanInputs, PlannedVm, Planner, PointQuestion};
+use crate::protection::flaws;
+
+impl Planner<'_> {
+    pub(super) fn find_warnings(
+        &self,
+        intent: &RestoreIntent,
+        restore: &Restore,
+        vm: &mut PlannedVm,
+    ) {
+        let state = self.inputs.state;
+
+        let remarks = &mut vm.findings.remarks;
+        remarks.extend(flaws::warnings(state, &intent.point));
+        remarks.extend(point_remarks(&intent.point));
+        remarks.extend(conversion_remarks(state, intent, &restore.host));
+        if !self.inputs.scope.is_empty() {
+            let remark = "The restore fails if a VM that is in none of your groups has this name \
+                          on the host.";
+            remarks.push(remark.to_owned());
+        }
+        if intent.purpose == RestorePurpose::Test {
+            return;
+        }
+
+        if let Continuation::Workload(workload) = &restore.options.continues {
+            let replaces_vm = intent.purpose == RestorePurpose::Replace(intent.instance.clone());
+            let succession = state.preview_succession(workload, intent.point.id, replaces_vm);
+
+            // The outline says enough about a replacement, and about each of many VMs.
+            let is_news = !replaces_vm && intent.wishes.selection == Selection::Only;
+            if is_news || succession.held_point.is_some() {
+                remarks.push(succession.to_string());
+            }
+        }
+
+        self.warn_of_twin(intent, restore, vm);
+
+        let warnings = [
+            self.original_stays(intent, restore),
+            self.namesake(intent, restore),
+            lost_role(state, intent, restore),
+            changed_guid(intent, restore),
+        ];
+        vm.findings.warnings.extend(warnings.into_iter().flatten());
+        vm.findings.warnings.extend(self.stopped_copies(intent, restore));
+    }
+
+    /// The copy of a running VM has its computer name and its static addresses.
+    fn warn_of_twin(&self, intent: &RestoreIntent, restore: &Restore, vm: &mut PlannedVm) {
+        let state = self.inputs.state;
+        let original = state.current_instance(&intent.workload);
+
+        let stays = intent.purpose != RestorePurpose::Replace(original.clone())
+            && intent.purpose != RestorePurpose::Recover;
+        let running = state.vms.get(original).filter(|original| {
+            stays && original.gone_since_ms.is_none() && original.state == "running"
+        });
+        let Some(Vm { name, .. }) = running.filter(|_| !restore.options.disconnect) else { return };
+
+        if !starts_vm(restore) {
+            vm.findings.remarks.push(format!(
+                "The copy stays off. Before you start it, take it off the network of the running \
+                 VM {name:?}; --disconnect does that."
+            ));
+            return;
+        }
+
+        vm.question.get_or_insert(PointQuestion::Network);
+        let keeps_a_switch =
+            self.inputs.facts.of_point(intent).and_then(|point| point.keeps_a_switch);
+        if keeps_a_switch != Some(false) {
+            vm.findings.warnings.push(format!(
+                "The copy starts on the network of the running VM {name:?}, with the same computer \
+                 name and static IP addresses. Add --disconnect to keep it off that network, or \
+                 choose another one with --switch."
+            ));
+        }
+    }
+
+    /// The operator seems to want the VM itself back, but it exists or may exist on another host.
+    fn original_stays(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+        let PlanInputs { state, live, .. } = self.inputs;
+        if matches!(intent.purpose, RestorePurpose::Replace(_)) {
+            return None;
+        }
+
+        let starts_namesake = restore.options.power_on
+            && !restore.options.disconnect
+            && restore.name == present_name(state, &intent.instance, &intent.point);
+
+        match Presence::of(state, live, &intent.instance) {
+            Presence::On(host) if host != restore.host => {
+                (restore.options.overwrite || starts_namesake).then(|| {
+                    format!(
+                        "This replaces nothing: the VM stays on host {host}, and a second one is \
+                         created. Make sure that only one of them runs."
+                    )
+                })
+            }
+            Presence::Unreachable(host) if host != restore.host => {
+                (intent.purpose == RestorePurpose::Recover).then(|| {
+                    format!(
+                        "The agent on host {host} is unreachable: make sure that the VM does not \
+                         run there any more."
+                    )
+                })
+            }
+            Presence::On(_) | Presence::Unreachable(_) | Presence::Lost => None,
+        }
+    }
+
+    fn namesake(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+        let is_new_name =
+            restore.name != present_name(self.inputs.state, &intent.instance, &intent.point);
+        if !is_new_name || self.vm_in_the_way(intent, restore).is_some() {
+            return None;
+        }
+
+        let namesakes = self.vms_by_name.get(restore.name.as_str())?;
+        let mut others = namesakes.iter().filter(|(key, _)| key.guid != intent.instance.guid);
+        let host = others.find_map(|(_, vm)| vm.host.as_ref())?;
+        Some(format!(
+            "Host {host} has a VM named {:?}, too. Choose another name, or commands will need ids.",
+            restore.name
+        ))
+    }
+
+    /// Groups choose VMs by id, name and folder, and a restore in place can change each of them.
+    fn stopped_copies(&self, intent: &RestoreIntent, restore: &Restore) -> Vec<String> {
+        let state = self.inputs.state;
+        let replaced = self.vm_in_the_way(intent, restore).filter(|_| restore.options.overwrite);
+        let Some((old_key, old_vm)) = replaced else { return Vec::new() };
+
+        // Under a new GUID, the succession keeps the VM in its group.
+        let keep_guid = restore.options.keep_guid;
+        let is_succeeded = *old_key == intent.instance
+            && restore.options.continues != Continuation::Nothing
+            && state.tracks_workloads();
+        if is_succeeded && !keep_guid {
+            return Vec::new();
+        }
+
+        let guid = if keep_guid { intent.point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
+        let new_key = VmKey { guid, ..old_key.clone() };
+        let mut new_vm = Vm { name: restore.name.clone(), ..old_vm.clone() };
+        if !restore.folder.is_empty() {
+            new_vm.traits.folders = vec![restore.folder.clone()];
+        }
+
+        let targets = state.targets_lost_by_replacing(old_key, &new_key, &new_vm);
+        let warnings = targets.into_iter().map(|target| {
+            format!(
+                "This stops the off-site copies of {:?} to target {target:?}, because the restored \
+                 VM leaves its group. Add it again with `outrider group edit GROUP --vm {} --move`.",
+                old_vm.name,
+                quote(&restore.name)
+            )
+        });
+        warnings.collect()
+    }
+}
+
+/// A role is deleted before its VM, so the inventory cannot tell whether a lost VM had one.
+fn lost_role(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let is_in_cluster = state.hosts.get(&restore.host)?.cluster_node.is_some();
+    let gets_role = restore.options.keep_guid || restore.options.highly_available;
+
+    (intent.purpose == RestorePurpose::Recover && is_in_cluster && !gets_role).then(|| {
+        "Without --keep-guid or --highly-available, the restored VM gets no cluster role and does \
+         not fail over; Add-ClusterVirtualMachineRole adds one later."
+            .to_owned()
+    })
+}
+
+fn changed_guid(intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    (intent.wishes.options.keep_guid && !restore.options.keep_guid).then(|| {
+        "The VM had another GUID when this point was taken, so it is replaced under a new one. It \
+         keeps its history and its policy."
+            .to_owned()
+    })
+}
+
+fn conversion_remarks(state: &State, intent: &RestoreIntent, host: &str) -> Vec<String> {
+    let Some(Conversion { from, to, is_possible: true }) = conversion(state, intent, host) else {
+        return Vec::new();
+    };
+
+    vec![
+        format!(
+            "The VM is converted from {from} to {to}. It keeps its firmware type, memory and \
+             processors, and gets emulated disks and adapters, for which its guest needs drivers."
+        ),
+        "Lost, if it has them: its virtual TPM, Secure Boot, UEFI boot entries, checkpoints, saved \
+         state, dynamic memory, VLAN settings and DVD drives."
+            .to_owned(),
+    ]
+}
+
+fn point_remarks(point: &Point) -> Vec<String> {
+    let mut remarks = Vec::new();
+
+    match point.consistency {
+        Consistency::Crash => {
+            remarks.push("The VM starts as after a power cut: the point is crash-consistent.");
+        }
+        Consistency::SavedState => {
+            remarks.push("The VM was saved while it ran, and resumes from there.");
+        }
+        Consistency::FileSystem | Consistency::Application | Consistency::Off => {}
+    }
+    if point.stats.excluded_bytes > 0 {
+        remarks.push("Page and swap files come back empty: the group leaves them out.");
+    }
+    if point.tracking_unproven {
+        remarks.push(
+            "The point was made after a crash of the host and has not been compared with all data \
+             yet.",
+        );
+    }
+
+    remarks.into_iter().map(str::to_owned).collect()
+}

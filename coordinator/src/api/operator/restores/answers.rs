@@ -1,0 +1,139 @@
+//! Describes a plan in the shapes that clients know. Pure.
+
+use std::cmp::Reverse;
+
+use outrider_control::restores::{PlannedVm, Step, disk_bytes, outline};
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::jobs::{Job, JobEnd, JobStage, RestorePurpose, Work};
+
+use super::planning::Planned;
+use crate::api::operator::view;
+
+// The values of `PlannedRestore.state`.
+const RESTORE: &str = "restore";
+const STARTED: &str = "started";
+const UNDER_WAY: &str = "under way";
+pub(super) const THERE: &str = "there";
+const BLOCKED: &str = "blocked";
+
+/// Number of earlier restores that are used to estimate the duration.
+const RATE_SAMPLE_JOBS: usize = 20;
+
+/// One VM of a plan. `choice_remarks` say how its point was chosen.
+pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> rpc::PlannedRestore {
+    let PlannedVm { intent, findings, .. } = vm;
+    let name_of = |key: &VmKey| state.vms.get(key).map(|vm| vm.name.clone());
+
+    let step = match vm.step {
+        Step::Restore => RESTORE,
+        Step::UnderWay(_) => UNDER_WAY,
+        Step::There(_) => THERE,
+        Step::Blocked => BLOCKED,
+    };
+    let replaces = match &intent.purpose {
+        RestorePurpose::Replace(key) if vm.restore.is_some() => name_of(key),
+        _ => None,
+    };
+    let first_place = vm.restore.as_ref().and_then(|restore| restore.options.disk_places.first());
+
+    rpc::PlannedRestore {
+        vm_name: name_of(&intent.instance).unwrap_or_else(|| intent.point.vm_name.clone()),
+        vm: Some((&intent.instance).into()),
+        state: step.to_owned(),
+        point: Some(view::point(state, &intent.point)),
+        host: vm.host.clone(),
+        name: intent.name.clone(),
+        folder: intent.wishes.folder.clone(),
+        volume: first_place.map(|place| place.volume.clone()).unwrap_or_default(),
+        replaces: replaces.unwrap_or_default(),
+        disk_bytes: disk_bytes(&intent.point),
+        needed_bytes: vm.needed_bytes,
+        order: intent.wishes.order,
+        delay_ms: intent.wishes.delay_ms,
+        obstacles: findings.obstacles.clone(),
+        // Released clients show only the remarks.
+        remarks: [&findings.warnings[..], choice_remarks, &findings.remarks[..]].concat(),
+        warnings: findings.warnings.clone(),
+        outline: vm.restore.as_ref().and_then(|restore| outline(state, restore)),
+        job: None,
+        effects: None,
+    }
+}
+
+pub(super) fn mark_started(row: &mut rpc::PlannedRestore, job: rpc::Job) {
+    STARTED.clone_into(&mut row.state);
+    row.job = Some(job);
+}
+
+pub(super) fn mark_blocked(
+    row: &mut rpc::PlannedRestore,
+    obstacles: impl IntoIterator<Item = String>,
+) {
+    BLOCKED.clone_into(&mut row.state);
+    row.obstacles.extend(obstacles);
+}
+
+/// The rows come in the order of the restores.
+pub(super) fn of_many_vms(
+    planned: Planned,
+    mut rows: Vec<rpc::PlannedRestore>,
+) -> rpc::RestoresPlan {
+    rows.extend(planned.request.unresolved);
+    rows.sort_by_cached_key(|row| (row.order.unwrap_or(u32::MAX), row.name.clone()));
+
+    rpc::RestoresPlan { restores: rows, volumes: planned.plan.volumes }
+}
+
+pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::RestorePlan {
+    // This shape has no state, so a job that restores the VM already counts as an obstacle.
+    if row.state == UNDER_WAY {
+        row.obstacles.append(&mut row.remarks);
+    }
+
+    let rate = bytes_per_second(state).filter(|_| row.obstacles.is_empty());
+    rpc::RestorePlan {
+        expected_ms: rate.map_or(0, |rate| row.disk_bytes.saturating_mul(1000) / rate.max(1)),
+        point: row.point,
+        host: row.host,
+        name: row.name,
+        folder: row.folder,
+        replaces: row.replaces,
+        disk_bytes: row.disk_bytes,
+        obstacles: row.obstacles,
+        remarks: row.remarks,
+        copy_warnings: row.warnings,
+        outline: row.outline,
+        effects: row.effects,
+    }
+}
+
+/// The rate at which the latest restores have written their disks.
+fn bytes_per_second(state: &State) -> Option<u64> {
+    let mut restores =
+        Vec::from_iter(state.jobs.iter().filter_map(|job| Some((completed_ms(job)?, job))));
+    restores.sort_by_key(|(ended_ms, _)| Reverse(*ended_ms));
+
+    let mut bytes = 0_u64;
+    let mut millis = 0_u64;
+    for (ended_ms, job) in restores.into_iter().take(RATE_SAMPLE_JOBS) {
+        let Work::Restore(restore) = &job.work else { continue };
+        let Some(point) = state.points.get(&restore.point) else { continue };
+        let started_ms = job.attempts.last().map_or(ended_ms, |attempt| attempt.started_ms);
+
+        bytes = bytes.saturating_add(disk_bytes(point));
+        millis += ended_ms.saturating_sub(started_ms);
+    }
+    bytes.saturating_mul(1000).checked_div(millis)
+}
+
+/// When a restore completed, Unix milliseconds.
+fn completed_ms(job: &Job) -> Option<u64> {
+    match job.stage {
+        JobStage::Ended { at_ms, end: JobEnd::Completed } if job.work.kind().writes_disks() => {
+            Some(at_ms)
+        }
+        _ => None,
+    }
+}

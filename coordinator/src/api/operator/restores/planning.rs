@@ -1,0 +1,123 @@
+//! Asks the hosts for the facts that a plan needs, and runs the planner.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use outrider_control::restores::{
+    self, HostFacts, PlanInputs, PlannedVm, RestorePlan, room_questions,
+};
+use outrider_control::schedule::LeaderFacts;
+use outrider_process::runtime::blocking;
+use outrider_state::State;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::request::{ResolvedRequest, RestoreCall};
+use crate::access::actor;
+use crate::api::operator::OperatorService;
+use crate::leader::RandomIds;
+
+/// A request and its plan.
+pub(super) struct Planned {
+    pub(super) request: ResolvedRequest,
+    pub(super) plan: RestorePlan,
+}
+
+impl Planned {
+    pub(super) fn only_vm(&self) -> Result<&PlannedVm, Status> {
+        self.plan.vms.first().ok_or_else(|| Status::internal("the plan has lost its VM"))
+    }
+}
+
+impl OperatorService {
+    /// A host that has not answered in time leaves a gap in the facts, which the plan mentions.
+    pub(super) async fn plan(
+        &self,
+        call: RestoreCall,
+        deadline: Instant,
+    ) -> Result<Planned, Status> {
+        let call = Arc::new(call);
+        let mut facts = HostFacts::default();
+        if matches!(*call, RestoreCall::Lookup(_)) {
+            return self.plan_with(call, facts).await;
+        }
+
+        let request = call.clone();
+        let questions = self.off_thread(move |state, live| {
+            Ok(room_questions(state, live, &request.resolve(state, live)?.intents))
+        });
+        facts.rooms = self.leader.free_space(questions.await?, halfway_to(deadline)).await;
+
+        let draft = self.plan_with(call.clone(), facts.clone()).await?;
+        if draft.plan.vms.iter().all(|vm| vm.question.is_none()) {
+            return Ok(draft);
+        }
+
+        self.ask_about_points(&draft.plan, &mut facts, halfway_to(deadline)).await;
+        self.plan_with(call, facts).await
+    }
+
+    /// The request is resolved again, because a VM may have returned while the hosts were asked.
+    async fn plan_with(&self, call: Arc<RestoreCall>, facts: HostFacts) -> Result<Planned, Status> {
+        let scope = actor::scope();
+        let now_ms = self.leader.member().clock().unix_millis();
+
+        self.off_thread(move |state, live| {
+            let request = call.resolve(state, live)?;
+            let inputs = PlanInputs { state, live, facts: &facts, scope: &scope.0, now_ms };
+            let plan = restores::plan(inputs, &request.intents);
+            Ok(Planned { request, plan })
+        })
+        .await
+    }
+
+    /// All hosts are asked at once, and each about one point at a time.
+    async fn ask_about_points(
+        &self,
+        draft: &RestorePlan,
+        facts: &mut HostFacts,
+        deadline: Instant,
+    ) {
+        let mut by_host: BTreeMap<&str, Vec<&PlannedVm>> = BTreeMap::new();
+        for vm in &draft.vms {
+            by_host.entry(&vm.host).or_default().push(vm);
+        }
+
+        let mut conversations = Vec::new();
+        for vms in by_host.into_values() {
+            conversations.push(async move {
+                let mut answers = Vec::new();
+                for vm in vms {
+                    let Some(question) = vm.question else { continue };
+                    let Some(job) = self.read(|state| vm.job(state, None, &RandomIds)) else {
+                        continue;
+                    };
+
+                    let answer = self.leader.ask_about_point(&job, question, deadline).await;
+                    answers.push(((vm.intent.point.id, vm.intent.name.clone()), answer));
+                }
+                answers
+            });
+        }
+        facts.points.extend(futures::future::join_all(conversations).await.into_iter().flatten());
+    }
+
+    /// A large plan takes seconds, in which it must hold neither the state nor a worker thread.
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&State, &LeaderFacts) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        let live = self.leader.live();
+        let state = self.read(State::clone);
+
+        let result = blocking::spawn(move || work(&state, &live)).await;
+        result.map_err(|error| Status::internal(format!("planning the restore failed: {error}")))?
+    }
+}
+
+/// Each round of questions leaves half of the time to the later ones.
+pub(super) fn halfway_to(deadline: Instant) -> Instant {
+    let now = Instant::now();
+
+    now + deadline.saturating_duration_since(now) / 2
+}

@@ -1,0 +1,322 @@
+//! Resolves a request into the intents of its VMs. No name is looked up after this. Pure.
+
+use std::collections::BTreeMap;
+
+use outrider_control::restores::{
+    LEFT_ALONE, Presence, RestoreIntent, RestoreWishes, present_name,
+};
+use outrider_control::schedule::LeaderFacts;
+use outrider_control::test_restores::test_options;
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::model::GuestPort;
+use outrider_proto::rpc;
+use outrider_proto::standby::is_standby_name;
+use outrider_state::State;
+use outrider_state::jobs::{RestoreKind, RestoreOptions};
+use outrider_state::points::Point;
+use outrider_state::points::test_restores::{TestRestore, is_test_vm};
+use tonic::Status;
+
+use super::answers;
+use super::selection::{self, SelectedVm};
+use crate::api::operator::names::{self, NameError};
+use crate::api::operator::refusals::named;
+use crate::api::operator::view;
+
+/// In a name for several VMs, this stands for the own name of each.
+const OWN_NAME: char = '*';
+/// Characters that file names on Windows must not contain.
+const NOT_IN_FILE_NAMES: &str = "/\\:*?\"<>|";
+
+/// A request in one of its released shapes.
+#[derive(Debug)]
+pub(super) enum RestoreCall {
+    One(rpc::RestoreRequest),
+    Many(rpc::RestoresRequest),
+    /// Like `Many`, from a caller that wants only the recovery points. No host is asked.
+    Lookup(rpc::RestoresRequest),
+}
+
+/// What a request means in the present state.
+#[derive(Debug, Default)]
+pub(super) struct ResolvedRequest {
+    pub(super) intents: Vec<RestoreIntent>,
+    /// The VMs of a request for many that have no intent, each with the reason.
+    pub(super) unresolved: Vec<rpc::PlannedRestore>,
+    /// How each point was chosen, where that is not obvious.
+    remarks: BTreeMap<PointId, Vec<String>>,
+}
+
+impl ResolvedRequest {
+    pub(super) fn remarks_on(&self, intent: &RestoreIntent) -> &[String] {
+        self.remarks.get(&intent.point.id).map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
+impl RestoreCall {
+    /// # Errors
+    /// What is wrong with the request as a whole, or with its only VM.
+    pub(super) fn resolve(
+        &self,
+        state: &State,
+        live: &LeaderFacts,
+    ) -> Result<ResolvedRequest, Status> {
+        match self {
+            Self::One(request) => resolve_one(state, live, request),
+            Self::Many(request) | Self::Lookup(request) => resolve_many(state, live, request),
+        }
+    }
+}
+
+fn resolve_one(
+    state: &State,
+    live: &LeaderFacts,
+    request: &rpc::RestoreRequest,
+) -> Result<ResolvedRequest, Status> {
+    let mut wishes = common_wishes(request)?;
+    let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
+
+    wishes.name = checked_name(request.new_name.clone())?;
+    wishes.folder = names::host_folder(request.target_folder.clone())?;
+    if !request.to_host.is_empty() {
+        wishes.hosts = vec![names::host(state, &request.to_host).map_err(named)?];
+    }
+    wishes.replace = vm_to_replace(state, &request.replace, point, &wishes)?;
+
+    let intents = vec![RestoreIntent::new(state, live, point, wishes)];
+    Ok(ResolvedRequest { intents, ..ResolvedRequest::default() })
+}
+
+fn resolve_many(
+    state: &State,
+    live: &LeaderFacts,
+    request: &rpc::RestoresRequest,
+) -> Result<ResolvedRequest, Status> {
+    let selected_vms = selection::select(state, request)?;
+
+    let common_name = request.options.as_ref().map_or("", |options| options.new_name.as_str());
+    if selected_vms.len() > 1 && !common_name.is_empty() && !common_name.contains(OWN_NAME) {
+        return Err(Status::invalid_argument(format!(
+            "{} VMs cannot all be named {common_name:?}: write * for the own name of each, such \
+             as \"*-copy\", or name each in a map",
+            selected_vms.len()
+        )));
+    }
+
+    let mut resolved = ResolvedRequest::default();
+    for selected in selected_vms {
+        let intent = selected.point.clone().and_then(|point| {
+            let intent = intent_of(state, live, request, &selected, point);
+            intent.map_err(|error| error.message().to_owned())
+        });
+
+        match intent {
+            Ok(intent) => {
+                resolved.remarks.insert(intent.point.id, selected.remarks);
+                resolved.intents.push(intent);
+            }
+            Err(reason) => {
+                resolved.unresolved.push(unresolved(state, live, request, &selected, reason));
+            }
+        }
+    }
+    Ok(resolved)
+}
+
+/// What the request says about one VM takes precedence over what it says about all.
+fn intent_of(
+    state: &State,
+    live: &LeaderFacts,
+    request: &rpc::RestoresRequest,
+    selected: &SelectedVm<'_>,
+    point: &Point,
+) -> Result<RestoreIntent, Status> {
+    let common = request.options.clone().unwrap_or_default();
+    let own = &selected.wanted;
+
+    let mut wishes = common_wishes(&common)?;
+    wishes.selection = selected.selection;
+    wishes.order = own.order;
+    wishes.delay_ms = own.delay_ms;
+    wishes.hosts = if own.host.is_empty() {
+        known_hosts(state, &request.hosts)?
+    } else {
+        known_hosts(state, std::slice::from_ref(&own.host))?
+    };
+
+    let common_folder = names::host_folder(common.target_folder)?;
+    if request.test {
+        wishes.kind = RestoreKind::Test(TestRestore::default());
+        wishes.options = test_options(!request.disks_only);
+        wishes.folder = common_folder;
+        return Ok(RestoreIntent::new(state, live, point, wishes));
+    }
+
+    let own_switches = own.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
+    wishes.options.switches = own_switches.chain(wishes.options.switches).collect();
+    wishes.options.disconnect |= own.disconnect;
+
+    wishes.name = checked_name(if own.name.is_empty() {
+        common.new_name.replace(OWN_NAME, &present_name(state, &point.vm, point))
+    } else {
+        own.name.clone()
+    })?;
+    wishes.folder = names::host_folder(own.folder.clone())?;
+    wishes.replace = vm_to_replace(state, &common.replace, point, &wishes)?;
+
+    let mut intent = RestoreIntent::new(state, live, point, wishes);
+    if own.folder.is_empty() && !common_folder.is_empty() {
+        intent.wishes.folder = folder_below(&common_folder, &intent.name);
+    }
+    Ok(intent)
+}
+
+/// The row of a VM that cannot be restored. That does not matter if the VM is there.
+fn unresolved(
+    state: &State,
+    live: &LeaderFacts,
+    request: &rpc::RestoresRequest,
+    selected: &SelectedVm<'_>,
+    reason: String,
+) -> rpc::PlannedRestore {
+    let wanted_name = &selected.wanted.name;
+    let name = if wanted_name.is_empty() { &selected.vm_name } else { wanted_name };
+
+    let mut row = rpc::PlannedRestore {
+        vm_name: selected.vm_name.clone(),
+        vm: selected.vm.as_ref().map(Into::into),
+        point: selected.point.as_ref().ok().map(|point| view::point(state, point)),
+        name: name.clone(),
+        order: selected.wanted.order,
+        delay_ms: selected.wanted.delay_ms,
+        ..rpc::PlannedRestore::default()
+    };
+
+    let common = request.options.clone().unwrap_or_default();
+    let wishes = RestoreWishes {
+        selection: selected.selection,
+        name: [wanted_name, &common.new_name].into_iter().find(|name| !name.is_empty()).cloned(),
+        hosts: known_hosts(state, &request.hosts).unwrap_or_else(|_| request.hosts.clone()),
+        options: RestoreOptions { overwrite: common.overwrite, ..RestoreOptions::default() },
+        ..RestoreWishes::plain()
+    };
+
+    match selected.vm.as_ref().map(|vm| Presence::of(state, live, vm)) {
+        Some(Presence::On(host)) if !request.test && wishes.leaves_vm_alone(host) => {
+            answers::THERE.clone_into(&mut row.state);
+            host.clone_into(&mut row.host);
+            row.remarks.push(LEFT_ALONE.to_owned());
+        }
+        _ => answers::mark_blocked(&mut row, [reason]),
+    }
+    row
+}
+
+/// The wishes that do not depend on the VM.
+fn common_wishes(request: &rpc::RestoreRequest) -> Result<RestoreWishes, Status> {
+    if request.with_checkpoints && !request.checkpoint.is_empty() {
+        return Err(Status::invalid_argument(
+            "a VM is restored with its checkpoints, or as it was at one of them: choose one",
+        ));
+    }
+    if request.instant && request.with_checkpoints {
+        return Err(Status::invalid_argument(
+            "a VM that runs from its recovery point comes back without its checkpoints: choose \
+             one of the two",
+        ));
+    }
+    if let Some(check) = request.boot_check.as_ref().filter(|check| !check.port.is_empty()) {
+        check.port.parse::<GuestPort>().map_err(Status::invalid_argument)?;
+    }
+
+    let switches = request.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
+    let options = RestoreOptions {
+        keep_guid: request.keep_guid,
+        overwrite: request.overwrite,
+        power_on: request.power_on,
+        highly_available: request.highly_available,
+        switches: switches.collect(),
+        disconnect: request.disconnect,
+        discard_saved_state: request.discard_saved_state,
+        zero_lost: request.zero_lost,
+        with_checkpoints: request.with_checkpoints,
+        checkpoint: request.checkpoint.clone(),
+        keep_replaced: request.keep_replaced,
+        boot_check: request.boot_check.clone().map(Into::into),
+        ..RestoreOptions::default()
+    };
+
+    let kind = if request.instant { RestoreKind::Instant } else { RestoreKind::Vm };
+    Ok(RestoreWishes { kind, options, ..RestoreWishes::plain() })
+}
+
+/// `None` for the empty text, which stands for the VM's own name.
+fn checked_name(name: String) -> Result<Option<String>, Status> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+
+    names::check_name("VM", &name).map_err(named)?;
+    if is_standby_name(&name) || is_test_vm(&name) {
+        return Err(Status::invalid_argument(format!(
+            "a VM named {name:?} would pass for a standby or a test VM, and never be backed up: \
+             choose another name"
+        )));
+    }
+    Ok(Some(name))
+}
+
+fn known_hosts(state: &State, hosts: &[String]) -> Result<Vec<String>, Status> {
+    hosts.iter().map(|host| names::host(state, host).map_err(named)).collect()
+}
+
+/// Only an id names the VM to replace, because a name may belong to another VM than the operator
+/// thinks. Two clusters can have one GUID, and then the name and the host decide.
+fn vm_to_replace(
+    state: &State,
+    id: &str,
+    point: &Point,
+    wishes: &RestoreWishes,
+) -> Result<Option<VmKey>, Status> {
+    if id.is_empty() {
+        return Ok(None);
+    }
+    let name = wishes.name.clone().unwrap_or_else(|| present_name(state, &point.vm, point));
+
+    let with_id = state
+        .vms
+        .iter()
+        .filter(|(key, _)| key.to_string() == id || key.guid.to_string().eq_ignore_ascii_case(id));
+    let best = with_id.max_by_key(|(key, vm)| {
+        let is_on_host = vm.host.as_ref().is_none_or(|host| wishes.allows_host(host));
+        (vm.name == name, is_on_host, key.realm == point.vm.realm)
+    });
+
+    match best {
+        Some((key, _)) => Ok(Some(key.clone())),
+        None => Err(named(NameError::UnknownVm(id.to_owned()))),
+    }
+}
+
+/// A folder for a VM of this name.
+fn folder_below(parent: &str, name: &str) -> String {
+    let is_forbidden = |letter: char| letter.is_control() || NOT_IN_FILE_NAMES.contains(letter);
+    let name = name.replace(is_forbidden, "_");
+    let name = name.trim_matches(['.', ' ']);
+    let name = if name.is_empty() { "restored" } else { name };
+
+    let separator = if parent.contains('\\') { '\\' } else { '/' };
+    format!("{}{separator}{name}", parent.trim_end_matches(['/', '\\']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_folder_of_a_vm_fits_its_host_whatever_the_vm_is_called() {
+        assert_eq!(folder_below(r"D:\vms\", "web: 1"), r"D:\vms\web_ 1");
+        assert_eq!(folder_below("/srv/vms", "위성/2."), "/srv/vms/위성_2");
+        assert_eq!(folder_below(r"\\files\vms", "..."), r"\\files\vms\restored");
+    }
+}
