@@ -25,6 +25,31 @@ pub(super) struct PointSelector {
 }
 
 impl PointSelector {
+    /// Selects the VM's last point before a time, as a restore does.
+    pub(super) async fn go_back(
+        &mut self,
+        before_unix_ms: u64,
+        operator: &Operator,
+    ) -> Result<(), CommandError> {
+        let Some(vm) = self.vm.take() else { return Ok(()) };
+
+        let request = rpc::RestoresRequest {
+            vms: vec![rpc::WantedVm { vm: vm.clone(), ..Default::default() }],
+            // 0 would stand for the newest point.
+            before_unix_ms: before_unix_ms.max(1),
+            ..Default::default()
+        };
+        let found = operator.plan_restores(request).await?.restores.pop().unwrap_or_default();
+
+        let Some(point) = found.point else {
+            let reason = found.obstacles.join("; ");
+            return Err(CommandError::new(format!("cannot read VM {vm:?} at that time: {reason}"))
+                .hint(format!("`outrider point list --vm {}` lists its points.", quote(&vm))));
+        };
+        self.point = Some(point.point_id);
+        Ok(())
+    }
+
     /// Opens the point for reading on this machine. Also returns the coordinators, if they were asked.
     pub(super) async fn open(
         &self,
@@ -41,7 +66,10 @@ impl PointSelector {
             Some(vm) => newest_point(&operator, vm).await?,
             None => point.to_owned(),
         };
-        let access = operator.read_access(&point).await?;
+        // With the name, the coordinator refuses one that could also mean a lost VM.
+        let request =
+            rpc::ReadAccessRequest { point_id: point, vm: vm.to_owned(), ..Default::default() };
+        let access = operator.grant_access(request).await?;
         announce(access.point.as_ref());
         Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
     }

@@ -120,6 +120,12 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
     assert!(root.stdout.contains("swap.img") && !root.stdout.contains("data.bin"), "{root:?}");
     let fstab = good(files(&["get", "--vm", "web", "/etc/fstab"]));
     assert_eq!(fstab.stdout, "/swap.img none swap sw 0 0\n");
+
+    let get_before = |time| files(&["get", "--vm", "web", "--before", time, "/etc/fstab"]);
+    assert_eq!(good(get_before("2200-01-01")).stdout, fstab.stdout);
+    let too_early = get_before("2001-01-01");
+    assert!(too_early.stderr.contains("later than the time given"), "{too_early:?}");
+
     let out = dir.path().join("out");
     std::fs::create_dir(&out).expect("a folder");
     let got =

@@ -29,12 +29,14 @@ impl Remote {
 
     pub(super) async fn restore(
         self,
-        source: Source,
+        mut source: Source,
         paths: &[OsString],
         dir: &Path,
         in_place: bool,
         json: bool,
     ) -> CommandResult {
+        Box::pin(source.select_point()).await?;
+
         let files = rpc::WantedFiles {
             paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
             disk: source.disk.unwrap_or(0).try_into()?,

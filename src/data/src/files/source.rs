@@ -17,6 +17,9 @@ pub(super) const MEMORY: usize = 128 << 20;
 pub(super) struct Source {
     #[command(flatten)]
     pub(super) which: PointSelector,
+    /// With --vm, the newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
+    #[arg(long, value_name = "TIME", value_parser = crate::restore::past, conflicts_with_all = ["point", "without_coordinators"])]
+    before: Option<u64>,
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]
     pub(super) disk: Option<usize>,
@@ -37,11 +40,20 @@ pub(super) struct OpenVolumes {
 }
 
 impl Source {
+    /// Turns `--vm` with `--before` into the point that they select.
+    pub(super) async fn select_point(&mut self) -> Result<(), CommandError> {
+        match self.before {
+            Some(before) => self.which.go_back(before, &self.connection.open()?).await,
+            None => Ok(()),
+        }
+    }
+
     /// Runs `work` on the open recovery point, in a thread that may block on storage.
     pub(super) async fn with<T: Send + 'static>(
-        self,
+        mut self,
         work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
     ) -> Result<T, CommandError> {
+        Box::pin(self.select_point()).await?;
         let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
         let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
