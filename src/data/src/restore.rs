@@ -45,10 +45,10 @@ pub(super) struct Args {
     /// of their cluster
     #[arg(long, value_name = "HOST")]
     to_host: Vec<String>,
-    /// The name of the restored VM; without it the old one. For several VMs, * stands for the own name of each: '*-copy'
+    /// The name of the restored VM; without it the one that it has now, or had last. For several VMs, * stands for the own name of each: '*-copy'
     #[arg(long)]
     name: Option<String>,
-    /// The folder on that host; without it beside the original. Several VMs get a folder each in it. With --offline or --from, a
+    /// The folder on that host; without it a new one on the volume of the original, or on another one with room. Several VMs get a folder each in it. With --offline or --from, a
     /// folder on this machine for the disks as VHDX files; no VM is made. With -, a stream goes to standard output
     #[arg(long = "to", alias = "folder", value_name = "DIR")]
     folder: Option<String>,
@@ -68,7 +68,7 @@ pub(super) struct Args {
     /// id; may be given several times; * is any other switch)
     #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
     switches: Vec<rpc::SwitchChoice>,
-    /// Leave the network adapters unconnected
+    /// Leave the network adapters unconnected. Without it, a copy starts on the network of its original
     #[arg(long)]
     disconnect: bool,
     /// Discard a saved state that another host could not resume
@@ -154,7 +154,8 @@ pub fn past(text: &str) -> Result<u64, String> {
 }
 
 impl Args {
-    /// Whether the request is about more than the newest point of one VM, or one point.
+    /// Whether the request needs the call for many VMs, whose answer has a row for each. The
+    /// coordinator plans both calls by the same rules.
     fn is_for_many(&self) -> bool {
         let several = self.which.is_several() || self.map.is_some() || self.to_host.len() > 1;
         several || self.before.is_some() || self.before_change || self.test.is_some()
@@ -363,6 +364,9 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
     println!("restores  {} on {}", plan.name, plan.host);
     println!("replaces  {}", output::or_dash(&plan.replaces));
     println!("disks     {}", output::bytes(plan.disk_bytes));
+    for (label, text) in plan.outline.iter().flat_map(job::outline_lines) {
+        println!("{label:<9} {}", output::plain(&text));
+    }
     if plan.expected_ms > 0 {
         println!("takes     about {}", output::millis(plan.expected_ms));
     }
@@ -370,7 +374,8 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
         show_effects(effects, "");
     }
     for remark in &plan.remarks {
-        println!("note      {remark}");
+        let label = if plan.copy_warnings.contains(remark) { "warning" } else { "note" };
+        println!("{label:<9} {remark}");
     }
     for obstacle in &plan.obstacles {
         println!("obstacle  {obstacle}");

@@ -2,6 +2,7 @@
 
 mod details;
 mod progress;
+mod restore_outline;
 mod restored_vms;
 mod wait;
 
@@ -16,6 +17,7 @@ use outrider_client::has_ended;
 use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
+pub use restore_outline::{disk_place, outline_lines};
 use serde::Serialize;
 pub use wait::{Watched, follow, report, wait, watch, watch_started};
 

@@ -44,12 +44,29 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         show(&plan, json);
         return Ok(ExitCode::SUCCESS);
     }
+    if !request.test {
+        warn_before(&operator, request.clone()).await?;
+    }
     let started = operator.start_restores(request).await?;
     let taken = started.restores.iter().filter(|restore| restore.state == "started");
     for point in taken.filter_map(|restore| restore.point.as_ref()) {
         eprintln!("{}", using(point));
     }
     if wait { follow(&operator, started, timeout, json).await } else { Ok(begun(&started, json)) }
+}
+
+/// Prints the warnings of the plan before any job exists.
+async fn warn_before(
+    operator: &Operator,
+    mut request: rpc::RestoresRequest,
+) -> Result<(), CommandError> {
+    request.options.get_or_insert_default().skip_preview = true;
+    let plan = operator.plan_restores(request).await?;
+
+    for (text, vms) in by_text(&plan, |restore| &restore.warnings) {
+        eprintln!("warning: {}", output::plain(&format!("{}: {text}", listed(&vms))));
+    }
+    Ok(())
 }
 
 fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
@@ -76,10 +93,11 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
             place,
             restore.name.clone(),
             output::bytes(restore.needed_bytes),
+            restore.outline.as_ref().map_or("-", |outline| &outline.intent).to_owned(),
             restore.state.clone(),
         ]
     });
-    let headers = ["order", "vm", "point", "host", "place", "name", "up to", "what"];
+    let headers = ["order", "vm", "point", "host", "place", "name", "up to", "intent", "what"];
     println!("{}", output::right(output::table(headers, rows.collect()), &[0, 6]));
     if !plan.volumes.is_empty() {
         let rows = plan.volumes.iter().map(|volume| {
@@ -95,33 +113,51 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
         println!("\n{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4]));
     }
     for restore in &plan.restores {
+        for disk in restore.outline.iter().flat_map(|outline| &outline.disks) {
+            let line = format!("disk      {}: {}", restore.vm_name, job::disk_place(disk));
+            println!("{}", output::plain(&line));
+        }
         if let Some(effects) = &restore.effects {
             super::show_effects(effects, &format!("{}: ", restore.vm_name));
         }
+    }
+    for (text, vms) in by_text(plan, |restore| &restore.warnings) {
+        println!("warning   {}: {text}", listed(&vms));
     }
     remarks(plan);
 }
 
 /// Prints remarks and obstacles, each once for all VMs that have it.
 fn remarks(plan: &rpc::RestoresPlan) {
-    type Texts = fn(&rpc::PlannedRestore) -> &[String];
-    let kinds: [(&str, Texts); 2] =
-        [("note", |restore| &restore.remarks), ("obstacle", |restore| &restore.obstacles)];
-    for (kind, texts) in kinds {
-        let mut vms: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for restore in &plan.restores {
-            for text in texts(restore) {
-                vms.entry(text).or_default().push(&restore.vm_name);
-            }
-        }
-        for (text, vms) in vms {
-            println!("{kind:<9} {}: {text}", listed(&vms));
+    let warnings = by_text(plan, |restore| &restore.warnings);
+    for (text, vms) in by_text(plan, |restore| &restore.remarks) {
+        if !warnings.contains_key(text) {
+            println!("note      {}: {text}", listed(&vms));
         }
     }
+    for (text, vms) in by_text(plan, |restore| &restore.obstacles) {
+        println!("obstacle  {}: {text}", listed(&vms));
+    }
+
     let blocked = plan.restores.iter().filter(|restore| is_blocked(restore)).count();
     if blocked > 0 {
         println!("{blocked} of {} VMs need a decision and are not restored", plan.restores.len());
     }
+}
+
+/// The names of the VMs that have each text.
+fn by_text(
+    plan: &rpc::RestoresPlan,
+    texts: fn(&rpc::PlannedRestore) -> &Vec<String>,
+) -> BTreeMap<&str, Vec<&str>> {
+    let mut vms: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+
+    for restore in &plan.restores {
+        for text in texts(restore) {
+            vms.entry(text).or_default().push(&restore.vm_name);
+        }
+    }
+    vms
 }
 
 fn listed(vms: &[&str]) -> String {
@@ -151,9 +187,7 @@ fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
         });
         println!("{}", output::table(["vm", "name", "host", "what", "job"], rows.collect()));
         remarks(plan);
-        eprintln!(
-            "follow with `outrider job watch`, or repeat this command with --wait: it restores nothing twice"
-        );
+        eprintln!("follow with `outrider job watch`");
     }
     if ok { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) }
 }
@@ -241,13 +275,14 @@ pub(super) fn check(args: &Args) -> Result<(), CommandError> {
         return Err(CommandError::usage("without coordinators, one VM is restored at a time")
             .hint("Use --point or one --vm with --offline."));
     }
-    if args.replace.is_some() {
+    if args.replace.is_some() && (args.which.is_several() || args.map.is_some()) {
         return Err(CommandError::usage(
             "--replace names one VM, so only one can be restored with it",
         ));
     }
     let makes_no_sense = args.name.is_some()
         || args.overwrite
+        || args.replace.is_some()
         || args.keep_guid
         || args.power_on
         || args.highly_available

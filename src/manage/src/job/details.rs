@@ -29,6 +29,9 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
     line("cause", job.why.clone());
+    for (label, text) in job.outline.iter().flat_map(super::outline_lines) {
+        line(label, text);
+    }
     if has_ended(job) {
         line("ended", output::time(job.ended_unix_ms));
         line("results", results(job));

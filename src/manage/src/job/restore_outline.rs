@@ -1,0 +1,105 @@
+//! Describes the plan of a restore in text lines, for a dry run and for its job.
+
+use outrider_proto::rpc;
+use outrider_terminal::output::bytes;
+
+/// The lines of an outline, each with its label.
+pub fn outline_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("intent", intent(outline).to_owned()), ("guid", guid(outline))];
+
+    lines.extend(outline.disks.iter().map(|disk| ("disk", disk_place(disk))));
+    lines.push(("network", network(outline)));
+
+    match outline.cluster_role.as_str() {
+        "keep" => lines.push(("role", "keeps the cluster role that it had, if any".to_owned())),
+        "create" => lines.push(("role", "becomes a cluster role".to_owned())),
+        _ => {}
+    }
+    if !outline.replaces.is_empty() {
+        lines.push(("stops", replaced_vm(outline)));
+    }
+
+    lines.push(("power", if outline.starts { "is started" } else { "stays off" }.to_owned()));
+    if !outline.continues.is_empty() {
+        lines.push(("history", format!("continues that of {}", outline.continues)));
+    } else if outline.intent != "test" {
+        lines.push(("history", "begins its own".to_owned()));
+    }
+    lines
+}
+
+/// One disk, with its destination and its size.
+pub fn disk_place(disk: &rpc::DiskPlace) -> String {
+    let destination = if !disk.path.is_empty() {
+        disk.path.clone()
+    } else if !disk.folder.is_empty() {
+        disk.folder.clone()
+    } else {
+        format!("a new folder on {}", disk.volume)
+    };
+
+    format!("{destination}: {}, takes up to {}", bytes(disk.size_bytes), bytes(disk.needed_bytes))
+}
+
+fn intent(outline: &rpc::RestoreOutline) -> &str {
+    match outline.intent.as_str() {
+        "replace" => "replace the VM",
+        "recover" => "recover the lost VM",
+        "copy" => "create a copy",
+        "test" => "test the recovery point",
+        other => other,
+    }
+}
+
+fn guid(outline: &rpc::RestoreOutline) -> String {
+    if outline.guid.is_empty() { "a new one".to_owned() } else { outline.guid.clone() }
+}
+
+fn network(outline: &rpc::RestoreOutline) -> String {
+    if outline.disconnect {
+        return "disconnected".to_owned();
+    }
+
+    let choices = outline.switches.iter().map(|choice| format!("{} to {}", choice.from, choice.to));
+    let choices = Vec::from_iter(choices).join(", ");
+    if choices.is_empty() { "as in the recovery point".to_owned() } else { choices }
+}
+
+fn replaced_vm(outline: &rpc::RestoreOutline) -> String {
+    let disks = if outline.keeps_replaced_disks {
+        "its disks are kept"
+    } else {
+        "its disks are deleted at the end"
+    };
+
+    format!("VM {} is turned off and removed with its checkpoints; {disks}", outline.replaces)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outline_names_the_place_of_each_disk_and_what_is_stopped() {
+        let disk = |volume: &str, path: &str| rpc::DiskPlace {
+            volume: volume.into(),
+            path: path.into(),
+            ..rpc::DiskPlace::default()
+        };
+        let outline = rpc::RestoreOutline {
+            intent: "replace".into(),
+            disks: vec![disk("V1", "V1/sql/os.vhdx"), disk("V2", "")],
+            replaces: "old".into(),
+            ..rpc::RestoreOutline::default()
+        };
+
+        let lines = outline_lines(&outline);
+
+        let has_line = |label: &str, start: &str| {
+            lines.iter().any(|(other, text)| *other == label && text.starts_with(start))
+        };
+        assert!(has_line("disk", "V1/sql/os.vhdx:"), "{lines:?}");
+        assert!(has_line("disk", "a new folder on V2:"), "{lines:?}");
+        assert!(has_line("stops", "VM old is turned off"), "{lines:?}");
+    }
+}
