@@ -101,8 +101,8 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
 
     browser.visit("restore/web");
     assert!(!browser.shows("As a new VM").await.contains("experimental"));
-    let hosts = "return document.querySelector('select[name=host]').textContent";
-    assert_eq!(browser.script(hosts), Ok(json!("alpha")), "a guest runs no VMs");
+    let hosts = "return [...document.querySelector('select[name=host]').options].map(o => o.value)";
+    assert_eq!(browser.script(hosts), Ok(json!(["", "alpha"])), "a guest runs no VMs");
 
     browser.visit("vms/dump");
     assert!(browser.shows("dump stream").await.contains("--to -"));

@@ -1,9 +1,26 @@
-// What a restore would do on its host: to each file, to each disk that changes its kind, and without what the host lacks.
+// What a restore does: its outline, and on its host to each file, to each disk that changes its kind, and without what the host lacks.
 
 import { h } from "./dom.js";
+import { bytes } from "./format.js";
 import { badge } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
+
+/** The coordinator's decisions, which a plan and its job show alike. */
+export function restoreOutline(/** @type {Api.RestoreOutline} */ outline) {
+  if (!outline) return null;
+  const switches = Object.entries(outline.switches).map(([from, to]) => `${from} → ${to}`);
+  const lines = [
+    outline.guid ? t("restore.keepsGuid") : t("restore.newGuid"),
+    ...outline.disks.map((disk) => t("restore.diskPlace", { place: disk.path || disk.folder || disk.volume, size: bytes(disk.size_bytes), needed: bytes(disk.needed_bytes) })),
+    outline.disconnect ? t("restore.disconnected") : t("restore.connected", { switches: switches.join(", ") || t("restore.ownSwitches") }),
+    outline.cluster_role === "keep" && t("restore.keepsRole"),
+    outline.cluster_role === "create" && t("restore.getsRole"),
+    outline.replaces && (outline.keeps_replaced_disks ? t("restore.stopsAndKeeps") : t("restore.stopsAndDeletes")),
+    outline.intent !== "test" && (outline.continues ? t("restore.continues") : t("restore.ownHistory")),
+  ];
+  return h("ul", null, lines.filter(Boolean).map((text) => h("li", null, text)));
+}
 
 export function restoreEffects(/** @type {Api.RestoreEffects} */ effects) {
   if (!effects) return null;

@@ -7,10 +7,12 @@ import { h, svg } from "../dom.js";
 import { bytes, clock, duration, exact } from "../format.js";
 import { followed, isOpen, jobButton, jobDuration, jobHosts, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
 import { action, badge, card, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage, when } from "../parts.js";
+import { restoreOutline } from "../restore-effects.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/job.js";
+import "../texts/restore.js";
 
 const NO_TIMELINE = { steps: [], samples: [] };
 
@@ -28,7 +30,8 @@ export const job = definePage({
   },
   job(data, news) {
     if (data.job.job_id !== news.job_id) return false;
-    data.job = news;
+    // Only the answer about a single job has its plan.
+    data.job = { ...news, outline: data.job.outline };
     loadTimeline(news.job_id).then((timeline) => {
       data.timeline = timeline;
       frame.redraw();
@@ -57,6 +60,7 @@ export const job = definePage({
         ["Id", id(shown.job_id)],
       ]),
       shown.reasons.length > 0 && h("p", { class: "quiet" }, prose(shown.reasons.join("; "))),
+      shown.outline && card(t("plan"), restoreOutline(shown.outline)),
       shown.warnings.length > 0 && card(t("warnings"), shown.warnings.map((what) => problem({ level: "warn", what }))),
       h("div", { class: "cards halves" }, shown.attempts.length > 0 && card(t("job.steps"), steps(shown, timeline)), rates && card(t("job.rate"), rates), picture && card(t("screen"), picture)),
       card(t("job.log"), log(shown, timeline)),

@@ -7,7 +7,7 @@ import { latest } from "../form.js";
 import { bytes, moment, relative } from "../format.js";
 import { badge, failure, field, folded, may, option, pageTitle, problem, runsVms, say } from "../parts.js";
 import { definePage } from "../routes.js";
-import { restoreEffects } from "../restore-effects.js";
+import { restoreEffects, restoreOutline } from "../restore-effects.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
 import { vmTree } from "../vm-tree.js";
@@ -116,6 +116,7 @@ function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
       one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
       one.obstacles.map((what) => problem({ level: "bad", what })),
       one.state === "restore" && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
+      one.state === "restore" && one.outline && folded(t("plan"), restoreOutline(one.outline)),
       restoreEffects(one.effects),
     );
   const rank = (one) => ["restore", "blocked"].indexOf(one.state);

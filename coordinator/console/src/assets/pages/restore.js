@@ -7,7 +7,7 @@ import { bytes, duration } from "../format.js";
 import { jobPage } from "../job-parts.js";
 import { badge, diskName, experimentalNotice, failure, field, folded, may, me, option, pageTitle, pointSelect, problem, prose, restoreTabs, runsVms, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
-import { restoreEffects } from "../restore-effects.js";
+import { restoreEffects, restoreOutline } from "../restore-effects.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
 
@@ -71,7 +71,9 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const isVm = subject.points.some((one) => one.actions.includes("restore_in_place"));
   const lost = subject.lost && isVm;
   const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
-  const host = hostSelect(subject);
+  // The plan chooses the host of a VM, unless the operator does. A machine has none to return to.
+  const host = isVm ? h("select", { name: "host" }, h("option", { value: "" }, t("restore.anyHost")), hosts.filter(runsVms).map((one) => h("option", { value: one.name }, one.name))) : hostSelect(subject);
+  let plannedHost = vm?.host;
   const original = input("radio", "place", { value: lost ? "original" : "replace", checked: lost });
   const copy = input("radio", "place", { value: "copy", checked: !lost });
   const newName = input("text", "name", { required: true, maxlength: 100, value: t("copyOf", { vm: isVm ? name : name.split(":").at(-1) }) });
@@ -83,8 +85,6 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const inPlace = () => original.checked && !lost;
   // A VM is replaced where it is, unless its host is down.
   const staysOnItsHost = () => inPlace() && hosts.some((one) => one.name === vm.host && one.state.startsWith("up"));
-  const isItsCluster = () => hosts.some((one) => one.name === host.value && vm.vm.startsWith(`${one.realm}/`));
-  const asItWas = () => [t("restore.planOriginal"), vm?.group_name && isItsCluster() && t("restore.planGroup", { group: vm.group_name })];
 
   const request = () => ({
     point_id: point.value,
@@ -97,7 +97,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     checkpoint: checkpoint.value.trim(),
     discard_saved_state: discard.checked,
     boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
-    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, highly_available: role.checked } : { name, keep_guid: true, overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
+    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, highly_available: role.checked } : { keep_guid: true, overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
   });
   const forCopy = h("div", { class: "more" }, field(t("copyName"), newName), option(connect, t("connect"), t("restore.connectHint")), option(role, t("restore.role")));
   const forReplace = h("div", { class: "more" }, h("p", null, badge("warn", t("restore.inPlaceNote", { vm: name }))), field(t("typeName", { name }), typed), option(keep, t("restore.keepReplaced")));
@@ -105,7 +105,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   let blocked = true;
   const show = () => {
     for (const [feature, inputs] of Object.entries({ cluster_roles: [role], checkpoint_trees: [checkpoints, checkpoint, discard] })) {
-      const hidden = !offers(hosts, staysOnItsHost() ? vm.host : host.value, feature);
+      const hidden = !offers(hosts, staysOnItsHost() ? vm.host : host.value || plannedHost, feature);
       for (const one of inputs) {
         one.closest("label")?.toggleAttribute("hidden", hidden);
         if (hidden) Object.assign(one, { checked: false, value: "" });
@@ -119,7 +119,8 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     () => ask("POST", "/restores/plan", request()).then((answer) => answer.plan, (error) => ({ error })),
     (found) => {
       blocked = Boolean(found.error) || found.obstacles.length > 0;
-      fill(plan, found.error ? failure(found.error) : planned(found, [...(lost && original.checked ? asItWas() : []), instant && t("restore.planInstant")]));
+      plannedHost = found.host ?? plannedHost;
+      fill(plan, found.error ? failure(found.error) : planned(found, instant));
       show();
     },
   );
@@ -161,16 +162,21 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   );
 }
 
-function planned(/** @type {Api.RestorePlan} */ plan, more) {
+function planned(/** @type {Api.RestorePlan} */ plan, instant) {
   const lines = [
     plan.replaces ? t("planReplaces", { name: plan.replaces, host: plan.host }) : t("planFor", { name: plan.name, host: plan.host, bytes: bytes(plan.disk_bytes) }),
-    ...more,
+    instant && t("restore.planInstant"),
     plan.expected_ms > 0 && t("planTime", { time: duration(plan.expected_ms) }),
-    !plan.folder && !plan.replaces && t("planFolder"),
-    ...plan.remarks,
+    ...plan.remarks.filter((remark) => !plan.warnings.includes(remark)),
     t("planChecks"),
   ];
-  return [plan.obstacles.map((what) => problem({ level: "bad", what, open: true })), h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))), restoreEffects(plan.effects)];
+  return [
+    plan.obstacles.map((what) => problem({ level: "bad", what, open: true })),
+    plan.warnings.map((what) => problem({ level: "warn", what, open: true })),
+    h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))),
+    restoreOutline(plan.outline),
+    restoreEffects(plan.effects),
+  ];
 }
 
 function diskForm(/** @type {RestoreSubject} */ subject) {
