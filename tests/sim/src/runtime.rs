@@ -7,6 +7,8 @@ mod system;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -67,6 +69,14 @@ pub fn folder() -> &'static Path {
     FOLDER.get().expect("called within a simulation")
 }
 
+/// Sleeps, and lets all other tasks oversleep as long as soon as they are idle. So each periodic task
+/// runs once, however short its interval is.
+pub(crate) async fn oversleep(time: Duration) {
+    system::OVERSLEEP_MS.store(u64::try_from(time.as_millis()).unwrap_or(u64::MAX), Relaxed);
+    tokio::time::sleep(time).await;
+    system::OVERSLEEP_MS.store(0, Relaxed);
+}
+
 fn block_on<F: Future>(simulation: impl FnOnce() -> F) -> F::Output {
     // Also without a log, so that asking for one does not change which random numbers a run draws.
     let filter = std::env::var("OUTRIDER_SIM_LOG").unwrap_or_else(|_| "outrider=off".to_owned());
@@ -91,7 +101,6 @@ fn end<T: Serialize>(result: &Result<T, String>) -> ! {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
-    use std::time::Duration;
 
     use outrider_process::identity::sign::SigningKey;
     use outrider_proto::ids::JobId;
@@ -118,6 +127,26 @@ mod tests {
         assert!(first.starts_with("86400 "), "{first}");
         assert_eq!(run(1, observations), Ok(first.clone()));
         assert_ne!(run(2, observations), Ok(first));
+    }
+
+    async fn ticks_in_an_overslept_second() -> usize {
+        let ticks = std::rc::Rc::new(std::cell::Cell::new(0));
+        let counter = std::rc::Rc::clone(&ticks);
+        tokio::task::spawn_local(async move {
+            loop {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                counter.set(counter.get() + 1);
+            }
+        });
+
+        oversleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        ticks.get()
+    }
+
+    #[test]
+    fn a_periodic_task_that_oversleeps_runs_once() {
+        assert_eq!(run(1, ticks_in_an_overslept_second), Ok(1));
     }
 
     #[test]

@@ -16,9 +16,13 @@ const TIME_LIMIT: c_uint = 900;
 const FIRST_DATE: u64 = 1_893_456_000;
 /// The monotonic time when a run begins, seconds. Code may subtract from it.
 const FIRST_UPTIME: u64 = 1 << 30;
+/// If no timer expires so soon, no message and no call of a hypervisor is under way, milliseconds.
+const MIN_IDLE_MS: u64 = 16;
 
 static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
 static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
+/// The next wait of an idle fabric lasts at least so long.
+pub(super) static OVERSLEEP_MS: AtomicU64 = AtomicU64::new(0);
 static RANDOM_STATE: AtomicU64 = AtomicU64::new(0);
 
 /// Calls `child` in a copy of this process, and returns its wait status.
@@ -78,7 +82,11 @@ unsafe extern "C" fn epoll_wait(
     let ready =
         unsafe { libc::epoll_pwait(poll, events, capacity, real_timeout, std::ptr::null()) };
     if is_simulated && ready == 0 {
-        ELAPSED_MS.fetch_add(u64::try_from(timeout_ms).expect("all tasks wait for ever"), Relaxed);
+        let mut wait_ms = u64::try_from(timeout_ms).expect("all tasks wait for ever");
+        if wait_ms >= MIN_IDLE_MS {
+            wait_ms = wait_ms.max(OVERSLEEP_MS.swap(0, Relaxed));
+        }
+        ELAPSED_MS.fetch_add(wait_ms, Relaxed);
     }
     ready
 }

@@ -147,6 +147,8 @@ impl Coordinators {
             // However far the dates of a year jump, its timers advance by two minutes.
             config["orphans"] = json!({ "every": "100s", "absent_after": "100s" });
             config["retention"]["collect_every"] = json!("100s");
+            // No year loses the state, and each jump would write all of it.
+            config["state_backups"] = json!({ "every": "365d" });
         }
         serde_json::from_value(config).expect("a valid configuration")
     }

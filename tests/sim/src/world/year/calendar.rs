@@ -7,6 +7,7 @@ use outrider_state::jobs::{Job, Work};
 use tokio::time::{Instant, sleep};
 
 use super::Staff;
+use crate::runtime;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -15,11 +16,10 @@ const MORNING_HOUR: u32 = 9;
 const CLOSING_HOUR: u32 = 19;
 /// By how much timers advance in a jump of the dates. More would be an outage in the report.
 const TIMER_JUMP: Duration = Duration::from_secs(120);
-/// Longer than a round of each controller, and than the age of the verdicts in a status.
-const REST_TIME: Duration = Duration::from_millis(1250);
-/// After a jump, nothing expires until the leader has compared the clocks again.
-const CLOCK_CHECK_TIME: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest interval of the leader's rounds, and of its records of the VMs' protection.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// Time in which the proposals of a round are applied.
+const ROUND_TIME: Duration = Duration::from_millis(40);
 /// How long people wait for a job, or for members to connect.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -74,7 +74,7 @@ impl Staff {
         let deadline = Instant::now() + PATIENCE;
         while !self.are_members_attached() {
             assert!(Instant::now() < deadline, "the members do not connect");
-            sleep(POLL_INTERVAL).await;
+            pass_round().await;
         }
     }
 
@@ -86,30 +86,32 @@ impl Staff {
         })
     }
 
-    /// Waits until no job that can make progress has been seen for [`REST_TIME`].
+    /// Waits until no job that can make progress has been seen before or after a round.
     pub(super) async fn wait_for_jobs(&self) {
         let deadline = Instant::now() + PATIENCE;
-        let mut last_work = Instant::now();
-        while last_work.elapsed() < REST_TIME && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            if self.has_work() {
-                last_work = Instant::now();
+        let mut had_work = self.has_work();
+        while Instant::now() < deadline {
+            pass_round().await;
+            let has_work = self.has_work();
+            if !has_work && !had_work {
+                return;
             }
+            had_work = has_work;
         }
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let instances = self.instances();
         let can_progress = |job: &Job| match &job.work {
             Work::Restore(_) => true,
             Work::Standby(step) => !self.world.vms.is_down(&step.host),
             Work::Backup { .. } | Work::Cleanup { .. } => {
                 let id = job.vm.to_string();
-                instances.iter().any(|instance| instance.is_reachable && instance.id == id)
+                self.instances().iter().any(|instance| instance.is_reachable && instance.id == id)
             }
         };
-        let state = self.world.coordinators.state();
-        state.is_none_or(|state| state.jobs.unfinished().any(can_progress))
+        let log = &self.world.coordinators.log;
+        let applied = log.leaders().first().map(|leader| log.database(*leader).applied);
+        applied.is_none_or(|applied| applied.state.jobs.unfinished().any(can_progress))
     }
 
     /// The last midnight, counted from the beginning of the story.
@@ -121,7 +123,15 @@ impl Staff {
     async fn jump_to(&mut self, time: Duration) {
         self.world.skip(TIMER_JUMP);
         self.world.clocks.leap(time.saturating_sub(self.world.clocks.elapsed()));
-        sleep(CLOCK_CHECK_TIME).await;
+
+        // Nothing expires until the leader has compared the clocks again.
+        pass_round().await;
         self.settle().await;
     }
+}
+
+/// Lets the fabric do what it can at once, and then run each periodic task once.
+async fn pass_round() {
+    runtime::oversleep(ROUND_INTERVAL).await;
+    sleep(ROUND_TIME).await;
 }
