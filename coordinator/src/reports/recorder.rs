@@ -18,7 +18,7 @@ use crate::leader::Leader;
 const HEARTBEAT_INTERVAL_MS: u64 = 60_000;
 /// A longer time without a record is an outage. A restart or an election takes less.
 pub(super) const MAX_SILENCE_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
-/// At so many times within a step of the clock, the workloads are judged.
+/// A change within a step of the clock is dated to one of so many times.
 const REPLAY_STEPS: u64 = 48;
 const MAX_CHANGES_PER_ENTRY: usize = 1_000;
 
@@ -106,13 +106,30 @@ pub fn until_now(state: &State, overview: &ProtectionOverview, now_ms: u64) -> C
 /// Judges the time that the clock has skipped under a running leader, in which nothing was done.
 pub(super) fn replay(mut state: State, to_ms: u64) -> Vec<ConditionUpdate> {
     let from_ms = state.conditions.last_ms;
-    let steps = (1..=REPLAY_STEPS).filter_map(|step| {
-        let at_ms = from_ms + (to_ms - from_ms) * step / REPLAY_STEPS;
-        let update = changes(&state, &ProtectionOverview::of(&state, at_ms), at_ms);
+    let time_of = |step| from_ms + (to_ms - from_ms) * step / REPLAY_STEPS;
+    let earlier_times: Vec<u64> = (1..REPLAY_STEPS).map(time_of).collect();
+
+    // Time alone undoes no change, so a binary search finds the next one.
+    let mut open_times = &earlier_times[..];
+    let mut updates = Vec::new();
+    loop {
+        let changes_at = |at_ms| changes(&state, &ProtectionOverview::of(&state, at_ms), at_ms);
+        let at_end = changes_at(to_ms);
+        let quiet_steps = if has_news(&at_end) {
+            open_times.partition_point(|at_ms| !has_news(&changes_at(*at_ms)))
+        } else {
+            open_times.len()
+        };
+        let Some((at_ms, later_times)) = open_times[quiet_steps..].split_first() else {
+            updates.push(at_end);
+            return updates;
+        };
+
+        let update = changes_at(*at_ms);
         state.conditions.record(update.clone(), 0);
-        (step == REPLAY_STEPS || has_news(&update)).then_some(update)
-    });
-    steps.collect()
+        updates.push(update);
+        open_times = later_times;
+    }
 }
 
 /// What the history lacks.
