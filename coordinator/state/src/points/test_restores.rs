@@ -81,11 +81,19 @@ pub(crate) fn removal_pause_ms(failed: u32) -> u64 {
     REMOVAL_RETRY_MS << failed.min(MAX_DOUBLINGS)
 }
 
-/// Whether a VM of this name belongs to a test restore. Such a VM is never protected.
+/// Whether a VM of this name belongs to a test restore or to the qualification of a host. Such a VM
+/// is never protected.
 pub fn is_test_vm(name: &str) -> bool {
     let digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
-    name.strip_prefix(TEST_VM_PREFIX)
-        .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(digit))
+    let is_test_restore = name
+        .strip_prefix(TEST_VM_PREFIX)
+        .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(digit));
+
+    // `node qualify` numbers its VMs with single digits.
+    let is_qualification = name.strip_prefix("Outrider qualification ").is_some_and(|numbers| {
+        numbers.split(' ').all(|number| matches!(number.as_bytes(), [b'0'..=b'9']))
+    });
+    is_test_restore || is_qualification
 }
 
 impl Job {

@@ -23,7 +23,10 @@ fn end_of(w: &World, job: JobId) -> Option<JobEnd> {
 #[test]
 fn only_names_of_test_restores_are_taken_for_them() {
     assert!(is_test_vm(&test_vm_name(JobId::random())));
+    assert!(is_test_vm("Outrider qualification 2") && is_test_vm("Outrider qualification 1 0"));
     for other in [
+        "Outrider qualification",
+        "Outrider qualification 2026",
         "web",
         "outrider-test-",
         "outrider-test-web",
