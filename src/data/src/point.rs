@@ -164,8 +164,10 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     if !p.suspicion.is_empty() {
         text.insert_str(0, "SUSPECT, ");
     }
-    if p.verdict.as_ref().is_some_and(|verdict| !verdict.hold.is_empty()) {
-        text.push_str(", held");
+    match p.verdict.as_ref().map_or("", |verdict| &verdict.hold) {
+        "" => {}
+        hold if hold.starts_with("locked") => text.push_str(", locked"),
+        _ => text.push_str(", held"),
     }
     match LogEntry::from_json(&p.log) {
         Some(LogEntry::Base(base)) => {

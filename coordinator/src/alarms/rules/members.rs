@@ -92,7 +92,7 @@ pub(crate) fn alarms(
             alarm(
                 AlarmCode::MemberEmpty,
                 format!(
-                    "coordinator {id} started with an empty or damaged database and does not vote"
+                    "coordinator {id} does not vote yet, because it is new or its database was lost"
                 ),
                 "it receives the state from the others; all of them must run until it has caught up",
             );
