@@ -82,6 +82,12 @@ impl SpaceGuard {
         context: &JobContext,
         volumes: &HostVolumes,
     ) -> Result<(), JobError> {
+        report(context, self.check(volumes).await?);
+        Ok(())
+    }
+
+    /// Returns the claims if they fit. A plan has no job that could report them.
+    pub(crate) async fn check(&self, volumes: &HostVolumes) -> Result<Vec<SpaceClaim>, JobError> {
         let guard = self.clone();
         let volumes = volumes.clone();
         let checked_claims = blocking(move || {
@@ -89,9 +95,7 @@ impl SpaceGuard {
             volumes.check(&claims).map(|()| claims)
         });
 
-        let claims = checked_claims.await?.map_err(|shortage| self.refusal(shortage))?;
-        report(context, claims);
-        Ok(())
+        checked_claims.await?.map_err(|shortage| self.refusal(shortage))
     }
 
     /// Keeps the claims current while `work` writes, and releases them afterwards. `work` has to
@@ -185,7 +189,7 @@ fn report(context: &JobContext, claims: Vec<SpaceClaim>) {
 }
 
 /// The space that a file takes now; 0 for anything else. Blocks.
-fn allocated_bytes(path: &Path) -> u64 {
+pub(crate) fn allocated_bytes(path: &Path) -> u64 {
     let Some(file) = path.metadata().ok().filter(std::fs::Metadata::is_file) else { return 0 };
 
     #[cfg(unix)]

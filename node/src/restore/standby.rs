@@ -8,12 +8,14 @@
 //! | `redo` | the log that makes an update atomic |
 //! | `failover` | tests and starts it, and ends a failover |
 //! | `failback` | writes its data into the original's disks |
+//! | `growth` | how much space an update or a failback takes |
 //! | `plan` | the checks before a switch of sides |
 //! | `power` | shuts a side down, and keeps it off |
 //! | `local` | what works without coordinators |
 
 mod failback;
 mod failover;
+mod growth;
 mod local;
 mod open;
 mod plan;
@@ -129,7 +131,7 @@ async fn carry_out(
             return Ok(String::new());
         }
         WriteAhead | WriteBack => {
-            return Box::pin(host.write_back(&context.host, reader, work, outcome)).await;
+            return Box::pin(host.write_back(context, reader, work, outcome)).await;
         }
         Start => {
             // Only the node that has fenced it knows its own.

@@ -1,6 +1,7 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
-use outrider_lab::{DiskSource, Fault, FaultKind, MigrationKind};
+use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
+use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, MigrationKind};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, text};
 use outrider_tests::eventually;
@@ -90,6 +91,33 @@ async fn a_standby_on_a_full_volume_stays_at_its_point() {
     volume.free();
     run(fabric, "standby update --vm web");
     fabric.assert_disks_are(&sites.standby().await, &new).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_that_would_fill_the_originals_volume_is_refused_before_it_writes() {
+    if !SmallDisk::is_supported() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let volume = SmallDisk::mount(&folder.path().join("volume"), 40 * MIB);
+    let file = volume.path.join("data.vhdx");
+    let disk = NewDisk::of(DiskFormat::Vhdx, DiskKind::Dynamic, 64 * MIB);
+    let disk = NewDisk { block_size: Some(1 << 20), ..disk };
+    DiskWriter::create(&file, &disk).expect("made").close().expect("closed");
+
+    // Both sides get the disk after the failover, because no backup starts on so small a volume.
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    run(fabric, "standby failover --vm web --planned");
+    fabric.lab.add_disk("web", DiskSource::InPlace(file)).await.expect("added");
+    let empty = DiskSource::Empty { size: 64 * MIB, block_size: 1 << 20 };
+    sites.second.lab.add_disk("web", empty).await.expect("added");
+    sites.second.lab.guest_write(GuestWrite::at("web", 1, 0, 44 * MIB, 2)).await.expect("written");
+
+    let free_bytes = volume.free_bytes();
+    refuses(fabric, "standby failback --vm web", "lacks space");
+    refuses(fabric, "standby failback --vm web --dry-run", "lacks space");
+    assert_eq!((sites.running().await, volume.free_bytes()), ([false, true], free_bytes));
 }
 
 #[tokio::test(flavor = "multi_thread")]

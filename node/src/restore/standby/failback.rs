@@ -15,6 +15,7 @@ use outrider_proto::rpc::{PlanItem, PresentDisk, StandbyAction, StandbyWork};
 use outrider_proto::seal::is_zero;
 use serde::{Deserialize, Serialize};
 
+use super::growth::{Growth, growing_file_bytes};
 use super::record::{RecordFile, Stamp};
 use super::{Host, plan, support};
 use crate::job::{JobError, JobOutcome, record_file};
@@ -22,12 +23,15 @@ use crate::pipeline::JobCounters;
 use crate::restore::check::guardians;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::request::RestoreRequest;
+use crate::restore::space::volumes::HostVolumes;
+use crate::restore::space::{SpaceGuard, reserve};
 use crate::restore::without_vm::export;
 use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
-use crate::restore::{RestoreError, RestoreReader, blocking};
+use crate::restore::{RestoreContext, RestoreError, RestoreReader, blocking};
 
 pub(super) struct FailbackPlan {
     pub(super) items: Vec<PlanItem>,
+    pub(super) space: SpaceGuard,
     manifest: Manifest,
     disks: Vec<(DiskManifest, DiskAtRest)>,
     firmware: Vec<(ConfigFile, PathBuf)>,
@@ -49,6 +53,7 @@ impl Host<'_> {
         host: &str,
         reader: &RestoreReader,
         work: &StandbyWork,
+        volumes: &HostVolumes,
         lease: Option<&Lease>,
     ) -> Result<FailbackPlan, JobError> {
         let Self { hypervisor, state_dir, .. } = self;
@@ -101,13 +106,20 @@ impl Host<'_> {
         let access =
             guardians::provide(inputs, lease, &hypervisor.host_facts().await?, false).await?;
         items.extend(access.require()?.map(|it| PlanItem::new(PlanItem::WARNING, it)));
-        Ok(FailbackPlan { items, manifest, disks, firmware })
+
+        // A dry run may expect disks that are in no backup yet.
+        let is_stored =
+            |new: &DiskManifest| manifest.disks.iter().any(|disk| disk.disk_id == new.disk_id);
+        let stored_disks = Vec::from_iter(disks.iter().filter(|(new, _)| is_stored(new)));
+        let growth = Growth { reader, chunk_size: manifest.chunk_size, volumes };
+        let space = Box::pin(growth.of_original(&stored_disks)).await?;
+        Ok(FailbackPlan { items, space, manifest, disks, firmware })
     }
 
     /// It can be repeated, with any point: what an interrupted attempt has left is compared.
     pub(super) async fn write_back(
         self,
-        host: &str,
+        context: &RestoreContext,
         reader: &RestoreReader,
         work: &StandbyWork,
         outcome: &mut JobOutcome,
@@ -115,29 +127,37 @@ impl Host<'_> {
         let vm: VmGuid = parse("StandbyWork", "guid", &work.guid)?;
         let record = self.state_dir.join("failbacks").join(format!("{vm}.json"));
         let lock = RecordFile::lock(record.clone(), self.lease).await?;
-        let FailbackPlan { items, manifest, disks, firmware } =
-            self.plan_failback(host, reader, work, Some(self.lease)).await?;
+        let volumes = HostVolumes::of_job(context).await?;
+        let FailbackPlan { items, space, manifest, disks, firmware } =
+            self.plan_failback(&context.host, reader, work, &volumes, Some(self.lease)).await?;
         outcome.warnings = plan::enforce(items)?;
+        space.claim(context, &volumes).await?;
+
         let before: Vec<(DiskVersion, ChunkId)> =
             record_file::read(record.clone()).await?.unwrap_or_default();
         let (mut after, mut written, chunk_size) = (Vec::new(), 0, manifest.chunk_size);
         record_file::write(record.clone(), &after).await?;
-        for (new, own) in &disks {
-            self.require_stopped(vm).await?;
-            if own.size < new.size {
-                support(self.hypervisor)?.grow_disk(self.lease, vm, own, new.size).await?;
-            }
-            let now = version(own, new.size, chunk_size).await?;
-            let held = before.iter().find(|(it, _)| *it == now).map(|(_, root)| *root);
-            written += match self.write_disk(reader, new, own, chunk_size, held).await {
-                // That point was deleted meanwhile.
-                Err(JobError::Restore(RestoreError::Tree(_))) if held.is_some() => {
-                    self.write_disk(reader, new, own, chunk_size, None).await?
+        let write_disks = async {
+            for (new, own) in &disks {
+                self.require_stopped(vm).await?;
+                if own.size < new.size {
+                    support(self.hypervisor)?.grow_disk(self.lease, vm, own, new.size).await?;
                 }
-                written => written?,
-            };
-            after.push((version(own, new.size, chunk_size).await?, root_of(new)?));
-        }
+                let now = version(own, new.size, chunk_size).await?;
+                let held = before.iter().find(|(it, _)| *it == now).map(|(_, root)| *root);
+                written += match self.write_disk(reader, new, own, chunk_size, held).await {
+                    // That point was deleted meanwhile.
+                    Err(JobError::Restore(RestoreError::Tree(_))) if held.is_some() => {
+                        self.write_disk(reader, new, own, chunk_size, None).await?
+                    }
+                    written => written?,
+                };
+                after.push((version(own, new.size, chunk_size).await?, root_of(new)?));
+            }
+            Ok::<_, JobError>(())
+        };
+        space.report_while(context, Box::pin(write_disks)).await?;
+
         JobCounters::set(&reader.stats.changed_bytes, written);
         self.require_stopped(vm).await?;
         if work.action() == StandbyAction::WriteAhead {
@@ -180,9 +200,13 @@ impl Host<'_> {
         }
         self.lease.wait_to_mutate().await?;
         let access = own.access.clone();
+        let growing_file = growing_file_bytes(new, own).await?.map(|_| own.path.clone());
         let open = move || {
             let mut disk = access.write()?;
             tail.iter().try_for_each(|it| disk.write_zeroes(it.start, it.len))?;
+            if let Some(path) = growing_file {
+                disk = reserve::guard(disk, &path);
+            }
             Ok((disk, 0))
         };
         Ok(disk::write_rest(reader, new, held, chunk_size, &own.path, open, options).await?)

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAtRest, Hypervisor, PowerState, StartPlan, VmDisk, paths};
-use outrider_process::io::fs::free_space;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyWork};
@@ -14,6 +13,8 @@ use super::record::{Contents, Phase, Record, RecordFile, StandbyDisk};
 use super::{Host, support};
 use crate::hooks::HostHooks;
 use crate::job::{JobError, record_file};
+use crate::restore::space::reserve;
+use crate::restore::space::volumes::HostVolumes;
 use crate::restore::{RestoreReader, blocking};
 
 /// The part of a plan that this host knows. Changes nothing.
@@ -122,7 +123,13 @@ impl Host<'_> {
                 let mut items = lines(support.plan_start(side).await?, true);
                 if let Some(reader) = reader.filter(|_| !work.point_id.is_empty()) {
                     items.extend(self.plan_shutdown(side, work).await?);
-                    items.extend(self.plan_failback(name, reader, work, None).await?.items);
+                    let volumes =
+                        HostVolumes::new(self.hypervisor.storage_roots().await?, Vec::new());
+                    let failback = self.plan_failback(name, reader, work, &volumes, None).await?;
+                    items.extend(failback.items);
+                    if let Err(shortage) = failback.space.check(&volumes).await {
+                        items.push(PlanItem::new(PlanItem::OBSTACLE, shortage.to_string()));
+                    }
                 } else {
                     let disks = self.hypervisor.local_vm(side).await?.disks;
                     items.extend(disks.into_iter().map(|it| PlanItem::new("disk", it.path)));
@@ -219,7 +226,7 @@ impl Host<'_> {
                     items.push(PlanItem::new(PlanItem::WARNING, released(&path)));
                     needed += disk.manifest.size;
                     let folder = record.folder.clone();
-                    let fits = move || free_space(&folder).is_ok_and(|free| free >= needed);
+                    let fits = move || reserve::check(&folder, needed).is_ok();
                     if !is_overwritten || blocking(fits).await? {
                         continue;
                     }

@@ -7,14 +7,15 @@ use std::{fs, io};
 
 use outrider_disk::{ByteRange, MaskedDisk, ReadDisk};
 use outrider_hypervisor::facts::DiskFileFormat;
-use outrider_hypervisor::{NewDisk, TrialDepth, VmDisk};
-use outrider_process::io::fs::{create_dir_durable, free_space, sync_dir};
+use outrider_hypervisor::{TrialDepth, VmDisk};
+use outrider_process::io::fs::{create_dir_durable, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::rpc::{StandbyAction, StandbyWork};
 use outrider_proto::standby::standby_name;
 
 use super::Host;
+use super::growth::Growth;
 use super::open::{OpenStandby, config_name};
 use super::record::{Contents, Phase, Record, StandbyDisk};
 use super::redo::RedoWriter;
@@ -22,6 +23,8 @@ use crate::job::JobError;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, location, trial};
 use crate::restore::request::{Destination, RestoreRequest};
+use crate::restore::space::reserve;
+use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::config::write_config_file;
 use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
 use crate::restore::write::old_disk::OldDisk;
@@ -89,6 +92,7 @@ pub(super) fn take_same<T>(
 
 /// A recovery point on its way into a standby.
 struct Update<'a> {
+    context: &'a RestoreContext,
     reader: &'a RestoreReader,
     manifest: &'a Manifest,
     action: StandbyAction,
@@ -140,9 +144,10 @@ impl OpenStandby<'_> {
         );
 
         context.phase("writing disks");
-        let contents = Box::pin(
-            self.stage(inputs, &Update { reader, manifest, action, number: self.record.revision }),
-        )
+        let contents = Box::pin(self.stage(
+            inputs,
+            &Update { context, reader, manifest, action, number: self.record.revision },
+        ))
         .await?;
         self.check(&contents, action).await?;
         self.unregister().await?;
@@ -305,20 +310,28 @@ impl OpenStandby<'_> {
         old: Option<OldDisk>,
     ) -> Result<StandbyDisk, JobError> {
         let path = self.record.folder.join(new.file());
-        let (hypervisor, file, like) =
-            (self.host.hypervisor.clone(), path.clone(), new.manifest.clone());
-        let create = move || Ok((hypervisor.create_disk(&file, &like, true)?, 0));
+        let Update { context, reader, manifest, .. } = *update;
+        let volumes = HostVolumes::of_job(context).await?;
+        let growth = Growth { reader, chunk_size: manifest.chunk_size, volumes: &volumes };
+        let space = Box::pin(growth.of_new_disk(&new.manifest, &path)).await?;
+        space.claim(context, &volumes).await?;
+
+        let hypervisor = self.host.hypervisor.clone();
+        let file = path.clone();
+        let like = new.manifest.clone();
+        let create =
+            move || Ok((reserve::guard(hypervisor.create_disk(&file, &like, true)?, &file), 0));
         let options = WriteOptions { old, ..WriteOptions::default() };
-        disk::write_rest(
-            update.reader,
+        let write = disk::write_rest(
+            reader,
             &new.manifest,
             None,
-            update.manifest.chunk_size,
+            manifest.chunk_size,
             &path,
             create,
             options,
-        )
-        .await?;
+        );
+        space.report_while(context, Box::pin(write)).await?;
         Ok(new)
     }
 
@@ -332,7 +345,8 @@ impl OpenStandby<'_> {
     ) -> Result<StandbyDisk, JobError> {
         let log = update.subfolder().join(format!("{}.redo", new.file_name));
         let (path, file) = (self.record.folder.join(&log), self.record.folder.join(&log));
-        let create = || Ok((Box::new(RedoWriter::create(file)?) as Box<dyn NewDisk>, 0));
+        let create =
+            move || Ok((reserve::guard(Box::new(RedoWriter::create(file.clone())?), &file), 0));
         let options = WriteOptions { existing, ..WriteOptions::default() };
         disk::write_rest(
             update.reader,
@@ -370,8 +384,15 @@ impl OpenStandby<'_> {
             .await?;
             return self.require_unchanged().await;
         }
-        if blocking(move || free_space(&folder).is_ok_and(|free| free < needed)).await? {
-            return Err(self.refusal(&format!("stays at its point, because its volume has no room for {} MiB twice: free space there", needed >> 20)));
+
+        // Once it has begun, the application of the logs must not stop at the reserve.
+        if let Err(shortage) = blocking(move || reserve::check(&folder, needed)).await? {
+            return Err(JobError::LowSpace(format!(
+                "the standby keeps its recovery point, because the changes may enlarge its disks \
+                 by {} MiB, and {}: free space there",
+                needed.div_ceil(1 << 20),
+                reserve::describe(&shortage)
+            )));
         }
         Ok(())
     }
