@@ -8,6 +8,8 @@ pub(crate) mod files;
 pub(crate) mod files_by_hosts;
 pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
+mod kept_disks;
+mod replacement;
 #[cfg(target_os = "linux")]
 pub(crate) mod served_disks;
 pub(crate) mod single_disks;

@@ -120,31 +120,25 @@ async fn a_vm_that_could_not_be_set_aside_runs_again_and_what_it_lost_is_reporte
     let fabric = Fabric::start(Plan { merge_wait: "2s", ..Plan::default() }).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    fabric.lab.user_checkpoint(VM, "before the upgrade").await.expect("made");
+
+    // A merge that is already under way is waited for while the VM runs.
+    let checkpoint = fabric.lab.user_checkpoint(VM, "before the upgrade").await.expect("made");
     fabric.write(VM, MIB, 91).await;
     let stuck = fabric.lab.set_fault(Fault::new(FaultKind::StuckMerge).on_vm(VM)).await;
     let stuck = stuck.expect("in force");
+    fabric.lab.delete_checkpoint(VM, checkpoint).await.expect("its merge begins");
     let job = restored(&fabric, in_place(&point)).await;
-    let reported = job.warnings.join("\n");
-    assert!(job.reason.contains("merge"), "{job:?}");
-    assert!(reported.contains("before the upgrade"), "the lost checkpoint is reported: {reported}");
-    assert!(reported.contains("runs again"), "{reported}");
+    assert!(job.reason.contains("merge") && job.reason.contains("are kept"), "{job:?}");
+    let calls = fabric.lab.call_log(Some("alpha")).await.expect("a log");
+    assert!(calls.iter().all(|call| call.method != "TakeOffline"), "it was not touched");
     let old = fabric.seen(VM).await;
     assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{old:?}");
     fabric.lab.clear_fault(stuck).await.expect("cleared");
 
     // The old VM cannot be started again, and the job reports that.
     fabric.lab.wait(WaitFor::NoMerge { vm: VM.into() }, DEADLINE).await.expect("merged");
-    fabric.lab.user_checkpoint(VM, "later").await.expect("made");
-    for method in ["DestroySnapshot", "BringOnline"] {
-        let kind = match method {
-            "BringOnline" => FaultKind::MethodReturns { method: method.into(), code: 5018 },
-            _ => FaultKind::JobFails {
-                method: method.into(),
-                code: 32768,
-                description: "out of order".into(),
-            },
-        };
+    for (method, code) in [("DestroyGroup", 5), ("BringOnline", 5018)] {
+        let kind = FaultKind::MethodReturns { method: method.into(), code };
         fabric.lab.set_fault(Fault::new(kind)).await.expect("in force");
     }
     let job = restored(&fabric, in_place(&point)).await;

@@ -1,6 +1,6 @@
-//! A host goes down in the middle of a restore: another one continues it where that is safe.
+//! A host goes down or a VM moves in the middle of a restore: another host continues it where that is safe.
 
-use outrider_lab::{DiskSource, GuestWrite, HoldSpec, WaitFor, When};
+use outrider_lab::{DiskSource, GuestWrite, HoldSpec, MigrationKind, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, planned};
@@ -95,4 +95,36 @@ async fn a_restore_in_place_follows_its_vm_to_the_host_that_restarts_it() {
     assert_eq!(vm.owner.as_deref(), Some("beta"), "{vm:?}");
     fabric.assert_disks_are(&vm, &point).await;
     assert_eq!(disk_files(&fabric), 2, "the old disks are gone");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_in_place_follows_a_live_migration_and_writes_no_disk_twice() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    // The trial import precedes the disks, and the VM is about to be turned off after them.
+    let moves = [("ValidatePlannedSystem", "alpha", "beta"), ("TakeOffline", "beta", "alpha")];
+    for (seed, (method, from, to)) in (1..).zip(moves) {
+        fabric.write(VM, MIB, seed).await;
+        let host = Some(from.to_owned());
+        let spec = HoldSpec { method: method.into(), vm: None, host, when: When::Before };
+        let hold = fabric.lab.hold(spec).await.expect("a hold");
+        let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
+        let job = fabric.operator.restore(request).await.expect("starts");
+        fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
+        fabric.lab.migrate(VM, to, MigrationKind::Live).await.expect("migrated");
+        fabric.lab.release(hold).await.expect("released");
+
+        let job = fabric.operator.ended(&job.job_id).await;
+        assert!(job.state.starts_with("completed") && job.host_clean, "at {method}: {job:?}");
+        assert!(!job.warnings.join("").contains("went down"), "{job:?}");
+        let vm = fabric.seen(VM).await;
+        assert_eq!((vm.owner.as_deref(), vm.enabled_state), (Some(to), 2), "at {method}: {vm:?}");
+        fabric.assert_disks_are(&vm, &point).await;
+        assert_eq!((disk_files(&fabric), planned(&fabric).await), (1, vec![]), "at {method}");
+    }
+
+    let log = fabric.agent("alpha").logged();
+    assert!(log.contains("skipping a disk that an earlier attempt completed"), "{log}");
 }

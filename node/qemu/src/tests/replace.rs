@@ -95,7 +95,9 @@ async fn a_restore_in_place_removes_the_files_that_it_replaces_and_keeps_other_d
         let file = file.display().to_string();
         warnings.iter().any(|w| w.contains(what) && w.contains(&file))
     };
-    assert!(!image.exists() && says("were removed", &image), "{warnings:?}");
+    let summary = last_end(&world).message;
+    let removed = format!("were removed: {}", image.display());
+    assert!(!image.exists() && summary.contains(&removed), "{summary}");
     assert!(later.exists() && says("does not hold", &later), "{warnings:?}");
     let restored = disks_of(&agent.vm(world.guid).await.expect("it runs").vm);
     assert_eq!(restored, [host.folder.join("web/Virtual Hard Disks/a.qcow2")]);

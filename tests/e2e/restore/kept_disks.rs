@@ -1,0 +1,91 @@
+//! The finished disks of a failed restore are listed until a retry uses them or they are discarded.
+
+use std::path::PathBuf;
+
+use outrider_disk::DiskWriter;
+use outrider_hypervisor::history::ImageFile;
+use outrider_lab::{Fault, FaultKind};
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{done, refused};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
+use outrider_tests::{Fabric, Plan};
+use serde_json::Value;
+
+const VM: &str = "ledger";
+
+fn listed(fabric: &Fabric) -> Vec<Value> {
+    let mut orphans =
+        done(fabric, &["host", "orphans"])["orphans"].as_array().expect("a list").clone();
+    orphans.retain(|orphan| orphan["what"] == "kept disks");
+    orphans
+}
+
+/// Runs a restore that fails when its one disk is complete. Returns its job and that disk.
+async fn fail_late(fabric: &Fabric, request: rpc::RestoreRequest) -> (String, PathBuf) {
+    let kind = FaultKind::JobFails {
+        method: "RealizePlannedSystem".into(),
+        code: 32768,
+        description: "out of order".into(),
+    };
+    fabric.lab.set_fault(Fault::new(kind).times(1)).await.expect("in force");
+    let job = restored(fabric, request.clone()).await;
+    let advice = format!("outrider host discard-disks {}", job.job_id);
+    assert!(job.state == "failed" && job.reason.contains(&advice), "{job:?}");
+
+    let kept = listed(fabric);
+    let [kept] = &kept[..] else { panic!("one folder: {kept:?}") };
+    assert!(kept["id"] == job.job_id && kept["point_id"] == request.point_id, "{kept}");
+    (job.job_id, kept["chain"][0].as_str().expect("a disk").into())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_uses_the_disks_that_a_failed_restore_has_finished() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let folder = fabric.dir().join("Volume2").join("named").display().to_string();
+    let into_folder =
+        rpc::RestoreRequest { target_folder: folder, ..copy_to(&point, "beta", "copy") };
+    for (name, request) in [("copy", into_folder), (VM, in_place(&point))] {
+        let (_, disk) = fail_late(&fabric, request.clone()).await;
+        let kept = ImageFile::read(&disk);
+
+        let job = restored(&fabric, request).await;
+        assert!(job.state.starts_with("completed"), "{job:?}");
+        let vm = fabric.seen(name).await;
+        fabric.assert_disks_are(&vm, &point).await;
+        assert!(ImageFile::read(&vm.disks[0].chain[0]).is_proven(&kept), "written anew: {job:?}");
+        assert_eq!(listed(&fabric), [] as [Value; 0]);
+    }
+
+    let files = files_of_restores(&fabric);
+    assert!(!files.iter().any(|file| file.ends_with("outrider-restore.json")), "{files:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kept_disks_are_discarded_on_request_and_a_changed_one_is_neither_used_nor_deleted() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let request = copy_to(&point, "beta", "copy");
+
+    let before = files_of_restores(&fabric);
+    let (job, disk) = fail_late(&fabric, request.clone()).await;
+    let discarded = done(&fabric, &["host", "discard-disks", &job]);
+    assert_eq!(discarded["files"][0], disk.display().to_string());
+    assert_eq!(files_of_restores(&fabric), before);
+    refused(&fabric, &["host", "discard-disks", &job], "no host keeps disks");
+
+    let (job, disk) = fail_late(&fabric, request.clone()).await;
+    let mut writer = DiskWriter::open(&disk).expect("a disk");
+    writer.write_at(3 * MIB, &[7; 4096]).expect("written");
+    writer.close().expect("closed");
+
+    let retry = restored(&fabric, request).await;
+    assert!(retry.warnings.join("").contains("was not used"), "{retry:?}");
+    fabric.assert_disks_are(&fabric.seen("copy").await, &point).await;
+    refused(&fabric, &["host", "discard-disks", &job], "has changed since");
+    assert!(disk.exists());
+}
