@@ -64,11 +64,12 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
     done(&fabric, &["group", "pause", "nightly"]);
     reader.follow(&fabric, "guides/groups.md", "Schedules");
 
-    for heading in ["Many VMs", "Restoring VMs"] {
+    for heading in ["Many VMs", "Replace a broken VM"] {
         fabric.write("web", MIB / 2, 2).await;
         reader.follow(&fabric, "guides/restore.md", heading);
         fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
     }
+    reader.follow(&fabric, "guides/restore.md", "Restore a copy");
     reader.follow(&fabric, "guides/verify.md", "Test restores");
     reader.follow(&fabric, "guides/verify.md", "Boot check");
     for copy in ["web-dr", "web-copy", "web-check"] {
@@ -76,6 +77,15 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
     }
     reader.follow(&fabric, "guides/restore.md", "One disk");
     assert_eq!(fabric.seen("web-copy").await.disks.len(), 3);
+
+    fabric.lab.delete_vm("web").await.expect("deleted");
+    eventually("the VM is gone", async || {
+        let vm = fabric.operator.vm("web").await.map_err(|error| error.to_string())?;
+        if vm.state == "gone" { Ok(()) } else { Err(vm.state) }
+    })
+    .await;
+    reader.follow(&fabric, "guides/restore.md", "Recover a lost VM");
+    fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -162,10 +162,10 @@ async fn the_commands_of_the_guide_start_a_vm_and_discard_or_keep_it() {
     let (fabric, point) = protected(Plan::default()).await;
     let reader = Reader(vec![("web", VM.to_owned())]);
     let follow = |heading| reader.follow(&fabric, "guides/instant-recovery.md", heading);
-    follow("Instant recovery");
+    follow("Start the VM");
     follow("Discard the VM");
     assert!(fabric.lab.vm("web-now").await.is_err());
-    follow("Instant recovery");
+    follow("Start the VM");
     let listed = fabric.operator.cli(&["--json", "instant", "list"]).json();
     let job = listed["jobs"][0]["job_id"].as_str().expect("a job");
     asks_for_a_shutdown(&fabric, job).await;
