@@ -15,6 +15,7 @@ pub(crate) mod served_disks;
 pub(crate) mod single_disks;
 #[cfg(target_os = "linux")]
 pub(crate) mod smb_shares;
+mod space;
 pub(crate) mod takeover;
 pub(crate) mod test_restores;
 pub(crate) mod verify;
