@@ -60,15 +60,12 @@ async fn a_vm_on_another_host_is_adjusted_and_each_adjustment_is_reported() {
     assert_eq!(connected, [Some("External"), None], "by name, else not at all: {copy:?}");
     assert_eq!(copy.images, Vec::<PathBuf>::new(), "the missing image is ejected");
     assert!(copy.folders.iter().all(|f| f.exists()), "folders that exist: {copy:?}");
-    for thing in [
-        "\"External\"",
-        "\"Lab\", which this host does not have",
-        "ejected",
-        "checkpoint folder",
-        "Smart Paging",
-    ] {
+    for thing in
+        ["\"Lab\", which this host does not have", "ejected", "checkpoint folder", "Smart Paging"]
+    {
         assert!(reported.contains(thing), "{thing} is reported: {reported}");
     }
+    assert!(!reported.contains("\"External\""), "the same name needs no attention: {reported}");
 
     // The operator chooses the switch.
     let switches = vec![rpc::SwitchChoice { from: "Lab".into(), to: "Test".into() }];
@@ -77,7 +74,8 @@ async fn a_vm_on_another_host_is_adjusted_and_each_adjustment_is_reported() {
     let chosen = fabric.seen("chosen").await;
     assert_eq!(chosen.nics[1].1.as_deref(), Some("Test"), "{chosen:?}");
     let off = rpc::RestoreRequest { disconnect: true, ..copy_to(&point, "beta", "off") };
-    assert!(report(&fabric, off).await.contains("as asked"));
+    let reported = report(&fabric, off).await;
+    assert!(!reported.contains("adapter"), "it was asked for: {reported}");
     assert!(fabric.seen("off").await.nics.iter().all(|(_, switch)| switch.is_none()));
     let switches = vec![rpc::SwitchChoice { from: "Lab".into(), to: "Nowhere".into() }];
     let before = files_of_restores(&fabric);

@@ -117,25 +117,21 @@ pub(super) fn connections(
             }
             match connection_for(&asked, switches, &new.networks)? {
                 Connection::Same => continue,
+                // The operator has chosen this switch, or it has the same name: no warning is due.
                 Connection::To(switch) => {
-                    adjustments.push(format!(
-                        "the adapter {name:?} was connected to the switch {:?}: here it is connected to {:?}",
-                        asked.name, switch.name
-                    ));
-
                     let path = Value::Ref(switch_path(&switch.id));
                     changed.set("HostResource", Value::Array(vec![path]));
                 }
                 Connection::Off => {
-                    adjustments.push(if new.networks.disconnect {
-                        format!("the adapter {name:?} was left unconnected, as asked")
-                    } else {
-                        format!(
-                            "the adapter {name:?} was connected to the switch {:?}, which this host does not have: it was \
-                             left unconnected; connect it, or restore with --switch {}",
-                            asked.name, quote(format!("{}=NEW", asked.name))
-                        )
-                    });
+                    if !new.networks.disconnect {
+                        adjustments.push(format!(
+                            "the adapter {name:?} was connected to the switch {:?}, which this \
+                             host does not have: it was left unconnected; connect it, or restore \
+                             with --switch {}",
+                            asked.name,
+                            quote(format!("{}=NEW", asked.name))
+                        ));
+                    }
                     changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
                 }
             }

@@ -223,7 +223,8 @@ async fn release_addresses(
             &["Address"],
         );
         outcome = match unless_lease_lost(change.await)? {
-            Ok(()) => "it gets another one".into(),
+            // A copy is expected to have its own address.
+            Ok(()) => return Ok(Vec::new()),
             Err(e) => format!(
                 "it may keep it, as the original does ({e}); compare them after the first start"
             ),
