@@ -128,8 +128,8 @@ async fn run_for_vm(
         }
         VmAction::Restore => {
             let attempt = Box::pin(async {
-                let attempt = Box::pin(restore_point(context, message, vm, request, reader));
-                let outcome = takeover::follow_vm(context, request, attempt).await;
+                let restoring = Box::pin(restore_point(context, message, vm, request, reader));
+                let outcome = takeover::follow_vm(context, request, restoring).await;
                 kept_folders::report(context, outcome).await
             });
             host_record::restore_once(context, request, attempt).await

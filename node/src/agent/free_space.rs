@@ -67,7 +67,7 @@ async fn remaining_roles(source: &Backend, lost_vms: &[String]) -> Vec<rpc::Rema
             Ok(Some(owner)) => roles.push(rpc::RemainingRole { vm: vm.clone(), owner }),
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(vm, %error, "cannot look for the cluster role of a lost VM")
+                tracing::warn!(vm, %error, "cannot look for the cluster role of a lost VM");
             }
         }
     }

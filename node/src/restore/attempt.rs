@@ -38,8 +38,8 @@ pub(crate) struct VmRestore<'a> {
     pub(crate) pause: Arc<Pause>,
     /// The disks of the recovery point, while the VM runs from them.
     pub(crate) export: Option<ExportGuard>,
-    /// The job's warnings: what the operator has to look at. A flawless restore has none.
-    pub(crate) notes: Vec<String>,
+    /// What the operator has to look at. A flawless restore has none.
+    pub(crate) warnings: Vec<String>,
     /// The job's summary: what happened as it was asked for.
     remarks: Vec<String>,
     /// Whether the restore left nothing on the host except the restored VM.
@@ -73,7 +73,7 @@ impl<'a> VmRestore<'a> {
             is_import_refused: false,
             pause: Arc::default(),
             export: None,
-            notes: warnings,
+            warnings,
             remarks: Vec::new(),
             clean: true,
         }
@@ -117,7 +117,7 @@ impl<'a> VmRestore<'a> {
             Ok(vm) => JobOutcome {
                 host_clean: self.clean,
                 restored_vm: Some(key(vm)),
-                warnings: self.notes,
+                warnings: self.warnings,
                 ..JobOutcome::succeeded(self.remarks.join("; "))
             },
             Err(error) => JobOutcome {
@@ -125,7 +125,7 @@ impl<'a> VmRestore<'a> {
                 // started and does not boot, the restore is complete: its bytes are those of the point.
                 data_safe: matches!(error, JobError::NotBooted(_)),
                 restored_vm: self.progress.made.map(key),
-                warnings: self.notes,
+                warnings: self.warnings,
                 ..JobOutcome::failed(error, self.clean)
             },
         }

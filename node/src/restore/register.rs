@@ -34,7 +34,7 @@ impl VmRestore<'_> {
         let new = self.new_vm();
         let effects = context.hypervisor.restore_effects(&new).await?;
         let stops_old_vm = self.target.replaces.is_some() && !self.progress.has_stopped_old_vm();
-        self.notes.extend(self.inputs().check_startable(&effects.missing, stops_old_vm)?);
+        self.warnings.extend(self.inputs().check_startable(&effects.missing, stops_old_vm)?);
 
         let DefinedVm { vm, adjustments } = match self.target.replaces {
             Some(old_vm) => self.replace(old_vm, new).await?,
@@ -68,7 +68,7 @@ impl VmRestore<'_> {
 
         let new = self.progress.successor(self.new_vm());
         if let Some(planned_vms) = context.hypervisor.planned_vms() {
-            self.notes.extend(planned_vms.finish_vm(&context.lease, vm, &new).await?);
+            self.warnings.extend(planned_vms.finish_vm(&context.lease, vm, &new).await?);
         }
 
         self.save_progress().await
@@ -79,7 +79,7 @@ impl VmRestore<'_> {
         for MissingResource { kind, name, remedy, prevents_start, .. } in &effects.missing {
             let is_reported = *prevents_start || adjustments.iter().any(|note| note.contains(name));
             if !is_reported {
-                self.notes
+                self.warnings
                     .push(format!("the host lacked the recovery point's {kind} {name}: {remedy}"));
             }
         }
@@ -87,10 +87,10 @@ impl VmRestore<'_> {
         // The disks of a test restore are removed, so their format does not matter.
         if !self.request.is_test() {
             for DiskConversion { disk, from, to } in &effects.conversions {
-                self.notes.push(format!("disk {disk} was the {from}, and is now a {to}"));
+                self.warnings.push(format!("disk {disk} was the {from}, and is now a {to}"));
             }
         }
 
-        self.notes.extend(adjustments);
+        self.warnings.extend(adjustments);
     }
 }

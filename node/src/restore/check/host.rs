@@ -8,6 +8,9 @@ use outrider_proto::manifest::{Machine, Manifest, Switch};
 use crate::job::JobError;
 use crate::restore::request::RestoreRequest;
 
+/// Configuration versions from here on are previews, which are not part of a supported range.
+const FIRST_PREVIEW_VERSION: u32 = 250;
+
 /// Fails if this host cannot run the VM; returns warnings for the operator.
 pub(crate) fn check(
     manifest: &Manifest,
@@ -16,40 +19,40 @@ pub(crate) fn check(
     host: &str,
 ) -> Result<Vec<String>, JobError> {
     let machine = &manifest.machine;
-    version(manifest, facts, host)?;
-    saved_state(manifest, request, host)?;
-    let mut warnings = switches(machine, request, facts, host)?;
-    warnings.extend(shielded(machine, host));
-    warnings.extend(outdated_guest(machine, facts, host));
+    check_version(manifest, facts, host)?;
+    check_saved_state(manifest, request, host)?;
+
+    let mut warnings = check_switches(machine, request, facts, host)?;
+    warnings.extend(shielded_warning(machine, host));
+    warnings.extend(outdated_guest_warning(machine, facts, host));
+
     if request.source.with_checkpoints && manifest.tree.checkpoints.is_empty() {
         warnings
             .push("the recovery point holds no checkpoints: the VM is restored without any".into());
     }
     if request.source.with_checkpoints {
-        warnings.extend(saved_checkpoints(manifest, host));
+        warnings.extend(saved_checkpoints_warning(manifest, host));
     }
     Ok(warnings)
 }
 
 /// A host cannot run a VM of a newer configuration version than it supports.
-fn version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), JobError> {
-    let wanted = manifest.machine.version.as_str();
-    if wanted.is_empty() || facts.versions.is_empty() || facts.versions.iter().any(|v| v == wanted)
-    {
+fn check_version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), JobError> {
+    let wanted = &manifest.machine.version;
+    if wanted.is_empty() || facts.versions.is_empty() || facts.versions.contains(wanted) {
         return Ok(());
     }
-    // 254 and above are preview versions, which are not part of a range.
-    let number = |v: &String| {
-        let (major, minor) = v.split_once('.')?;
-        Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?))
-    };
-    let mut known: Vec<(u32, u32)> = facts.versions.iter().filter_map(number).collect();
-    known.retain(|(major, _)| *major < 250);
-    known.sort_unstable();
-    let range = match (known.first(), known.last()) {
+
+    let mut released_versions: Vec<(u32, u32)> =
+        facts.versions.iter().map(String::as_str).filter_map(parse_version).collect();
+    released_versions.retain(|(major, _)| *major < FIRST_PREVIEW_VERSION);
+    released_versions.sort_unstable();
+
+    let range = match (released_versions.first(), released_versions.last()) {
         (Some(first), Some(last)) => format!("{}.{} to {}.{}", first.0, first.1, last.0, last.1),
         _ => facts.versions.join(", "),
     };
+
     Err(JobError::HostUnsuitable(format!(
         "VM {:?} has configuration version {wanted}, host {host} supports {range}: restore it on a host that supports \
          version {wanted}, or restore its disks alone",
@@ -57,11 +60,20 @@ fn version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), Job
     )))
 }
 
+fn parse_version(version: &str) -> Option<(u32, u32)> {
+    let (major, minor) = version.split_once('.')?;
+    Some((major.parse().ok()?, minor.parse().ok()?))
+}
+
 /// A saved state can be resumed only on the same kind of processor.
-fn saved_state(manifest: &Manifest, request: &RestoreRequest, host: &str) -> Result<(), JobError> {
+fn check_saved_state(
+    manifest: &Manifest,
+    request: &RestoreRequest,
+    host: &str,
+) -> Result<(), JobError> {
     let machine = &manifest.machine;
-    let at_home = machine.host.eq_ignore_ascii_case(host);
-    if !machine.saved_state || at_home || request.discards_saved_state {
+    let is_same_host = machine.host.eq_ignore_ascii_case(host);
+    if !machine.saved_state || is_same_host || request.discards_saved_state {
         return Ok(());
     }
     Err(JobError::HostUnsuitable(format!(
@@ -73,11 +85,14 @@ fn saved_state(manifest: &Manifest, request: &RestoreRequest, host: &str) -> Res
 
 /// Checkpoints may also contain a saved state of another host. It matters only when such a
 /// checkpoint is applied.
-fn saved_checkpoints(manifest: &Manifest, host: &str) -> Option<String> {
-    let saved = manifest.tree.checkpoints.iter().filter(|c| c.facts.saved_state);
-    let names: Vec<String> = saved.map(|c| format!("{:?}", c.name)).collect();
-    let at_home = manifest.machine.host.eq_ignore_ascii_case(host);
-    (!names.is_empty() && !at_home).then(|| {
+fn saved_checkpoints_warning(manifest: &Manifest, host: &str) -> Option<String> {
+    let checkpoints = manifest.tree.checkpoints.iter();
+    let saved_checkpoints = checkpoints.filter(|checkpoint| checkpoint.facts.saved_state);
+    let names: Vec<String> =
+        saved_checkpoints.map(|checkpoint| format!("{:?}", checkpoint.name)).collect();
+    let is_same_host = manifest.machine.host.eq_ignore_ascii_case(host);
+
+    (!names.is_empty() && !is_same_host).then(|| {
         format!(
             "the checkpoints {} may carry a saved state of another host than {host}: if the VM does not resume after \
              one of them was applied, delete its saved state",
@@ -87,36 +102,37 @@ fn saved_checkpoints(manifest: &Manifest, host: &str) -> Option<String> {
 }
 
 /// Every chosen switch must exist on this host.
-fn switches(
+fn check_switches(
     machine: &Machine,
     request: &RestoreRequest,
     facts: &HostFacts,
     host: &str,
 ) -> Result<Vec<String>, JobError> {
-    let is_called = |switch: &Switch, text: &str| match facts.ignores_case {
-        true => switch.is_called(text),
-        false => switch.name == text || switch.id.eq_ignore_ascii_case(text),
+    let is_called = |switch: &Switch, text: &str| {
+        if facts.ignores_case {
+            switch.is_called(text)
+        } else {
+            switch.name == text || switch.id.eq_ignore_ascii_case(text)
+        }
     };
+
     let mut warnings = Vec::new();
     for (from, to) in &request.networks.choices {
-        let there = facts.switches.iter().any(|s| is_called(s, to));
-        if !there {
-            let names: Vec<&str> = facts.switches.iter().map(|s| s.name.as_str()).collect();
+        if !facts.switches.iter().any(|switch| is_called(switch, to)) {
+            let names: Vec<&str> =
+                facts.switches.iter().map(|switch| switch.name.as_str()).collect();
             return Err(JobError::HostUnsuitable(format!(
-                "host {host} has no virtual switch {:?}; it has: {}",
-                to,
+                "host {host} has no virtual switch {to:?}; it has: {}",
                 if names.is_empty() { "none".to_owned() } else { names.join(", ") }
             )));
         }
-        let asked = machine
-            .nics
-            .iter()
-            .filter_map(|n| n.switch.as_ref())
-            .any(|s| from == "*" || is_called(s, from));
-        if !asked && !machine.nics.is_empty() {
+
+        // A choice that applies to no adapter is probably misspelt.
+        let mut former_switches = machine.nics.iter().filter_map(|nic| nic.switch.as_ref());
+        let is_used = former_switches.any(|switch| from == "*" || is_called(switch, from));
+        if !is_used && !machine.nics.is_empty() {
             warnings.push(format!(
-                "no adapter of the recovery point was connected to the switch {:?}",
-                from
+                "no adapter of the recovery point was connected to the switch {from:?}"
             ));
         }
     }
@@ -125,13 +141,15 @@ fn switches(
 
 /// Hyper-V 2016 to 2025 support Windows Server from 2008 SP2 and 2008 R2 SP1, and clients from
 /// Windows 7 SP1 and 8.1. Other hypervisors have no configuration versions.
-fn outdated_guest(machine: &Machine, facts: &HostFacts, host: &str) -> Option<String> {
+fn outdated_guest_warning(machine: &Machine, facts: &HostFacts, host: &str) -> Option<String> {
     let (name, version) = machine.guest_os.as_ref().filter(|_| !facts.versions.is_empty())?;
     let build: u32 = version.split('.').nth(2)?.parse().ok()?;
-    let is_outdated = match name.contains("Server") {
-        true => matches!(build, ..6002 | 7600),
-        false => matches!(build, ..7601 | 9200),
+    let is_outdated = if name.contains("Server") {
+        matches!(build, ..6002 | 7600)
+    } else {
+        matches!(build, ..7601 | 9200)
     };
+
     (is_outdated && GuestKind::of(name) == GuestKind::Windows).then(|| {
         format!(
             "the guest runs {name:?} (build {build}), which is older than Hyper-V on host {host} \
@@ -140,7 +158,7 @@ fn outdated_guest(machine: &Machine, facts: &HostFacts, host: &str) -> Option<St
     })
 }
 
-fn shielded(machine: &Machine, host: &str) -> Option<String> {
+fn shielded_warning(machine: &Machine, host: &str) -> Option<String> {
     machine.security.as_ref().filter(|security| security.shielded).map(|_| {
         format!(
             "the VM is shielded: it starts on {host} only if the host guardian service that protects it attests that host"
@@ -189,8 +207,12 @@ mod tests {
         ] {
             let guest_os = Some((name.into(), version.into()));
             let machine = Machine { guest_os, ..Machine::default() };
-            assert_eq!(outdated_guest(&machine, &host(), "beta").is_some(), warns, "{name}");
-            assert_eq!(outdated_guest(&machine, &HostFacts::default(), "kvm"), None);
+            assert_eq!(
+                outdated_guest_warning(&machine, &host(), "beta").is_some(),
+                warns,
+                "{name}"
+            );
+            assert_eq!(outdated_guest_warning(&machine, &HostFacts::default(), "kvm"), None);
         }
     }
 

@@ -218,26 +218,27 @@ pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> 
 /// was missing. The search continues past some missing folders, because folders may have been
 /// removed since.
 pub(crate) fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
-    let mut missing = 0;
-    let near = |folder: &PathBuf| {
-        missing += usize::from(matches!(folder.try_exists(), Ok(false)));
-        missing <= MAX_MISSING_FOLDERS
+    let mut missing_folders = 0;
+    let is_in_reach = |folder: &PathBuf| {
+        missing_folders += usize::from(matches!(folder.try_exists(), Ok(false)));
+        missing_folders <= MAX_MISSING_FOLDERS
     };
-    folder_names(root, name).take(MAX_FOLDER_NUMBER).take_while(near).collect()
+    folder_names(root, name).take(MAX_FOLDER_NUMBER).take_while(is_in_reach).collect()
 }
 
 /// Folder names for the VM: its name, then numbered ones.
 fn folder_names(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
-    let safe: String = name
+    let safe_name: String = name
         .chars()
         .map(|c| if c.is_control() || "/\\:*?\"<>|".contains(c) { '_' } else { c })
         .collect();
-    let safe = safe.trim_matches(['.', ' ']);
-    let safe = if safe.is_empty() { "restored" } else { safe }.to_owned();
+    let safe_name = safe_name.trim_matches(['.', ' ']);
+    let safe_name = if safe_name.is_empty() { "restored" } else { safe_name }.to_owned();
+
     let root = root.to_owned();
-    (1_u32..).map(move |n| match n {
-        1 => root.join(&safe),
-        n => root.join(format!("{safe} ({n})")),
+    (1_u32..).map(move |number| match number {
+        1 => root.join(&safe_name),
+        _ => root.join(format!("{safe_name} ({number})")),
     })
 }
 
@@ -300,7 +301,9 @@ impl RestoreLocation {
         if !self.claimed {
             return Ok(true);
         }
-        let (folder, progress) = (self.folder.clone(), progress.clone());
+
+        let folder = self.folder.clone();
+        let progress = progress.clone();
         blocking(move || own_files::remove(&folder, &progress)).await?
     }
 }
@@ -310,6 +313,7 @@ impl RestoreLocation {
 pub(crate) fn create_folder(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
     let parent = folder.parent().unwrap_or(folder);
     std::fs::create_dir_all(parent).map_err(JobError::file("make the folder", parent))?;
+
     match std::fs::create_dir(folder) {
         Ok(()) => outrider_process::io::fs::sync_dir(&folder.join(".."))
             .map_err(|e| JobError::file("sync", parent)(std::io::Error::other(e))),

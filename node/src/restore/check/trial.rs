@@ -24,20 +24,26 @@ pub(crate) async fn validate_copy(
     depth: TrialDepth,
 ) -> Result<Vec<String>, JobError> {
     let RestoreInputs { hypervisor, reader, manifest, .. } = inputs;
-    let Some(planned) = hypervisor.planned_vms().filter(|it| it.validates_hardware(&new)) else {
+    let Some(planned) = hypervisor.planned_vms().filter(|vms| vms.validates_hardware(&new)) else {
         return Ok(Vec::new());
     };
+
     let folder = folder_in(parent)?;
     clean_up(hypervisor.as_ref(), lease, parent).await?;
-    let files = folder.join(DEFINITION_FOLDER);
-    let definition = files.join(new.definition.file_name().unwrap_or_default());
-    blocking(move || std::fs::create_dir_all(&files).map_err(JobError::file("create", &files)))
-        .await??;
+
+    let subfolder = folder.join(DEFINITION_FOLDER);
+    let definition = subfolder.join(new.definition.file_name().unwrap_or_default());
+    blocking(move || {
+        std::fs::create_dir_all(&subfolder).map_err(JobError::file("create", &subfolder))
+    })
+    .await??;
+
     let validation = async {
         for file in &manifest.config {
             let path = folder.join(config_path(file, DEFINITION_FOLDER));
             write_config_file(reader, file, manifest.chunk_size, &path).await?;
         }
+
         // A registered VM must be neither listed nor connected.
         let name = standby_name(TRIAL_NAME, lease.job());
         new.networks.disconnect |= depth == TrialDepth::Register;
@@ -45,6 +51,7 @@ pub(crate) async fn validate_copy(
             NewVm { name, definition, folder: folder.clone(), other_folders: Vec::new(), ..new };
         Ok(planned.validate_hardware(lease, &copy, depth).await?)
     };
+
     let result = Box::pin(validation).await;
     match result {
         Ok(_) => remove_files(folder).await?,
@@ -64,6 +71,7 @@ pub(crate) async fn clean_up(
     let Some(folder) = blocking(move || folder.is_dir().then_some(folder)).await? else {
         return Ok(());
     };
+
     planned.remove_planned(lease, &folder).await?;
     if let Some(vm) = planned.realized_in(&folder).await? {
         hypervisor.discard_vm(lease, vm).await?;

@@ -40,7 +40,7 @@ impl VmRestore<'_> {
         } else if !error.retry() {
             if let Some(replaced) = &self.progress.replaced {
                 let disks = replace::listed(&replaced.disks);
-                self.notes.push(format!("the disks of the replaced VM were kept: {disks}"));
+                self.warnings.push(format!("the disks of the replaced VM were kept: {disks}"));
             }
             host_record::end(self.context, &self.target.folder).await;
         }
@@ -62,7 +62,7 @@ impl VmRestore<'_> {
         let folder = self.target.folder.clone();
         if self.progress.replaced.is_some() {
             self.clean = false;
-            self.notes.push(format!(
+            self.warnings.push(format!(
                 "the restored files in {} were kept, because the VM that was to be replaced is \
                  off or gone",
                 folder.display()
@@ -77,7 +77,7 @@ impl VmRestore<'_> {
 
         match self.target.remove_what_was_made(&self.progress).await {
             Ok(true) => {}
-            Ok(false) => self.notes.push(own_files::others(&folder)),
+            Ok(false) => self.warnings.push(own_files::others(&folder)),
             Err(error) => {
                 let shown = folder.display();
                 tracing::warn!(folder = %shown, %error, "cannot remove the files of a failed restore");
@@ -96,7 +96,7 @@ impl VmRestore<'_> {
         folder_index::add(self.context, &self.target.folder).await;
 
         if self.is_import_refused {
-            self.notes.push(format!(
+            self.warnings.push(format!(
                 "the disks are complete: you can also make a plain VM of them with `{}`",
                 self.plain_vm_commands()
             ));
@@ -105,7 +105,7 @@ impl VmRestore<'_> {
 
     fn keep_unclear_files(&mut self, error: &HypervisorError) {
         self.clean = false;
-        self.notes.push(format!(
+        self.warnings.push(format!(
             "the files in {} were kept, because a VM may have been made of them ({error}): check \
              in the hypervisor whether VM {:?} is there; if it is, keep or remove it there, if \
              not, remove the folder",
@@ -119,7 +119,7 @@ impl VmRestore<'_> {
     async fn record_realized_vm(&mut self, vm: VmGuid) {
         self.clean = false;
         self.progress.made = Some(vm);
-        self.notes.push(format!(
+        self.warnings.push(format!(
             "VM {:?} ({vm}) exists nevertheless, with its files in {}: its access rights, saved state and cluster role may be missing; start it to check, or remove it and then the folder",
             self.target.name,
             self.target.folder.display()
@@ -133,7 +133,7 @@ impl VmRestore<'_> {
         }
         self.clean = false;
         let files: Vec<String> = files.iter().map(|f| f.display().to_string()).collect();
-        self.notes.push(format!(
+        self.warnings.push(format!(
             "these files could not be removed: {}; remove them when their volume allows it",
             files.join(", ")
         ));

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use crate::job::JobError;
 use crate::restore::finish::deletion::DeletionPlan;
-use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
 
 /// Name of the file in the folder of the restored VM.
 pub(crate) const PROGRESS_FILE: &str = "outrider-restore.json";
@@ -234,8 +234,9 @@ impl ProgressFile {
 
     /// Like [`ProgressFile::save`], on another thread.
     pub(crate) async fn keep(&self, folder: &Path) -> Result<(), JobError> {
-        let (progress, folder) = (self.clone(), folder.to_owned());
-        crate::restore::blocking(move || progress.save(&folder)).await?
+        let progress = self.clone();
+        let folder = folder.to_owned();
+        blocking(move || progress.save(&folder)).await?
     }
 
     /// Writes the file durably, after the names of the files that it may call complete. Blocks.
@@ -260,7 +261,7 @@ impl ProgressFile {
     /// Removes the file at the end of the restore.
     pub(crate) async fn remove(folder: &Path) {
         let file = folder.join(PROGRESS_FILE);
-        crate::restore::blocking(move || crate::restore::remove_file(&file)).await.ok();
+        blocking(move || remove_file(&file)).await.ok();
     }
 }
 

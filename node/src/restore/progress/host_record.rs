@@ -52,7 +52,7 @@ pub(crate) async fn restore_once(
     request: &RestoreRequest,
     attempt: impl Future<Output = JobOutcome>,
 ) -> JobOutcome {
-    let earlier = match load(context).await {
+    let may_continue = match load(context).await {
         Ok(None) => Ok(()),
         Ok(Some(HostRecord { folder, stage: RestoreStage::Ended(outcome) })) => {
             ProgressFile::remove(&folder).await;
@@ -61,10 +61,12 @@ pub(crate) async fn restore_once(
         Ok(Some(record)) => resume(context, &record.folder).await,
         Err(error) => Err(error),
     };
-    if let Err(error) = earlier {
+    if let Err(error) = may_continue {
         return JobOutcome::failed(error.restated(true), false);
     }
+
     let mut outcome = attempt.await;
+
     // A restore that fails for good is undone, which would discard what the VM has written.
     if let Some(folder) = conclude(context, &outcome).await.filter(|_| request.is_instant())
         && let Some(error) = outcome.error.as_mut().filter(|error| !error.is_superseded())
@@ -90,6 +92,7 @@ pub(crate) async fn undo_once(
         ));
         return JobOutcome { host_clean: true, warnings, restored_vm, ..JobOutcome::default() };
     }
+
     let outcome = attempt.await;
     conclude(context, &outcome).await;
     outcome
@@ -119,6 +122,7 @@ async fn resume(context: &JobContext, folder: &Path) -> Result<(), JobError> {
             folder.join(PROGRESS_FILE).display()
         )));
     }
+
     vm_defined(context, folder).await;
     Ok(())
 }
@@ -129,6 +133,7 @@ async fn conclude(context: &JobContext, outcome: &JobOutcome) -> Option<PathBuf>
     if matches!(stage, RestoreStage::Defined) || outcome.restored_vm.is_none() {
         return Some(folder);
     }
+
     save(context, &folder, RestoreStage::Ended(outcome.into())).await;
     ProgressFile::remove(&folder).await;
     None
@@ -138,7 +143,8 @@ async fn find_progress(
     context: &JobContext,
     folder: &Path,
 ) -> Result<Option<ProgressFile>, JobError> {
-    let (folder, job) = (folder.to_owned(), context.lease.job());
+    let folder = folder.to_owned();
+    let job = context.lease.job();
     blocking(move || ProgressFile::find(&folder, job)).await?
 }
 

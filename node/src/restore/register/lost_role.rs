@@ -17,7 +17,7 @@ impl VmRestore<'_> {
         if let Err(error) = &defined {
             self.import_failed(error);
             if let Some(role) = &self.progress.lost_role {
-                self.notes.push(format!(
+                self.warnings.push(format!(
                     "the failed cluster role {:?} was removed; a restore that uses the kept disks \
                      recreates it with its settings",
                     role.group.name

@@ -87,7 +87,7 @@ impl VmRestore<'_> {
 
         let ran = self.record_stop(old_vm).await?;
         let lease = &self.context.lease;
-        let stopped = hypervisor.prepare_replacement(lease, old_vm, &mut self.notes).await?;
+        let stopped = hypervisor.prepare_replacement(lease, old_vm, &mut self.warnings).await?;
 
         let replaced = self.copy_definition(old_vm, stopped, ran).await?;
         self.progress.replaced = Some(replaced.clone());
@@ -188,19 +188,19 @@ impl VmRestore<'_> {
         if stopped.ran && !is_running {
             if let Err(error) = self.context.hypervisor.start_vm(&self.context.lease, old_vm).await
             {
-                self.notes
+                self.warnings
                     .push(format!("the VM that was to be replaced is off; start it ({error})"));
                 return;
             }
-            self.notes.push("the VM that was to be replaced runs again".into());
+            self.warnings.push("the VM that was to be replaced runs again".into());
         }
         self.progress.stopped = None;
     }
 
     fn add_new_notes(&mut self, notes: Vec<String>) {
         for note in notes {
-            if !self.notes.contains(&note) {
-                self.notes.push(note);
+            if !self.warnings.contains(&note) {
+                self.warnings.push(note);
             }
         }
     }
@@ -215,7 +215,7 @@ impl VmRestore<'_> {
 
         match recovery::define_again(self.context, replaced).await {
             Ok(note) => {
-                self.notes.push(note);
+                self.warnings.push(note);
                 self.resume_old_vm(replaced.vm).await;
                 refusal.into()
             }
@@ -261,7 +261,7 @@ impl VmRestore<'_> {
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(error) => format!("it is kept, but could not be attached ({error})"),
             };
-            self.notes.push(format!("{} is excluded from backups: {outcome}", file.display()));
+            self.warnings.push(format!("{} is excluded from backups: {outcome}", file.display()));
         }
         Ok(())
     }

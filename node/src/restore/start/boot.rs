@@ -58,7 +58,7 @@ impl VmRestore<'_> {
     fn report_way_back(&mut self) {
         let Some(replaced) = &self.progress.replaced else { return };
 
-        self.notes.push(format!(
+        self.warnings.push(format!(
             "the files of VM {:?}, which was replaced, are kept, since the restored one was not \
              seen to boot: {}; its definition is in {}",
             replaced.name,

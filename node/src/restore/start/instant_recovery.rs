@@ -106,7 +106,7 @@ impl VmRestore<'_> {
         if !self.progress.hydrated {
             match &first_start {
                 Err(JobError::Hypervisor(error)) if error.is_absent() => {
-                    context.phase("writing disks")
+                    context.phase("writing disks");
                 }
                 Err(error) if error.retry() || error.is_superseded() => return first_start,
                 Ok(()) | Err(JobError::NotBooted(_)) => context.phase(RUNS_FROM_POINT),
@@ -129,7 +129,7 @@ impl VmRestore<'_> {
             // The export, or a crash, may have been the obstacle.
             Err(JobError::Hypervisor(error)) => {
                 self.start(vm).await?;
-                self.notes.push(format!(
+                self.warnings.push(format!(
                     "the VM was started only after its disks were complete, because its first \
                      start failed: {error}"
                 ));
@@ -157,7 +157,7 @@ impl VmRestore<'_> {
         };
 
         if is_off {
-            self.notes.push(format!(
+            self.warnings.push(format!(
                 "VM {:?} stopped running on this host while its disks were copied; they are complete, so it can be started",
                 self.target.name
             ));
@@ -184,7 +184,7 @@ impl VmRestore<'_> {
         let Some(instant) = self.context.hypervisor.instant_recovery() else { return };
         if let Err(error) = instant.end_export(&self.context.lease).await {
             self.clean = false;
-            self.notes.push(format!(
+            self.warnings.push(format!(
                 "the host may still be connected to the disks of the recovery point ({error}): remove the target with `{}` in its \
                  name in the iSCSI initiator",
                 self.context.lease.job()
@@ -289,7 +289,7 @@ impl VmRestore<'_> {
     fn note_replaced_files(&mut self) {
         if let Some(old) = &self.progress.replaced {
             let files = replace::listed(&old.disks);
-            self.notes.push(format!("the files of the VM that it replaced stay, too: {files}"));
+            self.warnings.push(format!("the files of the VM that it replaced stay, too: {files}"));
         }
     }
 

@@ -26,10 +26,12 @@ impl VmRestore<'_> {
         let failed = |error: &std::io::Error| {
             tracing::warn!(folder = %folder.display(), %error, "cannot save a screenshot of the VM");
         };
+
         let stem =
             in_scratch(&folder).inspect_err(failed).ok()?.join(self.manifest.vm.guid.to_string());
         let job_file = stem.with_added_extension(JOB_EXTENSION);
         tokio::fs::write(&job_file, "").await.inspect_err(failed).ok()?;
+
         let image = self.context.hypervisor.boot_test()?.save_screenshot(vm, &stem).await?;
         let job = self.context.lease.job().to_string();
         tokio::fs::write(&job_file, job).await.inspect_err(failed).ok()?;
@@ -48,6 +50,7 @@ async fn read(scratch: &Path, request: &rpc::ScreenshotRequest) -> Option<Vec<u8
     if job != request.job_id {
         return None;
     }
+
     for file in IMAGE_EXTENSIONS.map(|extension| stem.with_added_extension(extension)) {
         if tokio::fs::metadata(&file).await.is_ok_and(|file| file.len() <= MAX_IMAGE_BYTES) {
             return tokio::fs::read(file).await.ok();

@@ -44,6 +44,7 @@ pub(crate) async fn open_chunk(
     if record.id() != id {
         return Err(SealError::WrongContent { id }.into());
     }
+
     let sealer = reader.sealer.clone();
     Ok(reader.pool.run(move || sealer.open(&record)).await??)
 }
@@ -94,36 +95,41 @@ pub(crate) async fn write_rest(
     chunk_size: u32,
     path: &Path,
     begin: impl FnOnce() -> Result<(Box<dyn NewDisk>, u64), DiskError> + Send + 'static,
-    more: WriteOptions,
+    options: WriteOptions,
 ) -> Result<u64, RestoreError> {
     // The last layer is the whole disk at the point itself.
     let Some(layer) = disk.layers.last() else {
         return Err(RestoreError::NoLayers { slot: disk.slot.clone() });
     };
-    let (begun, from) = reader.pool.run(begin).await??;
-    let guard = (!more.is_borrowed).then(|| PartialFileGuard::new(path));
+
+    let (output, first_leaf) = reader.pool.run(begin).await??;
+    let partial_file = (!options.is_borrowed).then(|| PartialFileGuard::new(path));
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing =
-        writer::start(begun, path.to_owned(), receiver, more.marks, reader.pool.buffers.get());
+        writer::start(output, path.to_owned(), receiver, options.marks, reader.pool.buffers.get());
+
     let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below)
-        .over(more.existing)
-        .until(more.pause);
-    let fetcher = PartFetcher::new(reader, more.old);
+        .over(options.existing)
+        .until(options.pause);
+    let fetcher = PartFetcher::new(reader, options.old);
     let fetched = tokio::select! {
-        fetched = fetcher.fetch_all(leaves, from, &sender) => fetched,
+        fetched = fetcher.fetch_all(leaves, first_leaf, &sender) => fetched,
         () = sender.closed() => Ok(()),
     };
     drop(sender);
-    let written = writing.await.map_err(|_| PoolError)?;
+
     // A failed write also ends the fetching side, so its error comes first.
-    let written = written?;
+    let written_bytes = writing.await.map_err(|_| PoolError)??;
     fetched?;
-    let written = written.ok_or(PoolError)?;
-    guard.into_iter().for_each(PartialFileGuard::keep);
-    Ok(written)
+    let written_bytes = written_bytes.ok_or(PoolError)?;
+
+    if let Some(partial_file) = partial_file {
+        partial_file.keep();
+    }
+    Ok(written_bytes)
 }
 
-/// Works, and finds out meanwhile how much of these disks there is to read, each with the tree of its
+/// Runs `work`, and finds out meanwhile how much of these disks there is to read, each with the tree of its
 /// parent.
 pub(crate) async fn counted<T>(
     reader: &RestoreReader,
@@ -206,22 +212,22 @@ impl AllocatedUnits {
 /// Removes the file on drop, unless it is complete.
 pub(crate) struct PartialFileGuard {
     path: PathBuf,
-    whole: bool,
+    is_complete: bool,
 }
 
 impl PartialFileGuard {
     pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), whole: false }
+        Self { path: path.to_owned(), is_complete: false }
     }
 
     pub(crate) fn keep(mut self) {
-        self.whole = true;
+        self.is_complete = true;
     }
 }
 
 impl Drop for PartialFileGuard {
     fn drop(&mut self) {
-        if !self.whole {
+        if !self.is_complete {
             remove_file(&self.path);
         }
     }

@@ -9,6 +9,8 @@ use std::path::Path;
 use outrider_proto::ids::{CheckpointId, ChunkId};
 use outrider_proto::manifest::{DiskManifest, FrozenLayer, ImageFormat, Layer, Manifest};
 
+use crate::restore::safe_name;
+
 /// A disk file to be written.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct DiskFile {
@@ -31,9 +33,9 @@ pub(crate) fn flat(
     let mut files: Vec<DiskFile> = Vec::with_capacity(manifest.disks.len());
     for (index, disk) in manifest.disks.iter().enumerate() {
         files.push(DiskFile {
-            name: free(&files, named(disk, index, extension(disk))),
+            name: unique_name(&files, file_name(disk, index, extension(disk))),
             slot: disk.slot.clone(),
-            disk: only(disk, disk.layers.last().copied()),
+            disk: with_only_layer(disk, disk.layers.last().copied()),
             over: None,
             checkpoint: None,
         });
@@ -51,37 +53,42 @@ pub(crate) fn with_checkpoints(
     if tree.layers.is_empty() && tree.former.is_empty() {
         return flat(manifest, extension);
     }
-    let now = manifest.disks.iter().zip(&tree.layers).map(|(disk, layers)| (disk, layers, true));
-    let former = tree.former.iter().map(|f| (&f.disk, &f.layers, false));
+
+    let present_disks =
+        manifest.disks.iter().zip(&tree.layers).map(|(disk, layers)| (disk, layers, true));
+    let former_disks = tree.former.iter().map(|former| (&former.disk, &former.layers, false));
+
     let mut files: Vec<DiskFile> = Vec::new();
-    for (index, (disk, layers, is_now)) in now.chain(former).enumerate() {
-        let of_disk = files.len();
+    for (index, (disk, layers, is_present)) in present_disks.chain(former_disks).enumerate() {
+        let first_file = files.len();
         let name = |files: &[DiskFile], over: Option<usize>, id: String| {
             let wanted = match over {
-                None if files.len() == of_disk => named(disk, index, extension(disk)),
+                None if files.len() == first_file => file_name(disk, index, extension(disk)),
                 None => format!("{}_{id}.{}", stem(disk, index), extension(disk)),
                 Some(_) => format!("{}_{id}.{}", stem(disk, index), child_extension(disk)),
             };
-            free(files, wanted)
+            unique_name(files, wanted)
         };
+
         // Layers have the order of the checkpoints, parents first. The file of a layer therefore
         // has the layer's index.
         for (at, layer) in layers.iter().enumerate() {
-            let over = tree.parent_of(layers, at).map(|parent| of_disk + parent);
+            let over = tree.parent_of(layers, at).map(|parent| first_file + parent);
             files.push(DiskFile {
                 name: name(&files, over, layer.checkpoint.to_string()),
                 slot: disk.slot.clone(),
-                disk: only(disk, disk.layers.get(at).copied()),
+                disk: with_only_layer(disk, disk.layers.get(at).copied()),
                 over,
                 checkpoint: Some(layer.checkpoint),
             });
         }
-        if is_now {
-            let over = followed(manifest, layers).map(|parent| of_disk + parent);
+
+        if is_present {
+            let over = current_parent(manifest, layers).map(|parent| first_file + parent);
             files.push(DiskFile {
                 name: name(&files, over, manifest.point.to_string()),
                 slot: disk.slot.clone(),
-                disk: only(disk, disk.layers.last().copied()),
+                disk: with_only_layer(disk, disk.layers.last().copied()),
                 over,
                 checkpoint: None,
             });
@@ -90,22 +97,22 @@ pub(crate) fn with_checkpoints(
     files
 }
 
-fn followed(manifest: &Manifest, layers: &[FrozenLayer]) -> Option<usize> {
+fn current_parent(manifest: &Manifest, layers: &[FrozenLayer]) -> Option<usize> {
     manifest.tree.layer_at(layers, manifest.tree.current)
 }
 
-fn only(disk: &DiskManifest, layer: Option<Layer>) -> DiskManifest {
+fn with_only_layer(disk: &DiskManifest, layer: Option<Layer>) -> DiskManifest {
     DiskManifest { layers: layer.into_iter().collect(), ..disk.clone() }
 }
 
 /// The name, with a number added if an earlier file has the same one: disks of a VM may come from
 /// several folders, and Windows ignores case in names.
-fn free(before: &[DiskFile], name: String) -> String {
+fn unique_name(before: &[DiskFile], name: String) -> String {
     let taken: Vec<&str> = before.iter().map(|f| f.name.as_str()).collect();
     unlike(&taken, name)
 }
 
-/// Like [`free`], for plain names.
+/// Like [`unique_name`], for plain names.
 pub(crate) fn unlike(taken: &[impl AsRef<str>], name: String) -> String {
     let is_free = |name: &str| {
         let name = name.to_lowercase();
@@ -114,18 +121,19 @@ pub(crate) fn unlike(taken: &[impl AsRef<str>], name: String) -> String {
     if is_free(&name) {
         return name;
     }
+
     let (stem, extension) = name.rsplit_once('.').unwrap_or((&name, ""));
     let mut numbered = (2_u32..).map(|n| format!("{stem} ({n}).{extension}"));
     numbered.find(|name| is_free(name)).unwrap_or_default()
 }
 
 /// A file name for a disk.
-fn named(disk: &DiskManifest, index: usize, extension: &str) -> String {
+fn file_name(disk: &DiskManifest, index: usize, extension: &str) -> String {
     format!("{}.{extension}", stem(disk, index))
 }
 
 fn stem(disk: &DiskManifest, index: usize) -> String {
-    let name = crate::restore::safe_name(&disk.file_name, "disk");
+    let name = safe_name(&disk.file_name, "disk");
     let stem =
         Path::new(&name).file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
     match index {

@@ -161,7 +161,7 @@ impl VmRestore<'_> {
             kept_folders::use_of(hypervisor, &kept.folder, &kept.disks).await
         {
             let folder = kept.folder.display();
-            self.notes.push(format!("the disks kept in {folder} were not used: {use_of_disks}"));
+            self.warnings.push(format!("the disks kept in {folder} were not used: {use_of_disks}"));
             return Ok(Vec::new());
         }
 
@@ -177,7 +177,7 @@ impl VmRestore<'_> {
             if self.has_content_of(file, path).await? {
                 equal.push((index, path.clone()));
             } else {
-                self.notes.push(format!(
+                self.warnings.push(format!(
                     "the kept disk {} is not proven to equal the recovery point, so it was not \
                      used; `outrider host orphans` lists it",
                     path.display()
@@ -305,7 +305,7 @@ impl VmRestore<'_> {
             Ok::<_, JobError>(())
         };
         if let Err(error) = blocking(rename).await? {
-            self.notes.push(format!(
+            self.warnings.push(format!(
                 "a kept disk was not used ({error}); `outrider host orphans` lists it"
             ));
             return Ok(false);

@@ -28,26 +28,28 @@ pub(crate) struct ChunkRequest {
 pub(crate) struct OldDisk {
     disk: Arc<dyn ReadDisk>,
     /// Chunks in a row that differed.
-    vain: Arc<AtomicU32>,
+    consecutive_misses: Arc<AtomicU32>,
 }
 
 impl OldDisk {
     pub(crate) fn new(disk: Box<dyn ReadDisk>) -> Self {
-        Self { disk: disk.into(), vain: Arc::default() }
+        Self { disk: disk.into(), consecutive_misses: Arc::default() }
     }
 
     /// The content of those chunks that the disk has; `None` for the others. Blocks.
     pub(crate) fn find(&self, sealer: &Sealer, wanted: &[ChunkRequest]) -> Vec<Option<Vec<u8>>> {
         let mut found = Vec::with_capacity(wanted.len());
         for (at, chunk) in wanted.iter().enumerate() {
-            let compares = at == 0 || self.vain.load(Ordering::Relaxed) < MAX_CONSECUTIVE_MISSES;
-            let same = compares.then(|| self.read(sealer, chunk)).flatten();
-            if same.is_some() {
-                self.vain.store(0, Ordering::Relaxed);
+            let compares =
+                at == 0 || self.consecutive_misses.load(Ordering::Relaxed) < MAX_CONSECUTIVE_MISSES;
+            let content = compares.then(|| self.read(sealer, chunk)).flatten();
+
+            if content.is_some() {
+                self.consecutive_misses.store(0, Ordering::Relaxed);
             } else if compares {
-                self.vain.fetch_add(1, Ordering::Relaxed);
+                self.consecutive_misses.fetch_add(1, Ordering::Relaxed);
             }
-            found.push(same);
+            found.push(content);
         }
         found
     }

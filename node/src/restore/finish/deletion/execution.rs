@@ -27,7 +27,8 @@ impl VmRestore<'_> {
     pub(crate) async fn remove_replaced(&mut self, made: VmGuid) -> Result<(), JobError> {
         let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
         for name in &replaced.checkpoints {
-            self.notes.push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
+            self.warnings
+                .push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
         }
         self.remark(format!(
             "VM {:?} ({}), which {}, was replaced; the restored VM {}",
@@ -90,7 +91,7 @@ impl VmRestore<'_> {
             if self.request.keeps_replaced_files() {
                 self.remark(text);
             } else {
-                self.notes.push(text);
+                self.warnings.push(text);
             }
         }
         self.report_remaining(failed);

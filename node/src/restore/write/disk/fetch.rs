@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use outrider_process::io::buffers::BufferPool;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::page::ChunkRef;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_repository::{BackendError, get_chunks};
@@ -39,7 +38,8 @@ pub(super) struct PartFetcher<'a> {
 
 impl<'a> PartFetcher<'a> {
     pub(super) fn new(reader: &'a RestoreReader, old: Option<OldDisk>) -> Self {
-        let (downloads, buffers) = (reader.pool.downloads.get(), reader.pool.buffers.get());
+        let downloads = reader.pool.downloads.get();
+        let buffers = reader.pool.buffers.get();
         Self { reader, old, downloads, buffers, chunks: 0.into(), missing: 0.into() }
     }
 
@@ -53,12 +53,10 @@ impl<'a> PartFetcher<'a> {
         let (planned, windows) = mpsc::channel(1);
         let restore = Uuid::new_v4();
         let with_listing = move |part: DiskPart| {
-            (
-                self.downloads
-                    .list(restore, part.chunks.iter().map(|chunk| chunk.stored).collect()),
-                part,
-            )
+            let chunks = part.chunks.iter().map(|chunk| chunk.stored).collect();
+            (self.downloads.list(restore, chunks), part)
         };
+
         let planning = async move {
             // Only one window ahead, because storage nodes hold it in memory.
             while let Ok(slot) = planned.reserve().await {
@@ -72,13 +70,15 @@ impl<'a> PartFetcher<'a> {
             }
             Ok::<_, RestoreError>(())
         };
+
         // One part after the other, so that a later one never holds what the next one waits for.
         let admit = |(listing, part): (ChunkListing, DiskPart)| async move {
             let (done, queued) = oneshot::channel();
             // The writer has failed, and its error is the one that is reported.
             queue.send(queued).await.map_err(|_| PoolError)?;
             // Shared chunks take no more memory, so a clone that lags behind can catch up.
-            let bytes = listing.bytes_to_fetch(part.chunks.iter().map(|c| (c.stored, c.len)));
+            let bytes =
+                listing.bytes_to_fetch(part.chunks.iter().map(|chunk| (chunk.stored, chunk.len)));
             Ok((listing, part, self.reader.pool.reserve(bytes).await, done))
         };
         let fetching = ReceiverStream::new(windows)
@@ -90,17 +90,19 @@ impl<'a> PartFetcher<'a> {
                 let _ = done.send(FetchedPart { part, contents, _budget: budget });
                 Ok(())
             });
+
         future::try_join(planning.boxed(), fetching.boxed()).await.map(drop)
     }
 
     /// Lets storage read the chunks of a window in the order of its disks.
     async fn announce(&self, window: &[(ChunkListing, DiskPart)]) {
-        let [chunks, missing] = [&self.chunks, &self.missing].map(|n| n.load(Ordering::Relaxed));
+        let chunks = self.chunks.load(Ordering::Relaxed);
+        let missing = self.missing.load(Ordering::Relaxed);
         if missing >= chunks / MIN_READ_AHEAD_DIVISOR {
             let ids: Vec<_> = window
                 .iter()
                 .flat_map(|(_, part)| &part.chunks)
-                .flat_map(|c| c.stored.records())
+                .flat_map(|chunk| chunk.stored.records())
                 .collect();
             self.reader.store.read_ahead(&ids).await;
         }
@@ -113,30 +115,36 @@ impl<'a> PartFetcher<'a> {
         chunks: &[ChunkRequest],
     ) -> Result<Vec<PlainChunk>, RestoreError> {
         let reader = self.reader;
-        let at_hand = match &self.old {
+        let old_contents = match &self.old {
             Some(old) => {
-                let (old, sealer, wanted) = (old.clone(), reader.sealer.clone(), chunks.to_vec());
+                let old = old.clone();
+                let sealer = reader.sealer.clone();
+                let wanted = chunks.to_vec();
                 reader.pool.run(move || old.find(&sealer, &wanted)).await?
             }
             None => vec![None; chunks.len()],
         };
-        let missing = chunks.iter().zip(&at_hand).filter(|(_, bytes)| bytes.is_none());
+
+        let missing = chunks.iter().zip(&old_contents).filter(|(_, bytes)| bytes.is_none());
         let missing: Vec<_> = missing.map(|(chunk, _)| (chunk.stored, chunk.len)).collect();
         self.chunks.fetch_add(chunks.len(), Ordering::Relaxed);
         self.missing.fetch_add(missing.len(), Ordering::Relaxed);
+
         let mut fetched = listing.get(&missing, |own| self.download(own)).await?.into_iter();
-        let content = |(&ChunkRequest { stored: ChunkRef { id, .. }, len, .. }, at_hand): (
-            _,
-            Option<Vec<u8>>,
-        )| {
-            if let Some(bytes) = at_hand {
+        let mut contents = Vec::with_capacity(chunks.len());
+        for (chunk, local_bytes) in chunks.iter().zip(old_contents) {
+            if let Some(bytes) = local_bytes {
                 JobCounters::add(&reader.stats.known_bytes, bytes.len() as u64);
-                return Ok(bytes.into());
+                contents.push(bytes.into());
+                continue;
             }
+
+            let id = chunk.stored.id;
             let bytes = fetched.next().ok_or(BackendError::Missing { id })?;
-            check_length(id, bytes.len(), len).map(|()| bytes)
-        };
-        chunks.iter().zip(at_hand).map(content).collect()
+            check_length(id, bytes.len(), chunk.len)?;
+            contents.push(bytes);
+        }
+        Ok(contents)
     }
 
     /// Fetches chunks of these lengths from storage, and decrypts them into one buffer.
@@ -144,12 +152,15 @@ impl<'a> PartFetcher<'a> {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
+
         let ids: Vec<ChunkId> = wanted.iter().flat_map(|(chunk, _)| chunk.records()).collect();
         let open = |records: Vec<Record>| {
-            let (sealer, buffers) = (self.reader.sealer.clone(), self.buffers.clone());
+            let sealer = self.reader.sealer.clone();
+            let buffers = self.buffers.clone();
             let wanted = wanted.clone();
             self.reader.pool.run(move || open_all(&sealer, &buffers, &wanted, &records))
         };
+
         // Opening checks everything. Only if it fails, storage has to find an intact replica.
         match self.reader.store.get_unverified(&ids).await {
             Ok(records) => {
@@ -160,6 +171,7 @@ impl<'a> PartFetcher<'a> {
             Err(error) if error.lacks_record() => {}
             Err(error) => return Err(error.into()),
         }
+
         let chunks: Vec<_> = wanted.iter().map(|(chunk, _)| *chunk).collect();
         open(get_chunks(&*self.reader.store, &chunks).await?).await?
     }

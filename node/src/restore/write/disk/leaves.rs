@@ -74,7 +74,7 @@ impl ExistingDisk {
         let mut differing = RangeSet::new();
         while let parts @ [_, ..] = &leaves.next_window(reader, 0).await?[..] {
             for part in parts {
-                let data = part.chunks.iter().map(|it| (it.offset, it.len as u64));
+                let data = part.chunks.iter().map(|chunk| (chunk.offset, chunk.len as u64));
                 data.chain(part.zeros.clone())
                     .for_each(|(start, len)| differing.insert(start, len));
             }
@@ -125,8 +125,10 @@ impl LeafCursor {
         let tree = |root| {
             TreeReader::new(reader.store.clone(), reader.sealer.clone(), root, plan.root_level())
         };
+
         // Without a parent, every chunk that is not a hole differs.
-        let (tree, below) = (tree(root), tree(below.unwrap_or(ChunkId::HOLE)));
+        let below = tree(below.unwrap_or(ChunkId::HOLE));
+        let tree = tree(root);
         Self { plan, tree, below, existing: None, pause: Arc::default(), next: 0 }
     }
 
@@ -148,6 +150,7 @@ impl LeafCursor {
             let leaf = self.next;
             let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
             self.next += 1;
+
             let has_data = |disk: &ExistingDisk| {
                 disk.allocated.overlaps(self.plan.chunk_range(leaf, 0).0, self.bytes_of(leaf))
             };
@@ -179,11 +182,13 @@ impl LeafCursor {
         while leaves.len() < LEAVES_PER_WINDOW
             && let Some((leaf, pages)) = self.next().await?
         {
-            match leaf < from {
-                true => JobCounters::add(&reader.stats.read_bytes, self.bytes_of(leaf)),
-                false => leaves.push((leaf, pages)),
+            if leaf < from {
+                JobCounters::add(&reader.stats.read_bytes, self.bytes_of(leaf));
+            } else {
+                leaves.push((leaf, pages));
             }
         }
+
         let ids = leaves.iter().flat_map(|&(_, (own, below))| [own, below]);
         let ids: Vec<ChunkId> = ids.filter(|id| !id.is_hole()).collect();
         let mut records =
@@ -195,15 +200,18 @@ impl LeafCursor {
             let record = records.next().ok_or(outrider_repository::BackendError::Missing { id })?;
             Ok(open_page(&reader.sealer, &record, id, 1)?)
         };
+
         let mut parts = Vec::new();
         for (leaf, (own, below)) in leaves {
-            let (own, mut below) = (children(own)?, children(below)?);
+            let own = children(own)?;
+            let mut below = children(below)?;
+
             if let Some(disk) = self.existing.clone() {
                 let chunks: Vec<_> = (0..self.plan.leaf_len(leaf))
                     .map(|child| {
                         (
                             self.plan.chunk_range(leaf, child),
-                            own.get(child).map_or(ChunkId::HOLE, |it: &ChunkRef| it.id),
+                            own.get(child).map_or(ChunkId::HOLE, |chunk: &ChunkRef| chunk.id),
                         )
                     })
                     .collect();
@@ -228,9 +236,12 @@ impl LeafCursor {
         let mut parts = Vec::new();
         let mut part = DiskPart::default();
         for child in 0..self.plan.leaf_len(leaf) {
-            let [stored, parent] = [own, below].map(|it| *it.get(child).unwrap_or(&ChunkRef::HOLE));
-            let (id, parent) = (stored.id, parent.id);
+            let [stored, parent] =
+                [own, below].map(|page| *page.get(child).unwrap_or(&ChunkRef::HOLE));
+            let id = stored.id;
+            let parent = parent.id;
             let (offset, len) = self.plan.chunk_range(leaf, child);
+
             if id != parent && id.is_hole() {
                 part.zeros.push((offset, len as u64));
             } else if id != parent {
@@ -244,6 +255,7 @@ impl LeafCursor {
             }
             part.progress += len as u64;
         }
+
         parts.push(DiskPart { leaves_done: leaf + 1, ..part });
         parts
     }

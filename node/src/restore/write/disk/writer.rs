@@ -60,35 +60,42 @@ async fn write_all(
     buffers: &Arc<BufferPool>,
 ) -> Result<Option<u64>, DiskError> {
     disk.bypass_cache();
+
     // For the writes that do not bypass it. The disk then works while chunks are fetched, instead of
     // afterwards, and a large restore does not fill the host's memory.
     let file = std::fs::File::open(path).ok();
     let write_back =
         || file.iter().for_each(|file| outrider_process::io::fs::forget_cached(file, 0, 0));
-    let mut written = 0;
-    let mut last = Instant::now();
+
+    let mut written_bytes = 0;
+    let mut last_sync = Instant::now();
+
     // Parts only pile up while the disk is the slowest stage.
     let mut batches = ReceiverStream::new(queue).buffered(1).ready_chunks(PARTS_PER_BATCH);
     while let Some(batch) = batches.next().await {
         let Ok(parts) = batch.into_iter().collect::<Result<Vec<_>, _>>() else { return Ok(None) };
+
         let len = write_parts(&mut *disk, &parts, buffers)?;
-        written += len;
-        if written % WRITE_BACK_BYTES < len {
+        written_bytes += len;
+        if written_bytes % WRITE_BACK_BYTES < len {
             write_back();
         }
-        let leaves_done = parts.into_iter().map(|it| it.part.leaves_done).max().unwrap_or(0);
-        let due = |marks: &&DurabilityMarks| {
-            leaves_done > *marks.durable.borrow() && last.elapsed() >= marks.every
+
+        let leaves_done =
+            parts.into_iter().map(|fetched| fetched.part.leaves_done).max().unwrap_or(0);
+        let is_due = |marks: &&DurabilityMarks| {
+            leaves_done > *marks.durable.borrow() && last_sync.elapsed() >= marks.every
         };
-        if let Some(marks) = marks.as_ref().filter(due) {
+        if let Some(marks) = marks.as_ref().filter(is_due) {
             if disk.sync()? {
                 marks.durable.send_replace(leaves_done);
             }
-            last = Instant::now();
+            last_sync = Instant::now();
         }
     }
+
     disk.finish()?;
-    Ok(Some(written))
+    Ok(Some(written_bytes))
 }
 
 /// Returns the number of bytes written. Chunks that are apart in memory are joined first.
@@ -102,14 +109,18 @@ fn write_parts(
         for &(offset, len) in &part.zeros {
             disk.write_zeroes(offset, len)?;
         }
+
         let mut contents = &contents[..];
-        for run in part.chunks.chunk_by(|it, next| it.offset + it.len as u64 == next.offset) {
+        for run in
+            part.chunks.chunk_by(|chunk, next| chunk.offset + chunk.len as u64 == next.offset)
+        {
             let chunks;
             (chunks, contents) = contents.split_at(run.len());
-            let join = || buffers.join(chunks.iter().map(|it| &it[..]));
+            let join = || buffers.join(chunks.iter().map(|chunk| &chunk[..]));
             runs.push((run[0].offset, PlainChunk::adjacent(chunks.iter()).unwrap_or_else(join)));
         }
     }
+
     let writes = Vec::from_iter(runs.iter().map(|(offset, bytes)| (*offset, &bytes[..])));
     disk.write_batch(&writes)?;
     Ok(writes.iter().map(|(_, bytes)| bytes.len() as u64).sum())
