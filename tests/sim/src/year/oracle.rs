@@ -117,6 +117,8 @@ struct KnownPoint {
     point: Point,
     vm: VmNumber,
     is_listed: bool,
+    /// Whether it is the last point of a lost VM that was restored from an earlier one.
+    is_abandoned: bool,
 }
 
 #[derive(Default)]

@@ -12,12 +12,27 @@ use crate::world::rpc::method;
 use crate::year::oracle::{Intent, RestoreResult, Wish};
 use crate::year::story::{Course, PointChoice, Purpose, Restore};
 
+/// What the operator reads in a dry run.
+#[derive(Default)]
+struct Plan {
+    obstacles: Vec<String>,
+    /// Whether a restored VM continues the history of its original.
+    passes_history: bool,
+}
+
+impl Plan {
+    fn add(&mut self, obstacles: Vec<String>, outline: Option<rpc::RestoreOutline>) {
+        self.obstacles.extend(obstacles);
+        self.passes_history |= outline.is_some_and(|outline| !outline.continues.is_empty());
+    }
+}
+
 impl Staff {
     pub(super) async fn restore(&mut self, mut restore: Restore) -> Option<()> {
         if restore.vms.len() != 1 {
             restore.point = PointChoice::Newest;
         }
-        let intent = match restore.purpose {
+        let mut intent = match restore.purpose {
             Purpose::Overwrite => Intent::Overwrite,
             Purpose::Recover => Intent::Recover,
             Purpose::Copy(copy) => Intent::Copy(copy, restore.name.clone()),
@@ -36,13 +51,16 @@ impl Staff {
         let names = wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
         let ids = wishes.iter().map(|wish| self.oracle.id(wish.vm)).collect();
         let mut command = command_line(&restore, &wishes, names);
-        if self.dry_run(&command).await.is_err() {
-            let with_ids = command_line(&restore, &wishes, ids);
-            if with_ids == command {
-                return None;
-            }
-            self.dry_run(&with_ids).await.ok()?;
+        let mut plan = self.dry_run(&command).await;
+        let with_ids = command_line(&restore, &wishes, ids);
+        if plan.is_none() && with_ids != command {
             command = with_ids;
+            plan = self.dry_run(&command).await;
+        }
+
+        if plan?.passes_history && matches!(intent, Intent::Copy(..)) {
+            self.tell("  the plan says that it continues the history".to_owned());
+            intent = Intent::RecoverDisconnected;
         }
 
         let result = self.run(&command, restore.course).await;
@@ -52,7 +70,7 @@ impl Staff {
         }
 
         // A VM may be overwritten again. Nothing else may happen twice.
-        if self.dry_run(&command).await.is_ok() {
+        if self.dry_run(&command).await.is_some() {
             let result = self.run(&command, restore.course).await;
             self.has_given_up = if intent == Intent::Overwrite {
                 !self.oracle.judge_restore(&intent, &wishes, &result)
@@ -81,31 +99,32 @@ impl Staff {
         Some(wishes.collect::<Vec<_>>()).filter(|wishes| !wishes.is_empty())
     }
 
-    /// Fails if the plan has an obstacle.
-    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Result<(), Status> {
+    /// `None` if the plan has an obstacle.
+    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Option<Plan> {
         self.tell(format!("operator: {}", describe(command)));
-        let obstacles = self.obstacles(command).await;
-        let refusal = match obstacles {
-            Ok(obstacles) if obstacles.is_empty() => return Ok(()),
-            Ok(obstacles) => Status::failed_precondition(obstacles.join("; ")),
-            Err(refusal) => refusal,
+        let refusal = match self.plan(command).await {
+            Ok(plan) if plan.obstacles.is_empty() => return Some(plan),
+            Ok(plan) => plan.obstacles.join("; "),
+            Err(refusal) => refusal.message().to_owned(),
         };
 
-        self.tell(format!("  refused: {}", refusal.message()));
-        Err(refusal)
+        self.tell(format!("  refused: {refusal}"));
+        None
     }
 
-    async fn obstacles(&self, command: &rpc::RestoresRequest) -> Result<Vec<String>, Status> {
+    async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
+        let mut plan = Plan::default();
         if let Some(request) = single_request(command) {
-            return Ok(self
-                .world
-                .ask(method!(PlansClient::plan_restore), request)
-                .await?
-                .obstacles);
+            let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
+            plan.add(vm.obstacles, vm.outline);
+        } else {
+            let request = command.clone();
+            let all = self.world.ask(method!(RestoresClient::plan_restores), request).await?;
+            for vm in all.restores {
+                plan.add(vm.obstacles, vm.outline);
+            }
         }
-
-        let plan = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await?;
-        Ok(plan.restores.into_iter().flat_map(|planned| planned.obstacles).collect())
+        Ok(plan)
     }
 
     /// Runs the command with `--wait`.
@@ -215,7 +234,8 @@ fn command_line(
     command
 }
 
-/// The command line has other calls for the newest point of one VM, and for one point.
+/// The newest point of one VM, or one point, is requested by a call of its own. Both calls lead to the
+/// same planner.
 fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
     let [wanted] = &command.vms[..] else { return None };
     (command.before_unix_ms == 0 && !command.before_change).then(|| rpc::RestoreRequest {

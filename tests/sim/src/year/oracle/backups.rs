@@ -28,7 +28,12 @@ impl Oracle {
             let owner = vms.find(|(_, vm)| vm.current().serial == point.serial);
             let (&vm, _) = owner.expect("a backup reads an instance that exists");
             self.notice_attack(vm, point);
-            self.points.push(KnownPoint { point: point.clone(), vm, is_listed: true });
+            self.points.push(KnownPoint {
+                point: point.clone(),
+                vm,
+                is_listed: true,
+                is_abandoned: false,
+            });
         }
         self.points.sort_by_key(|known| known.point.taken_ms);
 
@@ -45,6 +50,11 @@ impl Oracle {
     /// Only a VM's own backups may displace its points. No operator accepts anything else.
     fn judge_expiry(&mut self, position: usize) {
         let number = self.points[position].vm;
+        if self.points[position].is_abandoned {
+            let text = format!("{} has lost what it wrote before its loss", self.label(number));
+            return self.violate("last-point-of-lost-vm-expires", text);
+        }
+
         let later = self.points[position + 1..].iter().filter(|known| known.vm == number).count();
         let vm = &self.vms[&number];
         if later >= KEEP_LAST as usize || vm.origin == Origin::Leftover {

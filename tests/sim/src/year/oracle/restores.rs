@@ -7,6 +7,8 @@ use super::{Instance, Oracle, Origin, Point, VmNumber};
 pub(crate) enum Intent {
     Overwrite,
     Recover,
+    /// A copy of a lost VM, whose plan has said that it takes that VM's place. It stays off.
+    RecoverDisconnected,
     /// With the number and the name of the copy.
     Copy(VmNumber, Option<String>),
 }
@@ -55,7 +57,7 @@ impl Oracle {
         let vm = self.vms.get(&number)?;
         let fits = match intent {
             Intent::Overwrite => vm.is_there(),
-            Intent::Recover => !vm.is_there(),
+            Intent::Recover | Intent::RecoverDisconnected => !vm.is_there(),
             Intent::Copy(..) => true,
         };
         let trusted = self.history(number).filter(|point| !point.is_suspect);
@@ -128,6 +130,9 @@ impl Oracle {
             if *intent == Intent::Overwrite {
                 replaced.push(self.vms[&wish.vm].current().serial);
             }
+            if matches!(intent, Intent::Recover | Intent::RecoverDisconnected) {
+                self.keep_later_point(wish);
+            }
             self.judge_new_instance(intent, wish.vm, new, result);
         }
         for wish in unmet {
@@ -163,6 +168,14 @@ impl Oracle {
         is_unchanged
     }
 
+    /// A lost VM that comes back from an earlier point lacks the data of its last one.
+    fn keep_later_point(&mut self, wish: &Wish) {
+        let last = self.points.iter_mut().rfind(|known| known.vm == wish.vm && known.is_listed);
+        if let Some(last) = last.filter(|last| last.point.taken_ms > wish.point.taken_ms) {
+            last.is_abandoned = true;
+        }
+    }
+
     /// An instance with the requested data has appeared.
     fn judge_new_instance(
         &mut self,
@@ -175,7 +188,7 @@ impl Oracle {
         let vm = &self.vms[&number];
         let origin = match intent {
             Intent::Overwrite => Origin::Overwritten,
-            Intent::Recover => Origin::Recovered,
+            Intent::Recover | Intent::RecoverDisconnected => Origin::Recovered,
             Intent::Copy(copy, _) if self.has_vm(*copy) => {
                 return self.add_leftover(new, Some(number));
             }
@@ -183,11 +196,13 @@ impl Oracle {
         };
 
         // An operator who cancels has to expect that a VM does not start, but not that one stops.
-        let must_run = result.interruption.is_none()
+        let must_run = result.interruption.is_none() && *intent != Intent::RecoverDisconnected
             || origin == Origin::Overwritten && vm.current().is_running;
         if origin == Origin::Overwritten && !vm.is_deleted {
             let text = format!("{label} is untouched, and {} runs beside it", new.name);
             self.violate("overwrite-starts-second-vm", text);
+        } else if origin == Origin::Recovered && vm.is_there() {
+            self.violate("copy-takes-history", format!("{label} still exists"));
         } else if new.name != vm.current().name {
             self.violate("restore-reverts-name", format!("{label} is now called {}", new.name));
         } else if must_run && !new.is_running {
@@ -225,7 +240,9 @@ impl Oracle {
             match intent {
                 Intent::Overwrite if has_data(current) => return,
                 Intent::Overwrite => ("overwrite-does-nothing", "still has its damaged data"),
-                Intent::Recover => ("restore-skips-lost-vm", "is still lost"),
+                Intent::Recover | Intent::RecoverDisconnected => {
+                    ("restore-skips-lost-vm", "is still lost")
+                }
                 Intent::Copy(..) if result.after.iter().any(has_data) => return,
                 Intent::Copy(..) => ("copy-is-not-made", "has no copy with the requested data"),
             }
