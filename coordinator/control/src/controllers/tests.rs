@@ -94,6 +94,35 @@ fn a_slow_host_is_not_surveyed_again_before_it_has_answered() {
 }
 
 #[test]
+fn a_host_discards_the_files_of_a_completed_restore_but_not_of_a_failed_or_unknown_one() {
+    use outrider_proto::ids::{ChunkId, JobId};
+    use outrider_state::jobs::{AttemptReport, Restore, Work};
+
+    let mut leader = TestLeader::new();
+    let (vm, point) = backed_up(&mut leader.w, 1, "hv1");
+    let [completed, failed] = [true, false].map(|data_safe| {
+        let restore = Restore::copy(point, ChunkId([3; 32]), "hv1".into(), "copy".into());
+        let job = leader.w.create(&vm, Work::Restore(Box::new(restore))).expect("created");
+        let report = AttemptReport { data_safe, ..AttemptReport::default() };
+        outrider_state::testing::attempt(&mut leader.w, job, report, None);
+        job
+    });
+
+    let session = leader.attach_agent("hv2");
+    let folders = [completed, failed, JobId::random()]
+        .map(|job| rpc::RestoreFolder { job_id: job.to_string(), ..Default::default() });
+    let survey = rpc::Survey { restore_folders: folders.into(), ..Default::default() };
+    leader.agent_sends(&session, agent_up::What::Survey(survey));
+
+    let request = leader.decide(|controllers, cx| controllers.survey("hv2", None, cx));
+    let requests = [request.expect("the agent is attached").1];
+    let [agent_down::What::Survey(request)] = to_agent(&requests, "hv2")[..] else {
+        panic!("{requests:?}")
+    };
+    assert_eq!(request.discard, [completed.to_string()]);
+}
+
+#[test]
 fn only_the_answer_to_the_last_survey_counts_as_a_search() {
     let mut leader = TestLeader::new();
     let (vm, id) = (leader.w.vm(1, "hv1"), leader.attach_agent("hv1"));

@@ -30,7 +30,7 @@ impl OperatorService {
         for (host, survey) in hosts.iter().zip(join_all(surveys).await) {
             match survey {
                 Ok(survey) => {
-                    holders.extend(folder_of(job, survey.restore_folders).zip(Some(host)))
+                    holders.extend(folder_of(job, survey.restore_folders).zip(Some(host)));
                 }
                 Err(_) => silent_hosts.push(host.as_str()),
             }
