@@ -204,6 +204,8 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
         assert_eq!(verdict(&w, &vm), (condition, vec![AlarmCode::BackupStopped]));
         let successor = w.vm(2, "hv2");
         w.apply(Change::VmSeen(Box::new(sighting(&successor, "vm1"))));
+        assert!(seen(&w, &vm).alarm.is_some(), "a namesake proves nothing: {condition:?}");
+        w.state.members.level = outrider_state::levels::SUCCESSION - 1;
         assert_eq!(seen(&w, &vm).alarm.is_some(), condition == Condition::Paused, "{condition:?}");
     }
 }
