@@ -60,19 +60,30 @@ impl State {
     /// The copies in a repository that may be the last clean ones there. A boundary may have no copy
     /// itself.
     pub fn last_clean_copies(&self, repository: &Repository) -> BTreeMap<PointId, CleanReason> {
+        let boundaries = self.all_boundaries();
         let mut histories: BTreeMap<&VmKey, Vec<(PointId, &OffsiteCopy)>> = BTreeMap::new();
-        for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
-            histories.entry(&copy.vm).or_default().push((*id, copy));
+        for &(boundary, _) in &boundaries {
+            histories.extend([&boundary.vm, boundary.origin()].map(|vm| (vm, Vec::new())));
         }
-        for history in histories.values_mut() {
+        for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
+            if let Some(history) = histories.get_mut(&copy.vm) {
+                history.push((*id, copy));
+            }
+        }
+        for (vm, history) in &mut histories {
+            // A longer run of WAL files has all that a superseded one has.
+            if vm.is_log() {
+                let superseded = self.superseded_copies(repository, vm);
+                history.retain(|(id, _)| !superseded.contains(id));
+            }
             history.sort_by_key(|(_, copy)| copy.taken_ms);
         }
 
         let mut kept_copies = BTreeMap::new();
-        for (boundary, reason) in self.all_boundaries() {
+        for (boundary, reason) in boundaries {
             // Copies may stay with the VM that was backed up when its points go to an heir.
             for vm in [&boundary.vm, boundary.origin()] {
-                let Some(history) = histories.get(vm) else { continue };
+                let history = &histories[vm];
                 let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
 
                 for id in self.copies_kept_for(boundary, &history[..end], repository) {
