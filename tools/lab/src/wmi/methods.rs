@@ -333,8 +333,19 @@ pub(crate) fn grant(cluster: &Cluster, vm: &str, folder: &Path) -> Result<(), Re
             return Err(invalid("grant", "the ACL cannot take another entry"));
         }
         acl.push((id, created));
+
+        // The disks of a VM may lie on several volumes, and each folder needs its own entry.
+        let mut open_folders = Vec::new();
+        for (folder, acl) in &s.acls {
+            let created = folder.metadata().and_then(|metadata| metadata.created()).ok();
+            if acl.contains(&(id, created)) {
+                open_folders.push(folder.clone());
+            }
+        }
+
         let vm = s.vm_mut(id).map_err(|e| invalid("grant", &e.to_string()))?;
-        vm.rights |= vm.disks.iter().flat_map(|d| &d.chain).all(|file| file.starts_with(folder));
+        let mut files = vm.disks.iter().flat_map(|disk| &disk.chain);
+        vm.rights |= files.all(|file| open_folders.iter().any(|folder| file.starts_with(folder)));
         Ok(())
     })
 }
