@@ -28,7 +28,7 @@ const FIRST_LEFTOVER: VmNumber = 1000;
 
 /// A demand that was not met.
 pub(crate) struct Violation {
-    /// Stable. Known faults are stored under it.
+    /// Stable. Shrinking keeps it, and mutants name it.
     pub(crate) kind: String,
     pub(crate) text: String,
 }

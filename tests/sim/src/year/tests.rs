@@ -1,5 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::FIRST_SEED;
 use crate::generator::generate;
@@ -7,59 +6,39 @@ use crate::report::YEAR_STATES;
 use crate::search::StoryRun;
 use crate::story::Story;
 
-/// The stories that the product still fails, by the kind of their violation.
-fn known_faults() -> BTreeMap<String, PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("known-faults");
-    let paths = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
-    paths.map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path)).collect()
-}
-
-fn kinds(run: &StoryRun) -> BTreeSet<&str> {
-    run.report.failures().map(|failure| failure.invariant.as_str()).collect()
-}
-
-fn assert_only_known_faults(seed: u64) {
-    let known = known_faults();
+fn assert_meets_all_demands(seed: u64) {
     let run = StoryRun::of(generate(seed));
 
     assert!(run.report.backups > 0, "{run}");
-    for kind in kinds(&run) {
-        assert!(known.contains_key(kind), "{kind} is not a known fault\n{run}");
+    assert!(run.report.failure.is_none(), "{run}");
+}
+
+#[test]
+fn the_first_year_meets_all_demands() {
+    assert_meets_all_demands(FIRST_SEED);
+}
+
+#[test]
+fn the_second_year_meets_all_demands() {
+    assert_meets_all_demands(FIRST_SEED + 1);
+}
+
+#[test]
+fn the_third_year_meets_all_demands() {
+    assert_meets_all_demands(FIRST_SEED + 2);
+}
+
+#[test]
+fn no_fault_that_a_year_has_found_returns() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("stories");
+    let mut paths: Vec<_> = folder.read_dir().unwrap().map(|file| file.unwrap().path()).collect();
+    paths.retain(|path| path.file_name().unwrap().to_str().unwrap().starts_with("year-"));
+    assert!(!paths.is_empty());
+
+    for path in paths {
+        let run = StoryRun::of(std::fs::read_to_string(&path).unwrap().parse().unwrap());
+        assert!(run.report.failure.is_none(), "{}\n{run}", path.display());
     }
-}
-
-#[test]
-fn each_known_fault_still_fails_as_recorded() {
-    let mut changes = Vec::new();
-    for (kind, path) in known_faults() {
-        // Some faults never come alone: a VM that is late without reason also gets a gap.
-        let text = std::fs::read_to_string(&path).unwrap();
-        let violations = text.lines().filter_map(|line| line.strip_prefix("# VIOLATED: "));
-        let recorded: BTreeSet<_> = violations.filter_map(|line| line.split(':').next()).collect();
-        assert!(recorded.contains(kind.as_str()), "{} records {recorded:?}", path.display());
-
-        let run = StoryRun::of(text.parse().unwrap());
-        if kinds(&run) != recorded {
-            changes.push(format!("{kind} now gives {:?}", kinds(&run)));
-        }
-    }
-
-    assert!(changes.is_empty(), "move each story that passes to tests/sim/stories: {changes:#?}");
-}
-
-#[test]
-fn the_first_year_has_only_known_faults() {
-    assert_only_known_faults(FIRST_SEED);
-}
-
-#[test]
-fn the_second_year_has_only_known_faults() {
-    assert_only_known_faults(FIRST_SEED + 1);
-}
-
-#[test]
-fn the_third_year_has_only_known_faults() {
-    assert_only_known_faults(FIRST_SEED + 2);
 }
 
 #[test]
