@@ -254,7 +254,20 @@ impl<'s> ProtectionEvaluator<'s> {
         let workload =
             ScheduledWorkload { state: self.state, key, vm, group, newest_ms, committed_ms };
         subject.obligation = workload.obligation(self.now_ms);
+        subject.obligation.run.take_if(|_| self.has_stand_in(key, vm));
         subject
+    }
+
+    /// Whether a VM has moved to another realm, where a schedule covers it. It owes its runs there,
+    /// even while its history has not followed.
+    fn has_stand_in(&self, key: &VmKey, vm: &Vm) -> bool {
+        let is_scheduled = |target: VmKey| {
+            let moved = self.state.vms.get(&target);
+            let group = moved.and_then(|moved| self.roster.group_of(&target, moved));
+            group.is_some_and(|(_, group)| group.policy.every_ms > 0)
+        };
+
+        vm.relocated_to.is_some() || self.state.relocation_target(key).is_some_and(is_scheduled)
     }
 
     /// What speaks against a restore of the newest point, the worst first.
