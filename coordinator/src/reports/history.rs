@@ -3,15 +3,16 @@
 //! Verdicts come from the history of conditions, and counts from ended jobs. Both are kept for
 //! `limits.keep_jobs_days`, and the period is shortened to the time that they cover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use outrider_api::reports::{ProtectionGap, ReportDay, VmProtection};
+use outrider_api::reports::{NOT_RECORDED, ProtectionGap, ReportDay, VmProtection};
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
+use outrider_state::conditions::ConditionHistory;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::log::StorageJobKind;
 use outrider_state::jobs::{JobEnd, JobStage, Work};
@@ -98,6 +99,7 @@ impl ProtectionHistory {
         records.extend(forgotten.filter(|vm| {
             vm.succeeded + vm.failed > 0 || !vm.gaps.is_empty() || !vm.events.is_empty()
         }));
+        records.extend(omitted_with_gaps(state, &history, &records, &period));
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
         let is_older = |vm: &Vm| vm.first_seen_ms + MAX_SILENCE_MS < history.first_ms;
         let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
@@ -105,6 +107,43 @@ impl ProtectionHistory {
         let outages = outages(&history, &period);
         Self { from_ms: period.start, records, days, outages, recorded_from_ms }
     }
+}
+
+/// The workloads without a row that have missed a run: a duplicate that ran for a while, or a VM that
+/// was forgotten before any backup of it began.
+fn omitted_with_gaps(
+    state: &State,
+    history: &ConditionHistory,
+    records: &[VmProtection],
+    period: &Range<u64>,
+) -> Vec<VmProtection> {
+    let shown_ids: BTreeSet<&str> = records.iter().map(|record| record.vm.as_str()).collect();
+
+    let mut omitted = Vec::new();
+    for key in history.vms.keys().filter(|key| state.workload_of(key) == *key) {
+        let id = key.to_string();
+        if shown_ids.contains(id.as_str()) {
+            continue;
+        }
+
+        let listed = state.vms.get(key);
+        let name_giver = listed.or_else(|| state.elsewhere(key).next().map(|(_, twin)| twin));
+        let condition = if listed.is_some() { Condition::Copy } else { Condition::Gone };
+        let record = VmProtection {
+            name: name_giver.map_or_else(|| id.clone(), |vm| vm.name.clone()),
+            vm: id,
+            kind: state.kind_of(key).as_str().to_owned(),
+            condition: condition.as_str().to_owned(),
+            condition_severity: Severity::Info.as_str().to_owned(),
+            ..VmProtection::default()
+        };
+
+        let record = with_verdict(record, history, key, period);
+        if record.gaps.iter().any(|gap| gap.cause != NOT_RECORDED) {
+            omitted.push(record);
+        }
+    }
+    omitted
 }
 
 /// Replicas, clones, restored copies and the VMs of test restores need no backups.
