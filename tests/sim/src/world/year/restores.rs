@@ -138,6 +138,7 @@ impl Staff {
 
         let mut job_failure = started.as_ref().err().map(|refusal| refusal.message().to_owned());
         let mut has_succeeded = started.is_ok();
+        let mut advises_start = false;
         for job in started.unwrap_or_default() {
             let job = self.job(job.job_id).await;
             if job.state.starts_with("completed") && job.error_code.is_empty() {
@@ -147,7 +148,8 @@ impl Staff {
             has_succeeded = false;
             let text = format!("its job is {}: {}", job.state, job.reason);
             if interruption.is_some() && job.state.starts_with("cancel") {
-                self.tell(format!("  {text}"));
+                self.tell(format!("  {text} {:?}", job.warnings));
+                advises_start |= job.warnings.iter().any(|warning| warning.contains("start it"));
             } else {
                 job_failure = Some(text);
             }
@@ -159,6 +161,7 @@ impl Staff {
         RestoreResult {
             interruption,
             has_succeeded,
+            advises_start,
             job_failure,
             before,
             after: self.instances(),

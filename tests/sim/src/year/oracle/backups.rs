@@ -55,7 +55,10 @@ impl Oracle {
             return self.violate("last-point-of-lost-vm-expires", text);
         }
 
-        let later = self.points[position + 1..].iter().filter(|known| known.vm == number).count();
+        // An instance that its VM has left behind may still be backed up.
+        let serial = self.points[position].point.serial;
+        let is_own = |known: &&KnownPoint| known.vm == number || known.point.serial == serial;
+        let later = self.points[position + 1..].iter().filter(is_own).count();
         let vm = &self.vms[&number];
         if later >= KEEP_LAST as usize || vm.origin == Origin::Leftover {
             return;

@@ -34,6 +34,8 @@ pub(crate) struct RestoreResult {
     pub(crate) interruption: Option<Interruption>,
     /// Whether it has exited with 0.
     pub(crate) has_succeeded: bool,
+    /// Whether a cancelled job has warned that its VM exists, and has to be started.
+    pub(crate) advises_start: bool,
     /// Why a job has failed although its dry run had shown no obstacle.
     pub(crate) job_failure: Option<String>,
     pub(crate) before: Vec<Instance>,
@@ -195,9 +197,7 @@ impl Oracle {
             Intent::Copy(copy, _) => return self.add_vm(*copy, new, Origin::Copied, Some(number)),
         };
 
-        // An operator who cancels has to expect that a VM does not start, but not that one stops.
-        let must_run = result.interruption.is_none() && *intent != Intent::RecoverDisconnected
-            || origin == Origin::Overwritten && vm.current().is_running;
+        let must_run = !result.advises_start && *intent != Intent::RecoverDisconnected;
         if origin == Origin::Overwritten && !vm.is_deleted {
             let text = format!("{label} is untouched, and {} runs beside it", new.name);
             self.violate("overwrite-starts-second-vm", text);
