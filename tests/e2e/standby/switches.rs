@@ -260,8 +260,10 @@ async fn a_standby_stays_before_an_unusual_change_until_that_is_cleared() {
 async fn a_change_that_a_restore_has_discarded_never_reaches_the_standby() {
     let sites = Sites::with_standby("").await;
     let (fabric, clean) = (&sites.fabric, sites.assert_follows(2).await);
-    encrypt(fabric).await;
+    let encrypted = encrypt(fabric).await;
     run(fabric, "restore --vm web --before-change --overwrite --keep-guid --power-on --wait");
+    let preview = run(fabric, "vm clear-change web --dry-run");
+    assert_eq!(preview["marked_point_ids"], serde_json::json!([encrypted.point_id]));
     run(fabric, "vm clear-change web");
     run(fabric, "standby update --vm web");
     assert_eq!(reaches(fabric, "ready").await["point_id"], clean.point_id);

@@ -23,11 +23,20 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
             moment(held.taken_ms),
             held.id
         );
-        let next = format!(
-            "open some of its files. If they are encrypted, follow docs/guides/ransomware.md; if not, run `outrider vm \
-             clear-change {} --expected`",
-            arguments.get(&held.vm)
-        );
+        let clear = format!("outrider vm clear-change {}", arguments.get(&held.vm));
+        let on_disks = state.change_on_disks(&held.vm);
+        let next = if on_disks.is_some_and(|(last_clean, _)| last_clean.id == held.id) {
+            format!(
+                "open some of its files. If they are encrypted, follow docs/guides/ransomware.md; \
+                 if not, run `{clear} --expected`"
+            )
+        } else {
+            format!(
+                "a restore or a failover has replaced that data. Once the VM is sound and backed \
+                 up, run `{clear}`, which marks the changed points as suspect"
+            )
+        };
+
         // The first alarm may be acknowledged, and must not hide the next one.
         let object = if change.is_repeated {
             format!("point/{}", held.id)

@@ -176,7 +176,8 @@ fn a_second_attack_after_a_restore_raises_its_own_alarm() {
         let mut last_clean = clean;
         for _ in 0..clean_backups {
             last_clean = guest.back_up_by_figures(0);
-            assert_eq!(alarms(&guest.w.state), std::slice::from_ref(&first_alarm));
+            let [alarm] = &alarms(&guest.w.state)[..] else { panic!("one alarm is active") };
+            assert!(alarm.key() == first_alarm.key() && !alarm.next.contains("--expected"));
             assert!(guest.w.state.change_on_disks(&guest.vm).is_none());
         }
 
