@@ -181,7 +181,7 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     refuses(fabric, "standby failback --vm web", "is not failed over");
 
     fabric.write("web", MIB, 3).await;
-    let repeated = format!("standby failover --planned --dry-run{}", " --vm web".repeat(3000));
+    let repeated = format!("standby failover --planned --dry-run{}", " --vm web".repeat(300));
     let plans = run(fabric, &repeated)["plans"].take();
     assert!(plans[1].is_null() && plans[0].to_string().contains("\"downtime\""), "{plans}");
     follow("Fail over for maintenance");

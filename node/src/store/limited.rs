@@ -257,6 +257,7 @@ mod tests {
         let backup = async {
             assert!(!store.resumed().await);
             store.put(data(1)).await.expect("stored");
+            store.barrier().await.expect("durable");
         };
         tokio::time::timeout(DEADLINE, backup).await.expect("it does not wait for Friday");
         assert!(host.memory.holds(&data(1).id()));

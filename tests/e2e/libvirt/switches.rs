@@ -99,13 +99,13 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     }
     let written = contents(&site).await;
 
-    let transient = format!("{IMAGES}/transient.qcow2");
-    second.run(&["qemu-img", "create", "-f", "qcow2", &transient, "4M"]);
-    second.virsh(&format!("attach-disk web {transient} vde --subdriver qcow2"));
+    // This disk would vanish at the shutdown.
+    second.run(&["sh", "-ec", &format!("virsh dumpxml --inactive web >{IMAGES}/standby.xml")]);
+    second.virsh("detach-disk web vdd --config");
     let refused = cli(&site.fabric, &["standby", "failback", "--vm=web", "--turn-off"]);
-    assert!(refused.stdout.contains("keep disk vde after a shutdown"), "{refused:?}");
+    assert!(refused.stdout.contains("keep disk vdd after a shutdown"), "{refused:?}");
     assert_eq!(second.virsh("domstate web"), "running");
-    second.virsh("destroy web; start web");
+    second.virsh(&format!("define {IMAGES}/standby.xml"));
 
     first.virsh("net-destroy default");
     let refused = cli(&site.fabric, &["standby", "failback", "--vm=web", "--dry-run"]);

@@ -293,11 +293,14 @@ impl State {
                 else {
                     return Err(
                         "the VM was not off during its last backup, or that recovery point \
-                                was deleted: try again, and leave the VM off"
+                         was deleted: try again, and leave the VM off"
                             .into(),
                     );
                 };
-                operation.log.check_planned_disks(last_point)?;
+                // A failback first backs up the original, which need not have the standby's disks.
+                if !operation.steps.contains(&operation.shutdown()) {
+                    operation.log.check_planned_disks(last_point)?;
+                }
                 operation.earlier_point = operation.point.replace(point);
             }
         }

@@ -173,11 +173,7 @@ impl OpenStandby<'_> {
             (record.is_dormant, record.start_action) = (work.is_dormant, None);
         })
         .await?;
-        let verb = if action == StandbyAction::Update {
-            "holds"
-        } else {
-            "was compared with, and equals,"
-        };
+        let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
         let held = format!("the standby {verb} recovery point {}", manifest.point);
         Ok([vec![held], adjustments].concat().join("; "))
     }
