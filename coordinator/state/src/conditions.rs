@@ -1,6 +1,7 @@
 //! The history of each workload's condition, as the leader judged it at the time. Reports and
 //! charts read it, and judge nothing themselves.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use imbl::OrdMap;
@@ -123,6 +124,10 @@ impl ProtectionVerdict {
     }
 }
 
+fn verdict_at(verdicts: &[(u64, ProtectionVerdict)], at_ms: u64) -> Option<&ProtectionVerdict> {
+    verdicts.iter().rfind(|(since_ms, _)| *since_ms <= at_ms).map(|(_, verdict)| verdict)
+}
+
 impl ConditionHistory {
     pub fn is_empty(&self) -> bool {
         self.last_ms == 0
@@ -199,6 +204,30 @@ impl ConditionHistory {
                 }
             }
         }
+    }
+
+    /// Lays the gaps of a successor's own verdicts over those that it has inherited.
+    pub(crate) fn keep_gaps(&mut self, vm: &VmKey, own: &[(u64, ProtectionVerdict)], now_ms: u64) {
+        let is_gap = |verdict: &&ProtectionVerdict| {
+            verdict.class == ProtectionClass::AtRisk && !verdict.is_excused
+        };
+        if !own.iter().any(|(_, verdict)| is_gap(&verdict)) {
+            return;
+        }
+
+        let Some(inherited) = self.vms.get_mut(vm) else { return };
+        let changes = inherited.iter().chain(own).map(|(at_ms, _)| *at_ms);
+        let times: BTreeSet<u64> = changes.chain([now_ms]).collect();
+
+        let mut merged = Vec::new();
+        for at_ms in times {
+            let own_gap = verdict_at(own, at_ms).filter(is_gap).filter(|_| at_ms < now_ms);
+            if let Some(verdict) = own_gap.or_else(|| verdict_at(inherited, at_ms)) {
+                merged.push((at_ms, verdict.clone()));
+            }
+        }
+        merged.dedup_by(|later, earlier| later.1 == earlier.1);
+        *inherited = merged;
     }
 
     fn record_obligations(&mut self, changed: Vec<(VmKey, Option<Obligation>)>, at_ms: u64) {

@@ -57,7 +57,13 @@ impl State {
             new.first_seen_ms = new.first_seen_ms.min(old.first_seen_ms);
             new.paused = new.paused.take().filter(|_| !overwrites).or(old.paused);
         }
+
+        let own_verdicts = self.conditions.vms.get(to).cloned().unwrap_or_default();
         self.pass_on(handover);
+        if self.requires_evidence() && !overwrites {
+            self.conditions.keep_gaps(to, &own_verdicts, now);
+        }
+
         self.keep_in_group(to, group);
         self.move_copies(from, to, follows);
         self.workloads.link(from, to);
