@@ -193,6 +193,16 @@ fn not_empty(folder: &Path) -> JobError {
     JobError::TargetTaken(format!("the folder {folder} is not empty; name an empty or a new one"))
 }
 
+/// Restores of two VMs with one name find the same folder free, also on different cluster nodes.
+fn taken_meanwhile(folder: &Path) -> JobError {
+    let message = format!(
+        "the folder {} is not empty any more, because another restore or program has taken it; \
+         the next attempt chooses another one",
+        folder.display()
+    );
+    JobError::TargetTaken(message).restated(true)
+}
+
 /// The listed volume with the most free space.
 pub(crate) fn roomiest_root(roots: &[(PathBuf, u64)]) -> Option<PathBuf> {
     roots.iter().max_by_key(|(_, free_bytes)| *free_bytes).map(|(root, _)| root.clone())
@@ -318,7 +328,10 @@ pub(crate) fn create_folder(folder: &Path, chosen_by_operator: bool) -> Result<(
         Ok(()) => outrider_process::io::fs::sync_dir(&folder.join(".."))
             .map_err(|e| JobError::file("sync", parent)(std::io::Error::other(e))),
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
-            if !chosen_by_operator || has_content(folder)? {
+            if !chosen_by_operator {
+                return Err(taken_meanwhile(folder));
+            }
+            if has_content(folder)? {
                 return Err(not_empty(folder));
             }
             Ok(())
@@ -458,7 +471,7 @@ pub(crate) mod tests {
             choose(&manifest, &work, &inventory, &roots, JobId::random()).expect("a place");
         std::fs::create_dir(&late.folder).expect("made by another program");
         let refused = late.claim(false).await.expect_err("it is not ours");
-        assert!(refused.to_string().contains("not empty"), "{refused}");
+        assert!(refused.to_string().contains("not empty") && refused.retry(), "{refused}");
         let nothing = ProgressFile::new(job, manifest.point);
         late.remove_what_was_made(&nothing).await.expect("nothing to do");
         assert!(late.folder.exists());

@@ -26,6 +26,11 @@ impl VmRestore<'_> {
             return;
         }
 
+        if !self.target.claimed {
+            // Whatever is in the folder, planned VMs included, belongs to somebody else.
+            return;
+        }
+
         if self.progress.made.is_none() {
             match self.find_realized_vm().await {
                 Ok(Some(vm)) => self.record_realized_vm(vm).await,
