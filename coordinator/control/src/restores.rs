@@ -204,7 +204,10 @@ impl<'a> Planner<'a> {
         let state = self.inputs.state;
 
         vm.host = self.choose_host(intent)?;
-        let namesakes = self.vms_named(&intent.name, &vm.host).len();
+
+        // The job follows its VM, which may migrate to the host of any namesake in its realm.
+        let with_name = self.vms_by_name.get(intent.name.as_str()).into_iter().flatten();
+        let namesakes = with_name.filter(|(key, _)| key.realm == intent.instance.realm).count();
         let mut restore = job::parameters(state, intent, &vm.host, namesakes)?;
 
         if intent.purpose == RestorePurpose::Test && only_reads(state, &intent.point, &vm.host) {
