@@ -110,6 +110,8 @@ struct Vm {
     has_idle_night: bool,
     /// Whether that happened while it existed and a group had it.
     has_missed_backup: bool,
+    /// The id of the point that has last overwritten it.
+    restored_point: Option<String>,
     attack: Attack,
 }
 
@@ -129,6 +131,8 @@ pub(crate) struct Oracle {
     vms: BTreeMap<VmNumber, Vm>,
     /// Oldest first.
     points: Vec<KnownPoint>,
+    /// The ids of the points that the last restore has asked for, unless it has succeeded.
+    unfinished_restore: Vec<String>,
     /// Counts the looks at the hypervisors.
     moment: u64,
     violations: Vec<Violation>,

@@ -56,10 +56,11 @@ impl Oracle {
         }
 
         // An instance that its VM has left behind may still be backed up.
-        let serial = self.points[position].point.serial;
-        let is_own = |known: &&KnownPoint| known.vm == number || known.point.serial == serial;
-        let later = self.points[position + 1..].iter().filter(is_own).count();
         let vm = &self.vms[&number];
+        let is_own = |known: &&KnownPoint| {
+            vm.instances.iter().any(|instance| instance.serial == known.point.serial)
+        };
+        let later = self.points[position + 1..].iter().filter(is_own).count();
         if later >= KEEP_LAST as usize || vm.origin == Origin::Leftover {
             return;
         }

@@ -136,6 +136,9 @@ impl Oracle {
                 self.keep_later_point(wish);
             }
             self.judge_new_instance(intent, wish.vm, new, result);
+            if *intent == Intent::Overwrite {
+                self.vm_mut(wish.vm).restored_point = Some(wish.point.id.clone());
+            }
         }
         for wish in unmet {
             self.judge_unmet(intent, wish, &new_instances, result);
@@ -152,6 +155,9 @@ impl Oracle {
                 self.violate(kind, text);
             }
         }
+
+        let requested = wishes.iter().filter(|_| !result.has_succeeded && !result.is_for_one_vm);
+        self.unfinished_restore = requested.map(|wish| wish.point.id.clone()).collect();
 
         // A group also brings back members that nobody has missed.
         for new in new_instances {
@@ -229,6 +235,10 @@ impl Oracle {
         let mut results =
             new_instances.iter().filter(|new| result.is_for_one_vm || new.name == *name);
         let has_data = |instance: &Instance| instance.data == wish.point.data;
+        // A repeated command for several VMs leaves out those that it has restored already.
+        let finishes_earlier = !result.is_for_one_vm
+            && self.unfinished_restore.contains(&wish.point.id)
+            && self.vms[&wish.vm].restored_point.as_ref() == Some(&wish.point.id);
 
         let (kind, text) = if results.clone().any(is_own) {
             ("restore-takes-other-point", "has the data of another one of its points")
@@ -238,7 +248,7 @@ impl Oracle {
             return;
         } else {
             match intent {
-                Intent::Overwrite if has_data(current) => return,
+                Intent::Overwrite if has_data(current) || finishes_earlier => return,
                 Intent::Overwrite => ("overwrite-does-nothing", "still has its damaged data"),
                 Intent::Recover | Intent::RecoverDisconnected => {
                     ("restore-skips-lost-vm", "is still lost")
