@@ -76,7 +76,7 @@ impl VmRestore<'_> {
         }
 
         let has_moved = matches!(error, JobError::VmMoved { .. }) && !self.request.is_instant();
-        if has_moved || !self.progress.disks.is_empty() {
+        if has_moved || self.progress.has_finished_disks() {
             return self.keep_finished_disks().await;
         }
 

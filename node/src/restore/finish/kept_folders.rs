@@ -37,7 +37,7 @@ pub(crate) async fn report(context: &JobContext, mut outcome: JobOutcome) -> Job
 
 /// What the operator can do with the finished disks of a restore; `None` if it has none.
 pub(crate) fn advice(folder: &Path, progress: &ProgressFile) -> Option<String> {
-    if progress.disks.is_empty() || progress.made.is_some() {
+    if !progress.has_finished_disks() || progress.made.is_some() {
         return None;
     }
     Some(format!(

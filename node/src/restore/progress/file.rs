@@ -181,6 +181,12 @@ impl ProgressFile {
         NewVm { clustered: true, group: Some(group.clone()), role: role.clone(), ..new }
     }
 
+    /// Whether a retry could use a disk. Only a full restore has an origin: an instant recovery lists
+    /// its images long before they are complete.
+    pub(crate) fn has_finished_disks(&self) -> bool {
+        self.origin.is_some() && !self.disks.is_empty()
+    }
+
     /// The paths of the disk files that were completed, parents before children.
     pub(crate) fn finished_disks(&self, folder: &Path) -> Vec<PathBuf> {
         let path_of = |name: &String| {

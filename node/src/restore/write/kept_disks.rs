@@ -125,7 +125,7 @@ impl VmRestore<'_> {
     /// Finds the kept disks that equal those of this restore. If they are in the folder that the operator
     /// has named, that folder passes to this job.
     pub(crate) async fn find_kept_disks(&mut self) -> Result<Vec<ReusableDisks>, JobError> {
-        if self.request.is_test() {
+        if self.request.mode != RestoreMode::Full {
             return Ok(Vec::new());
         }
         self.progress.origin = Some(RestoreOrigin {
