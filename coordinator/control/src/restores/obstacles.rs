@@ -8,13 +8,13 @@ use outrider_proto::restore_space::SpaceShortage;
 use outrider_proto::shell::quote;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
-use outrider_state::inventory::vms::Vm;
+use outrider_state::inventory::vms::{Vm, is_primary};
 use outrider_state::jobs::{Restore, RestoreKind, RestorePurpose};
 use outrider_state::points::order;
 use outrider_state::retention::moment;
 
 use super::hosts::answers;
-use super::intent::{RestoreIntent, is_vm};
+use super::intent::{Presence, RestoreIntent, Selection, is_vm};
 use super::{Findings, PlanInputs, Planner};
 use crate::protection::flaws;
 use crate::test_restores::{can_read, recovery_plan};
@@ -145,6 +145,51 @@ impl<'a> Planner<'a> {
             conversion_obstacle(state, intent, &restore.host),
         ];
         findings.obstacles.extend(obstacles.into_iter().flatten());
+
+        if let Some(obstacle) = self.moved_obstacle(intent) {
+            // A request for one VM goes on, because the other VM may only be a clone.
+            if intent.wishes.selection == Selection::Only {
+                findings.warnings.push(obstacle.clone());
+            }
+            findings.obstacles.push(obstacle);
+        }
+    }
+
+    /// A VM that has moved without its history would come back in its old place, and exist twice.
+    fn moved_obstacle(&self, intent: &RestoreIntent) -> Option<String> {
+        let PlanInputs { state, live, .. } = self.inputs;
+        let instance = &intent.instance;
+        let is_running = |vm: &Vm| vm.gone_since_ms.is_none() && vm.state == "running";
+
+        let takes_its_place = intent.purpose == RestorePurpose::Recover
+            || intent.purpose == RestorePurpose::Replace(instance.clone());
+        let runs_there = matches!(Presence::of(state, live, instance), Presence::On(_))
+            && state.vms.get(instance).is_some_and(is_running);
+        if !takes_its_place || runs_there || !is_primary(instance) {
+            return None;
+        }
+
+        // A duplicate has no host, so any host of its realm counts for it.
+        let is_reachable = |key: &VmKey| {
+            let mut hosts = state.hosts.iter().filter(|(_, host)| host.realm == key.realm);
+            hosts.any(|(name, _)| answers(state, live, name))
+        };
+        let (key, moved) = state.elsewhere(instance).find(|(key, vm)| {
+            is_running(vm)
+                && is_reachable(key)
+                && state.workload_id(key) != intent.workload
+                && self.inputs.may_mention(key)
+        })?;
+
+        Some(format!(
+            "VM {:?} runs in {:?} with the id of this VM, and would exist twice: if it has moved \
+             there, first run `outrider vm inherit {} --from {}`; if it is another VM, restore \
+             this one alone",
+            moved.name,
+            key.realm,
+            quote(&key),
+            quote(instance)
+        ))
     }
 
     /// The VM on the restore's host that has its name or its GUID.
