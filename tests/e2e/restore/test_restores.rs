@@ -93,8 +93,8 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     let screen = fabric.dir().join(format!("node-alpha/screens/{guid}.bmp"));
     assert!(job.reason.contains(&*screen.to_string_lossy()), "{job:?}");
     let picture = std::fs::read(screen).expect("a picture of the screen");
-    let red_at_the_top = picture.starts_with(b"BM") && picture.ends_with(&[0, 0xf8]);
-    assert!(red_at_the_top && picture.len() == 66 + 640 * 480 * 2);
+    let has_title_bar_at_top = picture.starts_with(b"BM") && picture.ends_with(&[0xd6, 0x02]);
+    assert!(has_title_bar_at_top && picture.len() == 66 + 640 * 480 * 2);
     assert_nothing_stays(&fabric, &before, "booted").await;
     let list = fabric.operator.cli(&["vm", "list"]);
     assert!(list.stdout.contains("RESTORE PROVEN") && list.stdout.contains(" s ago"), "{list:?}");

@@ -10,6 +10,7 @@ pub(crate) mod image;
 mod initiator;
 mod migration;
 mod planned;
+mod screen;
 mod security;
 mod snapshot;
 mod system;

@@ -7,7 +7,7 @@ use outrider_wmi::lab::wire::Refusal;
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
-use super::{Call, INVALID, Outcome};
+use super::{Call, INVALID, Outcome, screen};
 use crate::cluster::Cluster;
 use crate::host;
 use crate::host_path::host_path;
@@ -42,11 +42,9 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
     })
 }
 
-/// Every simulated screen is red in its upper half and blue in the lower one.
 fn thumbnail(call: &Call) -> Outcome {
     let size = |name| call.args.u64(name).unwrap_or_default() as usize;
-    let half = size("WidthPixels") * size("HeightPixels") / 2;
-    let pixels = [0xf800_u16, 0x001f].map(|color| color.to_le_bytes().repeat(half)).concat();
+    let pixels = screen::draw(size("WidthPixels"), size("HeightPixels"));
     let bytes = pixels.iter().map(|&byte| Value::UInt(byte.into()));
     Outcome::code(0).with("ImageData", Value::Array(bytes.collect()))
 }
