@@ -144,7 +144,7 @@ async fn what_a_host_cannot_run_is_refused_before_anything_is_written() {
     let discard =
         rpc::RestoreRequest { discard_saved_state: true, ..copy_to(&saved, "beta", "saved") };
     let reported = report(&fabric, discard).await;
-    assert!(reported.contains("saved state was discarded"), "{reported}");
+    assert!(!reported.contains("saved state"), "a requested discard needs no warning: {reported}");
     let state = fabric.seen("saved").await;
     assert_eq!(state.enabled_state, 2, "it starts: {state:?}");
     fabric.assert_disks_are(&state, &saved).await;

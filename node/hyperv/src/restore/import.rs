@@ -175,7 +175,7 @@ impl HyperV {
         }
         if new.discard_saved_state {
             match self.discard_saved_state(lease, vm).await {
-                Ok(report) => adjustments.extend(report),
+                Ok(()) => {}
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(e) => adjustments.push(format!(
                     "its saved state could not be discarded ({e}): do that before it is started (Remove-VMSavedState)"
@@ -206,16 +206,11 @@ impl HyperV {
         Ok(self.list_local().await?.iter().find(has_disk).map(|vm| vm.guid))
     }
 
-    async fn discard_saved_state(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-    ) -> Result<Option<String>, HypervisorError> {
-        if self.power(vm).await? != PowerState::Saved {
-            return Ok(None);
+    async fn discard_saved_state(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.power(vm).await? == PowerState::Saved {
+            self.turn_off(lease, vm).await?;
         }
-        self.turn_off(lease, vm).await?;
-        Ok(Some("its saved state was discarded: it starts as after a power cut".into()))
+        Ok(())
     }
 
     /// Removes planned VMs whose files are in this folder: an attempt that died left them.
