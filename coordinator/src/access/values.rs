@@ -19,6 +19,21 @@ const MAX_LINES: usize = 100;
 const MAX_VALUE_CHARS: usize = 300;
 /// Of a longer list, only the items that came and went are shown.
 const MAX_WHOLE_LIST: usize = 5;
+/// Keys of a group that do not resemble the option of `outrider group edit` that sets them.
+const OPTION_NAMES: [(&str, &str); 12] = [
+    ("prove.every", "test-restore-every"),
+    ("prove.after_backup", "test-restore-after-backup"),
+    ("prove.host", "test-restore-host"),
+    ("prove.folder", "test-restore-folder"),
+    ("prove.how", "test-restore-check"),
+    ("wanted", "consistency"),
+    ("before_command", "pre-hook"),
+    ("after_command", "post-hook"),
+    ("before_must_succeed", "pre-hook-must-succeed"),
+    ("schedule.hours", "backup-window"),
+    ("schedule.first_full_hours", "first-full-window"),
+    ("schedule.blackouts", "blackout"),
+];
 
 /// Values by object and key. Blank ones are kept, to be shown as an old or a new value.
 #[derive(Default)]
@@ -172,12 +187,32 @@ fn differences(old: &Settings, new: &Settings) -> Vec<String> {
             [_, Plain(new) | Hidden(new)] if is_blank(new) => "removed".to_owned(),
             _ => "replaced".to_owned(),
         };
-        let key = place.1.trim_end_matches("_ms");
+        let key = setting_name(&place.1);
         Some(format!("{} {key}: {change}", place.0).replace(char::is_control, " "))
     });
     let mut shown: Vec<String> = lines.by_ref().take(MAX_LINES).collect();
     shown.extend(Some(lines.count()).filter(|more| *more > 0).map(|more| format!("{more} more")));
     shown
+}
+
+/// The name under which an operator knows a key of the exported settings.
+fn setting_name(key: &str) -> String {
+    let key = key.trim_end_matches("_ms");
+    for (path, name) in OPTION_NAMES {
+        // The policy of a single VM has the same keys as that of its group.
+        match key.strip_suffix(path) {
+            Some("" | "policy.") => return name.to_owned(),
+            Some(owner) if owner.starts_with("vm_policies.") && owner.ends_with('.') => {
+                return format!("{owner}{name}");
+            }
+            _ => {}
+        }
+    }
+
+    match key.split_once('.') {
+        Some(("policy" | "objectives", option)) => option.replace('_', "-"),
+        _ => key.to_owned(),
+    }
 }
 
 fn change(old: &Value, new: &Value) -> String {
@@ -208,6 +243,25 @@ fn text(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_of_a_group_have_the_names_of_the_command_line() {
+        for (key, name) in [
+            ("policy.prove.how", "test-restore-check"),
+            ("policy.prove.every_ms", "test-restore-every"),
+            ("policy.truncate_logs", "truncate-logs"),
+            ("objectives.max_point_age_ms", "max-point-age"),
+            ("schedule.hours", "backup-window"),
+            ("vm_policies.web.before_command", "vm_policies.web.pre-hook"),
+            ("keep.daily", "keep.daily"),
+        ] {
+            let mut settings = Settings::default();
+            settings.add("groups/gold", key, "new");
+
+            let lines = differences(&Settings::default(), &settings);
+            assert_eq!(lines, [format!("groups/gold {name}: none -> \"new\"")]);
+        }
+    }
 
     #[test]
     fn secrets_are_never_shown_and_long_lists_show_what_came_and_went() {
