@@ -9,7 +9,7 @@ addTexts({
   volumes: ["Volumes", "Volumes", "卷"],
   volume: ["Volume", "Volume", "卷"],
   volumeOf: ["Disk {disk}, volume {volume}", "Datenträger {disk}, Volume {volume}", "磁盘 {disk}，卷 {volume}"],
-  noVolumes: ["No disk of this recovery point has a volume that is known", "Kein Datenträger dieses Wiederherstellungspunkts hat ein bekanntes Volume", "此恢复点的磁盘上没有可识别的卷"],
+  noVolumes: ["Outrider recognizes no volume on the disks of this recovery point", "Outrider erkennt auf den Datenträgern dieses Wiederherstellungspunkts kein Volume", "此恢复点的磁盘上没有可识别的卷"],
   content: ["Content", "Inhalt", "内容"],
   changed: ["Changed", "Geändert", "修改时间"],
   intoVm: ["Restore into VM", "In die VM zurückholen", "恢复到虚拟机中"],

@@ -12,8 +12,8 @@ addTexts({
   runNow: ["Run now", "Jetzt ausführen", "立即运行"],
   skipped: ["Skipped runs", "Übersprungene Läufe", "跳过的运行"],
   noGroups: ["No protection group yet", "Noch keine Schutzgruppe", "还没有保护组"],
-  noGroupsNext: ["A group backs its workloads up by itself: make the first one.", "Eine Gruppe sichert ihre Workloads von selbst: Legen Sie die erste an.", "保护组会自动备份其中的工作负载：请创建第一个。"],
-  pausedNow: ["The schedule is paused. Jobs that have begun go on.", "Der Zeitplan ruht. Begonnene Aufträge laufen weiter.", "计划已暂停。已开始的任务会继续。"],
+  noGroupsNext: ["A protection group backs up its workloads on a schedule. Create the first one.", "Eine Schutzgruppe sichert ihre Workloads nach einem Zeitplan. Legen Sie die erste an.", "保护组会自动备份其中的工作负载：请创建第一个。"],
+  pausedNow: ["The schedule is paused. Running jobs continue.", "Der Zeitplan ruht. Begonnene Aufträge laufen weiter.", "计划已暂停。已开始的任务会继续。"],
   pausedBy: ["Paused by {who}", "Angehalten von {who}", "由 {who} 暂停"],
   chosenBy: ["Chosen by", "Auswahl", "选择条件"],
   byName: ["by name", "nach Namen", "按名称"],
@@ -46,5 +46,5 @@ addTexts({
   keepPoints: ["Keep them", "Behalten", "保留"],
   deletePoints: ["Delete them, too. They can be brought back for some days.", "Auch löschen. Sie lassen sich noch einige Tage zurückholen.", "一并删除。几天内仍可找回。"],
   deleteNow: ["Delete the group", "Gruppe löschen", "删除保护组"],
-  noGroupsAsk: ["A group backs its workloads up by itself. An administrator can make one.", "Eine Gruppe sichert ihre Workloads von selbst. Ein Administrator kann eine anlegen.", "保护组会自动备份其中的工作负载。管理员可以创建。"],
+  noGroupsAsk: ["A protection group backs up its workloads on a schedule. An administrator can create one.", "Eine Schutzgruppe sichert ihre Workloads nach einem Zeitplan. Ein Administrator kann eine anlegen.", "保护组会自动备份其中的工作负载。管理员可以创建。"],
 });

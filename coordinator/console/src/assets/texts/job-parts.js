@@ -42,7 +42,7 @@ addTexts({
   "state.attaching the disk": ["attaching the disk", "schließt den Datenträger an", "正在挂接磁盘"],
   job: ["Job", "Auftrag", "任务"],
   left: ["{time} left", "noch {time}", "剩余 {time}"],
-  cancelNote: ["The host is left clean. What was stored already is not sent again next time.", "Der Host bleibt sauber. Was schon gespeichert ist, wird beim nächsten Mal nicht erneut gesendet.", "主机会保持干净。已存储的数据下次不会重复发送。"],
+  cancelNote: ["Outrider cleans up on the host. Data that is already stored is not sent again next time.", "Outrider räumt auf dem Host auf. Bereits gespeicherte Daten werden beim nächsten Mal nicht erneut gesendet.", "Outrider 会清理主机。已存储的数据下次不会重复发送。"],
   keepRunning: ["Let it run", "Weiterlaufen lassen", "继续运行"],
   cancelNow: ["Cancel the job", "Auftrag abbrechen", "取消任务"],
   "type.copy": ["Off-site copy", "Externe Kopie", "异地复制"],

@@ -11,7 +11,7 @@ addTexts({
   providerRefused: ["The identity provider did not log you in. Try again, or log in with a password.", "Der Identitätsanbieter hat Sie nicht angemeldet. Versuchen Sie es noch einmal, oder melden Sie sich mit einem Passwort an.", "身份提供商未能让您登录。请重试，或使用密码登录。"],
   secondFactor: ["Second factor", "Zweiter Faktor", "第二因素"],
   factorOn: ["On. A login also takes the code that your authenticator app shows.", "Ein. Zur Anmeldung gehört auch der Code, den Ihre Authenticator-App zeigt.", "已启用。登录时还需要验证器应用显示的验证码。"],
-  factorOff: ["Off. With an authenticator app on your phone, a stolen password alone opens nothing.", "Aus. Mit einer Authenticator-App auf Ihrem Telefon öffnet ein gestohlenes Passwort allein nichts.", "未启用。在手机上使用验证器应用后，仅凭被盗的密码无法登录。"],
+  factorOff: ["Off. With an authenticator app on your phone, a stolen password is not enough to log in.", "Aus. Mit einer Authenticator-App auf Ihrem Telefon genügt ein gestohlenes Passwort nicht zur Anmeldung.", "未启用。在手机上使用验证器应用后，仅凭被盗的密码无法登录。"],
   factorSetUp: ["Set it up", "Einrichten", "设置"],
   factorScan: ["Scan the picture with the app, or type the key into it. Then type the code that the app shows.", "Scannen Sie das Bild mit der App, oder tippen Sie den Schlüssel ein. Tippen Sie dann den Code, den die App zeigt.", "用应用扫描此图，或手动输入密钥，然后输入应用显示的验证码。"],
   factorPicture: ["Picture for the authenticator app", "Bild für die Authenticator-App", "供验证器应用扫描的图"],

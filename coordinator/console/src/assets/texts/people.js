@@ -11,7 +11,7 @@ addTexts({
   passwordAndCode: ["password and code", "Passwort und Code", "密码和验证码"],
   resetCode: ["Remove code", "Code entfernen", "移除验证码"],
   resetCodeOf: ["Remove the second factor of {name}?", "Den zweiten Faktor von {name} entfernen?", "移除 {name} 的第二因素？"],
-  resetCodeNote: ["For a lost phone. The password alone is enough then, until the user sets up another app.", "Für ein verlorenes Telefon. Dann genügt das Passwort, bis die Person eine andere App einrichtet.", "用于手机丢失的情况。此后仅凭密码即可登录，直到该用户设置新的应用。"],
+  resetCodeNote: ["Use this if the user has lost their phone. They can then log in with their password alone, until they set up another app.", "Verwenden Sie dies, wenn die Person ihr Telefon verloren hat. Sie kann sich dann allein mit dem Passwort anmelden, bis sie eine andere App einrichtet.", "用于手机丢失的情况。此后仅凭密码即可登录，直到该用户设置新的应用。"],
   role: ["Role", "Rolle", "角色"],
   users: ["Users", "Benutzer", "用户"],
   tokens: ["API tokens", "API-Token", "API 令牌"],

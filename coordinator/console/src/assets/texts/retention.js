@@ -20,5 +20,5 @@ addTexts({
   "keep.yearly": ["yearly", "jährliche", "每年"],
   "keep.quarterly": ["quarterly", "vierteljährliche", "每季度"],
   "keep.cycles": ["full cycles", "volle Zyklen", "完整备份周期"],
-  "hint.keep": ["The newest recovery point of each period. Nothing filled in: all are kept. The newest three always stay.", "Der neueste Wiederherstellungspunkt jedes Zeitraums. Nichts ausgefüllt: alle bleiben. Die neuesten drei bleiben immer.", "每个时段最新的恢复点。不填则全部保留。最新的三个始终保留。"],
+  "hint.keep": ["Keeps the newest recovery point of each period. If all fields are empty, every point is kept. The newest three are always kept.", "Behält den neuesten Wiederherstellungspunkt jedes Zeitraums. Sind alle Felder leer, bleiben alle Punkte erhalten. Die neuesten drei bleiben immer erhalten.", "每个时段最新的恢复点。不填则全部保留。最新的三个始终保留。"],
 });

@@ -4,7 +4,7 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "vm.addGuest": ["Add an agent in the guest", "Agent im Gast hinzufügen", "在来宾中添加代理"],
-  "vm.unchecked": ["Much has changed in a backup, which is still being checked for encrypted files. Until then, no recovery point expires.", "In einer Sicherung hat sich viel geändert. Sie wird noch auf verschlüsselte Dateien geprüft; bis dahin läuft kein Wiederherstellungspunkt ab.", "某次备份变化很大，仍在检查其中是否有被加密的文件。在此之前，恢复点不会过期。"],
+  "vm.unchecked": ["A backup found many changes, and is being checked for encrypted files. No recovery point expires until the check ends.", "Eine Sicherung enthält viele Änderungen und wird auf verschlüsselte Dateien geprüft. Bis zum Ende der Prüfung läuft kein Wiederherstellungspunkt ab.", "某次备份变化很大，仍在检查其中是否有被加密的文件。在此之前，恢复点不会过期。"],
   "vm.checkFailed": ["The last attempt has failed, and is repeated: {reason}", "Der letzte Versuch ist fehlgeschlagen und wird wiederholt: {reason}", "上次尝试失败，将会重试：{reason}"],
   "vm.guests": ["Agent in the guest", "Agent im Gast", "来宾中的代理"],
   "vm.role": ["Cluster role", "Clusterrolle", "群集角色"],
@@ -16,7 +16,7 @@ addTexts({
   "vm.points": ["Recovery points", "Wiederherstellungspunkte", "恢复点"],
   "vm.pointsHint": ["Tick recovery points to verify, test, hold, lock or delete them.", "Punkte ankreuzen, um sie zu prüfen, zu testen, aufzubewahren, zu sperren oder zu löschen.", "勾选恢复点即可校验、测试、保留、锁定或删除。"],
   "vm.held": ["On hold", "Wird aufbewahrt", "已保留"],
-  "vm.replayLog": ["To recover to a moment, run on its server:", "Für einen Zeitpunkt auf dem Server ausführen:", "要恢复到某一时刻，请在其服务器上运行："],
+  "vm.replayLog": ["To recover the database to a point in time, run this on its server:", "Um die Datenbank auf einen Zeitpunkt wiederherzustellen, führen Sie dies auf ihrem Server aus:", "要恢复到某一时刻，请在其服务器上运行："],
   "vm.windows": ["Recovery windows", "Wiederherstellungsfenster", "恢复窗口"],
   "vm.inFabric": ["Storage nodes", "Speicherknoten", "存储节点"],
   "vm.now": ["now", "jetzt", "现在"],
