@@ -87,7 +87,7 @@ pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc:
             rpc::Alarm {
                 code: "stale-answer".to_owned(),
                 object: "fabric".to_owned(),
-                what: "the coordinator that leads does not answer here, and another one shows what it knew last"
+                what: "the leading coordinator does not answer, so another one shows its last known state"
                     .to_owned(),
                 next: "check that a quorum of the coordinators is running and reachable from here"
                     .to_owned(),
@@ -135,7 +135,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     println!(
         "hosts       {} up{silent}, {} down\n\
          vms         {} seen, {}\njobs        {} running{}\n\
-         points      {}{}\ncleanups    {} open",
+         points      {}{}\ncleanups    {} pending",
         s.hosts_up,
         s.hosts_down,
         s.vms,
@@ -153,18 +153,18 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     s.zones.iter().filter(|_| s.zones.len() > 1).for_each(zone_loss);
     if let Some(copy) = &s.state_copy {
         println!(
-            "state       backed up {}, on {} storage nodes",
+            "state       backed up {}; storage nodes that have it: {}",
             output::time(copy.unix_ms),
             copy.nodes
         );
     }
-    if let Some(l) = s.layout.as_ref().filter(|l| l.epoch > 0) {
+    if let Some(layout) = s.layout.as_ref().filter(|layout| layout.epoch > 0) {
         println!(
-            "layout      epoch {}: {} PGs, {} replicas, durable on {}",
-            l.epoch, l.pg_count, l.replicas, l.min_durable
+            "replicas    {} of all data; a backup needs {} to complete",
+            layout.replicas, layout.min_durable
         );
     } else {
-        println!("layout      none yet: waiting for storage nodes");
+        println!("replicas    none yet: waiting for storage nodes");
     }
     if let Some(end) = &s.next_certificate_end {
         println!("certificate next to expire: {}, {}", end.object, output::time(end.unix_ms));

@@ -121,12 +121,12 @@ fn print_findings(role: ProcessRole, findings: &[Finding], json: bool) -> ExitCo
         match stops {
             0 if differs > 0 => {
                 eprintln!(
-                    "nothing here stops {work}; read the rows marked \"differs\" ({differs})"
+                    "found no problem that stops {work}; read the rows marked \"differs\" ({differs})"
                 );
             }
-            0 => eprintln!("nothing here stops {work}"),
-            1 => eprintln!("1 thing stops {work}"),
-            n => eprintln!("{n} things stop {work}"),
+            0 => eprintln!("found no problem that stops {work}"),
+            1 => eprintln!("1 problem stops {work}"),
+            n => eprintln!("{n} problems stop {work}"),
         }
     }
     if stops == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -123,7 +123,8 @@ fn print_outcomes(outcomes: &[Outcome], json: bool) -> ExitCode {
             [Verdict::Holds, Verdict::Differs, Verdict::Fails, Verdict::NotTested].map(count);
         let summary = if is_qualified { "qualified" } else { "NOT qualified" };
         eprintln!(
-            "this host is {summary}: {holds} hold, {differs} differ, {fails} fail, {not_tested} were not tested"
+            "this host is {summary} (checks passed: {holds}, different: {differs}, \
+             failed: {fails}, not tested: {not_tested})"
         );
     }
     if is_qualified { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -195,7 +195,7 @@ pub(super) async fn start_fabric(
         let mut new = CreateVm::new(&plan.name, host, CSV, sources);
         new.seed = new.seed.wrapping_add(seed);
         let made = lab.create_vm(new).await?;
-        progress.note(format!("VM {:?} with {} disks runs on {host}", plan.name, plan.disks.len()));
+        progress.note(format!("VM {:?} runs on {host}", plan.name));
         let chains = made.disks.iter().map(|d| d.chain.len()).collect();
         vms.push(Vm { name: plan.name, guid: made.id, disks: plan.disks, chains, points: vec![] });
     }

@@ -102,7 +102,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "incremental",
-        title: "The guests write; an incremental moves only what changed",
+        title: "The guests write; an incremental backup sends only what has changed",
         run: |s| Box::pin(incremental::run(s)),
     },
     Step {
@@ -112,12 +112,12 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "leader-killed",
-        title: "The Raft leader is killed with SIGKILL during a job",
+        title: "The leading coordinator crashes during a backup",
         run: |s| Box::pin(leader_killed::run(s)),
     },
     Step {
         name: "storage-killed",
-        title: "A storage node is killed with SIGKILL during a job, and comes back",
+        title: "A storage node crashes during a backup, and is started again",
         run: |s| Box::pin(storage_killed::run(s)),
     },
     Step {

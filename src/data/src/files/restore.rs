@@ -209,15 +209,16 @@ fn summarize(
         opened.print_json(whole, &restored);
         return Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let mut parts = vec![format!("{} files ({})", report.files, bytes(report.bytes))];
-    let mut add = |count: u64, what: &str| {
-        if count > 0 {
-            parts.push(format!("{count} {what}"));
-        }
+    let files = if report.files == 1 { "file" } else { "files" };
+    let mut parts = vec![format!("{} {files} ({})", report.files, bytes(report.bytes))];
+    let mut add = |count: u64, singular: &str, plural: &str| match count {
+        0 => {}
+        1 => parts.push(format!("1 {singular}")),
+        _ => parts.push(format!("{count} {plural}")),
     };
-    add(report.directories, "directories");
-    add(report.links, "symbolic links");
-    add(report.same, "files were there already");
+    add(report.directories, "folder", "folders");
+    add(report.links, "symbolic link", "symbolic links");
+    add(report.same, "file was there already", "files were there already");
     let summary = format!("{}: {}", to.display(), parts.join(", "));
     if is_stdout(to) {
         eprintln!("{summary}");

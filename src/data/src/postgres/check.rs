@@ -85,7 +85,7 @@ pub(super) async fn run(args: &Check, json: bool) -> CommandResult {
     let ok = status.problems.is_empty();
     super::print(&args.database, &status, ok, json);
     if ok && !json {
-        println!("passed: WAL is archived and comes back, and a base backup leads to it");
+        println!("passed: WAL is archived and can be read back, and it continues a base backup");
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -166,7 +166,8 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
     match workloads(&group.vms).count() {
         0 => println!("no VM matches now"),
         count => println!(
-            "{count} VMs\n\n{}",
+            "{count} {}\n\n{}",
+            if count == 1 { "VM" } else { "VMs" },
             output::table(["vm", "host", "leaves group", "id"], members.collect())
         ),
     }

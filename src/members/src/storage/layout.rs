@@ -129,8 +129,8 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
             nodes(&planned);
             match planned.moving_pgs {
                 0 => println!("\nnothing would move"),
-                n => println!(
-                    "\n{n} placement groups would move, about {}; `outrider storage layout apply` begins",
+                _ => println!(
+                    "\nabout {} would move; to begin, run `outrider storage layout apply`",
                     bytes(planned.left_bytes)
                 ),
             }
@@ -311,8 +311,7 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     nodes(now);
     if now.moving_pgs > 0 {
         println!(
-            "\n{} placement groups are moving, about {} left: `outrider storage layout show`",
-            now.moving_pgs,
+            "\ndata is moving, about {} left; `outrider storage layout show` has the details",
             bytes(now.left_bytes)
         );
     }
@@ -326,15 +325,17 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
 fn nodes(now: &rpc::LayoutReply) {
     let rows = now.nodes.iter().map(row);
     println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5, 6, 7, 8]));
-    println!("\n{} replicas, durable on {}", now.copies, now.min_durable);
+    println!("\n{}", replicas(now));
+}
+
+fn replicas(now: &rpc::LayoutReply) -> String {
+    format!("replicas: {} of all data; a backup needs {} to complete", now.copies, now.min_durable)
 }
 
 fn groups(now: &rpc::LayoutReply) {
     println!(
-        "layout {}: {} replicas, durable on {}, {} of {} placement groups moving, about {} left\n",
-        now.epoch,
-        now.copies,
-        now.min_durable,
+        "{}\n{} of {} placement groups are moving, about {} left\n",
+        replicas(now),
         now.moving_pgs,
         now.pgs.len(),
         bytes(now.left_bytes)

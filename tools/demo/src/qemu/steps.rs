@@ -82,7 +82,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "incremental",
-        title: "An incremental moves only what the guests wrote",
+        title: "An incremental backup sends only what the guests wrote",
         run: |s| Box::pin(incremental(s)),
     },
     Step {
@@ -92,7 +92,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "leader-killed",
-        title: "The Raft leader is killed with SIGKILL during a job",
+        title: "The leading coordinator crashes during a backup",
         run: |s| Box::pin(leader_killed(s)),
     },
     Step {
@@ -212,7 +212,7 @@ async fn leader_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError>
     demo.has_read(&jobs[0], 4 * MIB).await?;
     let old = demo.operator.status().await?.leader_id;
     let pid = demo.processes.kill(&coordinator_name(old)).await?;
-    demo.progress.note(format!("coordinator {old} led and is killed in mid-backup (pid {pid})"));
+    demo.progress.note(format!("the leader, coordinator {old}, is killed (pid {pid})"));
     let new = wait_until("the coordinators elect another leader", WAIT_TIMEOUT, async || {
         let s = demo.operator.status().await?;
         let elected = s.leader_id != old && s.leader_id != 0 && !s.stale;
@@ -221,7 +221,7 @@ async fn leader_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError>
     .await?;
     let job = demo.finish(&jobs).await?.remove(0);
     demo.processes.restart(&coordinator_name(old)).await?;
-    demo.progress.note(format!("coordinator {new} leads; the job completed"));
+    demo.progress.note(format!("coordinator {new} has taken over; the backup has completed"));
     Ok(QemuFigures::LeaderKilled {
         stats: JobFigures(job.stats.unwrap_or_default()),
         killed_leader: old,
@@ -270,7 +270,7 @@ async fn host_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
     let points = demo.operator.points(&key).await?;
     let point = points.iter().find(|p| p.point_id == job.point_id);
     let reasons = point.map(|p| p.reasons.join("; ")).unwrap_or_default();
-    demo.progress.note(format!("its next point reports: {reasons}"));
+    demo.progress.note(format!("its next backup reports: {reasons}"));
     demo.processes.restart(&format!("node-{host}")).await?;
     Ok(QemuFigures::HostKilled {
         stats: JobFigures(job.stats.unwrap_or_default()),

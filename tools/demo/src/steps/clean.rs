@@ -15,7 +15,8 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     .await?;
     let status = demo.operator.status().await?;
     demo.progress.note(format!(
-        "no checkpoint of Outrider on {} VMs, one bound reference point each, every chain as short as it was, no cleanup task open",
+        "Outrider has left no checkpoint or differencing disk; each VM ({} in all) keeps one \
+         reference point for its next incremental backup",
         demo.vms.len()
     ));
     let vms = demo.vms.len();

@@ -29,7 +29,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
         }
         let s = point.stats.unwrap_or_default();
         demo.progress.note(format!(
-            "{}: read {}, sent {}, {} known, {} zeros",
+            "{}: read {}, sent {}; {} was already stored, and {} was zeros",
             demo.vms[vm].name,
             bytes(s.read_bytes),
             bytes(s.sent_bytes),
@@ -43,7 +43,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let first = demo.vms[smallest].points[0].clone();
     let compared = demo.verify(smallest, &first).await?;
     demo.progress.note(format!(
-        "read {}, sent {} ({} of what was read); {:?} read back from storage: identical",
+        "in all: read {}, sent {} (reduced {}); {:?} was read back, and is identical",
         bytes(total.read_bytes),
         bytes(total.sent_bytes),
         ratio(total.read_bytes, total.sent_bytes),

@@ -46,12 +46,11 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
     let allowed = changed * CHUNK * 12 / 10 + disks * METADATA_ALLOWANCE;
     demo.progress.note(format!(
-        "guests wrote {} in {changed} chunks ({}); read {}, sent {}, {} pages taken from the parent",
+        "the guests wrote {}, which changed {} of their disks; the backups read {} and sent {}",
         bytes(written),
         bytes(changed * CHUNK),
         bytes(total.read_bytes),
-        bytes(total.sent_bytes),
-        total.reused_pages
+        bytes(total.sent_bytes)
     ));
     if total.sent_bytes > allowed {
         return Err(CommandError::new(format!(

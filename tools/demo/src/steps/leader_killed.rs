@@ -21,7 +21,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let old = demo.operator.status().await?.leader_id;
     let pid = demo.processes.kill(&coordinator_name(old)).await?;
     demo.progress.note(format!(
-        "{name} is held in mid-backup; coordinator {old} led and is killed (pid {pid})"
+        "the backup of {name} is paused; the leader, coordinator {old}, is killed (pid {pid})"
     ));
     let new = wait_until("the coordinators elect another leader", WAIT_TIMEOUT, async || {
         let s = demo.operator.status().await?;
@@ -34,11 +34,11 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     .await;
     demo.lab.release_gate(gate).await?;
     let new = new?;
-    demo.progress.note(format!("coordinator {new} leads"));
+    demo.progress.note(format!("coordinator {new} has taken over"));
     let jobs = demo.finish(&jobs).await?;
     let compared = demo.verify(vm, &jobs[0].point_id).await?;
     demo.progress.note(format!(
-        "the job completed; its point is the checkpoint byte for byte ({} compared)",
+        "the backup has completed, and is identical to the checkpoint ({} compared)",
         bytes(compared)
     ));
 
@@ -54,7 +54,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
         })
     })
     .await?;
-    demo.progress.note(format!("coordinator {old} was started again and follows"));
+    demo.progress.note(format!("coordinator {old} was started again and has rejoined"));
     Ok(StepFigures::LeaderKilled {
         stats: JobFigures(jobs[0].stats.unwrap_or_default()),
         vm: name,

@@ -33,7 +33,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
     demo.held(gate, &jobs).await?;
     demo.progress
-        .note(format!("{name} wrote {}; its backup on {from} is held at half", bytes(written)));
+        .note(format!("{name} wrote {}; its backup on {from} is paused halfway", bytes(written)));
     let checkpoints = demo.lab_vm(vm).await?.recovery_checkpoints().count();
     if checkpoints != 1 {
         return Err(CommandError::new(format!(
@@ -68,12 +68,10 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let counted = demo.bytes_read(vm).await? - counted_before;
     let counted_again = counted.saturating_sub(stats.changed_bytes);
     demo.progress.note(format!(
-        "{to} finished it: {} pages adopted, {} sent again, {} read again (the lab counted {} read for {} changed)",
-        stats.adopted_pages,
-        bytes(stats.resent_bytes),
+        "{to} finished the backup: of {} that had changed, {} was read twice and {} was sent twice",
+        bytes(stats.changed_bytes),
         bytes(stats.reread_bytes),
-        bytes(counted),
-        bytes(stats.changed_bytes)
+        bytes(stats.resent_bytes)
     ));
     let hosts: Vec<_> = job.attempts.iter().map(|a| a.host.as_str()).collect();
     if !(hosts.contains(&from.as_str()) && job.host == to) {
@@ -103,7 +101,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
         )));
     }
     let compared = demo.verify(vm, &job.point_id).await?;
-    demo.progress.note("the point, read back from storage, is the checkpoint byte for byte");
+    demo.progress.note("the recovery point was read back, and is identical to the checkpoint");
     Ok(StepFigures::Migration {
         stats: JobFigures(stats),
         vm: name,

@@ -22,13 +22,12 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let node = STORAGE[1];
     let before = incarnation(demo, node).await?;
     let pid = demo.processes.kill(&storage_name(node)).await?;
-    demo.progress
-        .note(format!("{name} is held in mid-backup; storage node {node} is killed (pid {pid})"));
+    demo.progress.note(format!("the backup of {name} is paused; {node} is killed (pid {pid})"));
     demo.lab.release_gate(gate).await?;
     let jobs = demo.finish(&jobs).await?;
-    demo.progress.note("the job completed on the two nodes that are left");
+    demo.progress.note("the backup has completed on the two remaining storage nodes");
     let compared = demo.verify(vm, &jobs[0].point_id).await?;
-    demo.progress.note("the point, read from the two nodes, is the checkpoint byte for byte");
+    demo.progress.note("the recovery point was read back, and is identical to the checkpoint");
 
     demo.processes.restart(&storage_name(node)).await?;
     wait_until("the storage node has caught up", WAIT_TIMEOUT, async || {
