@@ -232,6 +232,14 @@ pub(crate) fn wanted_point<'s>(
         if !is_undone && held.is_some_and(|it| it.committed_ms > change.noticed_ms) {
             return held;
         }
+        // Its own disks are intact, even if the point is damaged in storage.
+        let candidates = state.back_to_intact(clean);
+        let is_candidate = |point: &&Point| candidates.iter().any(|other| other.id == point.id);
+        if let Some(held) = held.filter(is_candidate).filter(is_sound) {
+            return Some(held);
+        }
+
+        let clean = state.last_intact(clean);
         let is_last_copy = held.is_none() && !state.is_ahead_of_standby(clean, standby);
         return Some(clean).filter(|it| !is_last_copy && is_sound(it)).or(held);
     }

@@ -19,7 +19,7 @@ use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::jobs::{Job, Work};
 use outrider_state::points::Point;
-use outrider_state::points::ancestry::Ancestry;
+use outrider_state::points::ancestry::{Ancestry, LinePosition};
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -103,7 +103,8 @@ pub fn assess(
     domain: Option<DomainId>,
 ) -> ChangeAssessment {
     let ancestry = state.ancestry_of_disks(vm);
-    assess_after(&state.history(vm), state, (vm, ancestry.as_ref()), backup, domain)
+    let parent = ancestry.as_ref().and_then(|disks| disks.path.last().copied());
+    assess_after(&state.history(vm), state, (vm, ancestry.as_ref(), parent), backup, domain)
 }
 
 /// What the figures show of the point of a VM's pending assessment, and which comparison it needs.
@@ -137,14 +138,15 @@ fn assess_pending(
     let at = points.iter().position(|point| point.id == id)?;
     let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
     let ancestry = points[at].ancestry.as_deref();
-    Some(assess_after(&points[..at], state, (vm, ancestry), &backup, points[at].domain))
+    let parent = ancestry.and_then(|own| own.of_parent()?.path.pop());
+    Some(assess_after(&points[..at], state, (vm, ancestry, parent), &backup, points[at].domain))
 }
 
 /// Assesses a backup against those of the VM's earlier points that are on its branch.
 fn assess_after(
     earlier_points: &[&Point],
     state: &State,
-    (vm, ancestry): (&VmKey, Option<&Ancestry>),
+    (vm, ancestry, parent): (&VmKey, Option<&Ancestry>, Option<LinePosition>),
     backup: &BackupFigures,
     domain: Option<DomainId>,
 ) -> ChangeAssessment {
@@ -168,10 +170,15 @@ fn assess_after(
         learn(&mut history, backup);
         return ChangeAssessment { history, passed_limit_bytes: None, compare_with: None };
     };
-    // The point before the first suspicious backup must be one that can be restored.
-    let before = points.iter().rfind(|point| state.is_good(point)).unwrap_or(previous);
     let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
-    advance(history, (before.id, previous.taken_ms), backup, unmeasured_bytes, is_reported)
+    let before = (previous.id, parent, previous.taken_ms);
+    let mut assessment = advance(history, before, backup, unmeasured_bytes, is_reported);
+
+    // A damaged point stays the last clean one, but its files cannot be compared.
+    if let Some(last_clean) = assessment.compare_with.and_then(|id| state.points.get(&id)) {
+        assessment.compare_with = Some(state.last_intact(last_clean).id);
+    }
+    assessment
 }
 
 /// Whether a restore or a failover has gone back to the point before a rise, or further.
@@ -210,7 +217,7 @@ fn replay(points: &[&Point]) -> ChangeHistory {
 /// Adds a backup that follows the point `before`. While a change `is_reported`, its rise stays.
 fn advance(
     mut history: ChangeHistory,
-    (before, previous_ms): (PointId, u64),
+    (before, clean_until, previous_ms): (PointId, Option<LinePosition>, u64),
     backup: &BackupFigures,
     unmeasured_bytes: u64,
     is_reported: bool,
@@ -220,7 +227,7 @@ fn advance(
         add_to_day(&mut history, day, bytes);
         return ChangeAssessment { history, passed_limit_bytes: None, compare_with: None };
     }
-    let new = ChangeRise { after: before, first_day: day, excess_bytes: 0 };
+    let new = ChangeRise { after: before, clean_until, first_day: day, excess_bytes: 0 };
     // A rise that has outlasted the usual days of the history is the new normal.
     let open = history.rise.filter(|rise| days_before(&history, rise).len() >= MIN_DAYS);
     let mut rise = open.unwrap_or(new);

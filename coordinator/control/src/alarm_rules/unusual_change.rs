@@ -16,13 +16,21 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
     let arguments = VmArguments::of(state);
     let alarms = state.unusual_changes().map(|(held, change)| {
         let name = state.vms.get(&held.vm).map_or(&held.vm_name, |vm| &vm.name);
-        let what = format!(
+        let mut what = format!(
             "VM {name:?} has written {} more incompressible data than usual since {}, as encrypting files \
              does; recovery point {} is the last one before that, and is held",
             ByteSize(change.excess_bytes),
             moment(held.taken_ms),
             held.id
         );
+        let intact = state.last_intact(held).id;
+        if intact != held.id {
+            what = format!(
+                "{what}. It is damaged or suspect, so recovery point {intact} is kept, too, and so \
+                 are the off-site copies of both"
+            );
+        }
+
         let clear = format!("outrider vm clear-change {}", arguments.get(&held.vm));
         let on_disks = state.change_on_disks(&held.vm);
         let next = if on_disks.is_some_and(|(last_clean, _)| last_clean.id == held.id) {
@@ -70,7 +78,7 @@ pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
         let next = format!(
             "the check is repeated by itself; see `outrider status` for faults of storage. To do \
              without it, open some of the VM's files. Only if they are intact, run `outrider vm \
-             clear-change {}`; if not, restore an earlier recovery point",
+             clear-change {}`; if not, restore an earlier recovery point first",
             arguments.get(vm)
         );
         alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));

@@ -234,7 +234,8 @@ impl CurrentStep<'_> {
                 Some(self.point(super::wanted_point(state, original, standby))?),
             ),
             Step::Resync => {
-                let clean = state.unusual_change_of(original).map(|(point, _)| point);
+                let clean =
+                    state.unusual_change_of(original).map(|(point, _)| state.last_intact(point));
                 let latest = state.latest(original);
                 at_standby(
                     StandbyAction::Resync,

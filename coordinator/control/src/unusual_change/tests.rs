@@ -1,3 +1,5 @@
+mod last_clean;
+
 use outrider_proto::ids::CleanupTaskId;
 use outrider_state::jobs::{AttemptReport, Restore};
 use outrider_state::offsite::PointVerdict;
@@ -58,7 +60,10 @@ impl Guest {
             self.w.apply(Change::EndAssessment { vm, point, assessment: assessment.into() });
         }
         let wanted = wanted_point(&self.w.state, &self.vm, &Default::default());
-        assert_eq!(wanted.map(|it| it.id), self.held().or(Some(point)));
+        let state = &self.w.state;
+        let intact =
+            self.held().map(|held| state.last_intact(state.points.get(&held).expect("listed")).id);
+        assert_eq!(wanted.map(|it| it.id), intact.or(Some(point)));
         self.expire();
         point
     }

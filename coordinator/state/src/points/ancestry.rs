@@ -68,9 +68,32 @@ impl Ancestry {
         self.path.iter().any(|own| path.iter().any(|other| other.line == own.line))
     }
 
-    /// The point that follows `ancestor` on this path.
-    pub(crate) fn step_after(&self, ancestor: &Point) -> Option<LinePosition> {
-        let from = *ancestor.path().last()?;
+    /// The path of a point's parent.
+    pub fn of_parent(&self) -> Option<Self> {
+        let mut path = self.path.clone();
+        let last = path.pop()?;
+        path.extend(last.index.checked_sub(1).map(|index| LinePosition { index, ..last }));
+        (!path.is_empty()).then_some(Self { parent: None, path })
+    }
+
+    /// The path of the ancestor at this position.
+    pub(crate) fn up_to(&self, position: LinePosition) -> Option<Self> {
+        let (lines, _) = self.rank(&position)?;
+        Some(Self { parent: None, path: [&self.path[..lines], &[position]].concat() })
+    }
+
+    /// Orders the ancestors, oldest first. `None` for any other point.
+    pub(crate) fn rank_of(&self, other: Option<&Self>) -> Option<(usize, u64)> {
+        self.rank(other?.path.last()?)
+    }
+
+    fn rank(&self, position: &LinePosition) -> Option<(usize, u64)> {
+        let lines = self.path.iter().position(|last| last.line == position.line)?;
+        self.includes(position).then_some((lines, position.index))
+    }
+
+    /// The point that follows an ancestor on this path.
+    pub(crate) fn step_after(&self, from: LinePosition) -> Option<LinePosition> {
         let mut rest = self.path.iter().skip_while(|last| last.line != from.line);
         let last = rest.next().filter(|last| last.index >= from.index)?;
         if last.index > from.index {

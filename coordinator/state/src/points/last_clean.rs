@@ -3,13 +3,15 @@
 //!
 //! A *boundary* is a point after which a guest's files were encrypted, or may have been. The fabric
 //! and each repository keep the last point that they have up to each boundary. If that one cannot be
-//! relied on, they also keep the last one that can.
+//! relied on, they also keep the last one that can, and the damaged ones in between, which a repair
+//! may bring back. Damage in one place never moves a boundary: the other places may be intact.
 
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{PointId, VmKey};
 
 use super::Point;
+use super::ancestry::Ancestry;
 use crate::offsite::{OffsiteCopy, Repository};
 use crate::{State, levels};
 
@@ -32,29 +34,65 @@ impl CleanReason {
     }
 }
 
+#[derive(Debug)]
+struct Boundary<'s> {
+    /// Copies may stay with the VM that was backed up when its points go to an heir.
+    vms: [&'s VmKey; 2],
+    /// The last listed point up to it.
+    point: Option<&'s Point>,
+    /// Its path, if only targets may still have the point itself.
+    unlisted: Option<Ancestry>,
+    reason: CleanReason,
+}
+
+impl<'s> Boundary<'s> {
+    fn at(point: &'s Point, reason: CleanReason) -> Self {
+        Self { vms: [&point.vm, point.origin()], point: Some(point), unlisted: None, reason }
+    }
+}
+
 impl State {
     /// Why a point may be the last clean one of its VM.
     pub fn last_clean_reason(&self, point: &Point) -> Option<CleanReason> {
         let has_stand_ins = self.members.level >= levels::OPEN_ASSESSMENTS;
-        let is_kept_for = |boundary: &Point| {
-            boundary.id == point.id || has_stand_ins && self.last_intact(boundary).id == point.id
+        let is_kept_for = |last: &Point| {
+            last.id == point.id
+                || has_stand_ins && self.back_to_intact(last).iter().any(|kept| kept.id == point.id)
         };
 
         let boundaries = self.boundaries(&point.vm).into_iter();
-        boundaries.filter(|(boundary, _)| is_kept_for(boundary)).map(|(_, reason)| reason).max()
+        let keeping = boundaries.filter(|boundary| boundary.point.is_some_and(is_kept_for));
+        keeping.map(|boundary| boundary.reason).max()
     }
 
-    /// The point to restore for a boundary: itself, or the last intact one before it if it is damaged.
+    /// The point to restore for a boundary: itself, or else the last intact one before it.
     pub fn last_intact<'s>(&'s self, boundary: &'s Point) -> &'s Point {
-        if self.missing(&boundary.id) == 0 {
-            return boundary;
+        self.back_to_intact(boundary).pop().filter(|point| self.is_good(point)).unwrap_or(boundary)
+    }
+
+    /// A point and its ancestors, newest first, as far as the first that can be relied on.
+    pub fn back_to_intact<'s>(&'s self, last: &'s Point) -> Vec<&'s Point> {
+        if self.is_good(last) {
+            return vec![last];
         }
 
-        let history = self.history(&boundary.vm).into_iter().rev();
-        let mut earlier_points = history.skip_while(|point| point.id != boundary.id);
+        let history = self.history(&last.vm).into_iter().rev();
+        let earlier_points = history.skip_while(|point| point.id != last.id);
         let is_ancestor =
-            |point: &Point| boundary.ancestry.as_ref().is_none_or(|own| !own.excludes(point));
-        earlier_points.find(|point| self.is_good(point) && is_ancestor(point)).unwrap_or(boundary)
+            |point: &&Point| last.ancestry.as_ref().is_none_or(|own| !own.excludes(point));
+        let mut points = Vec::from_iter(earlier_points.filter(is_ancestor));
+        if let Some(intact) = points.iter().position(|point| self.is_good(point)) {
+            points.truncate(intact + 1);
+        }
+        points
+    }
+
+    /// The last listed point of a VM on a path.
+    pub(super) fn last_listed_on(&self, vm: &VmKey, path: &Ancestry) -> Option<&Point> {
+        let points = self.points.of(vm);
+        let ranked =
+            points.filter_map(|point| Some((path.rank_of(point.ancestry.as_deref())?, point)));
+        ranked.max_by_key(|(rank, _)| *rank).map(|(_, point)| point)
     }
 
     /// The copies in a repository that may be the last clean ones there. A boundary may have no copy
@@ -62,8 +100,8 @@ impl State {
     pub fn last_clean_copies(&self, repository: &Repository) -> BTreeMap<PointId, CleanReason> {
         let boundaries = self.all_boundaries();
         let mut histories: BTreeMap<&VmKey, Vec<(PointId, &OffsiteCopy)>> = BTreeMap::new();
-        for &(boundary, _) in &boundaries {
-            histories.extend([&boundary.vm, boundary.origin()].map(|vm| (vm, Vec::new())));
+        for boundary in &boundaries {
+            histories.extend(boundary.vms.map(|vm| (vm, Vec::new())));
         }
         for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
             if let Some(history) = histories.get_mut(&copy.vm) {
@@ -80,13 +118,13 @@ impl State {
         }
 
         let mut kept_copies = BTreeMap::new();
-        for (boundary, reason) in boundaries {
-            // Copies may stay with the VM that was backed up when its points go to an heir.
-            for vm in [&boundary.vm, boundary.origin()] {
-                let history = &histories[vm];
-                let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
+        for Boundary { vms, point, unlisted, reason } in boundaries {
+            for history in vms.map(|vm| &histories[vm]) {
+                let of_point = point.map(|point| self.copies_kept_for(point, history, repository));
+                let of_path =
+                    unlisted.as_ref().map(|path| self.copies_kept_on(path, history, repository));
 
-                for id in self.copies_kept_for(boundary, &history[..end], repository) {
+                for id in of_point.into_iter().chain(of_path).flatten() {
                     let strongest = kept_copies.entry(id).or_insert(reason);
                     *strongest = reason.max(*strongest);
                 }
@@ -95,31 +133,71 @@ impl State {
         kept_copies
     }
 
-    /// Chooses among the copies up to a boundary, oldest first. Those of another branch may hold an
-    /// earlier attack, so one of them is kept only if nothing better exists.
+    /// Chooses among a VM's copies, oldest first. Those of another branch may hold an earlier attack,
+    /// so one of them is kept only if nothing better exists.
     fn copies_kept_for(
         &self,
         boundary: &Point,
-        copies: &[(PointId, &OffsiteCopy)],
+        history: &[(PointId, &OffsiteCopy)],
         repository: &Repository,
     ) -> Vec<PointId> {
+        let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
+        let copies = &history[..end];
         let is_ancestor = |copy: &OffsiteCopy| {
             let both = boundary.ancestry.as_ref().zip(copy.ancestry.as_ref());
             both.and_then(|(own, other)| own.descends_from(other)) != Some(false)
         };
-        let is_reliable =
-            |id: &PointId| !repository.damaged.contains(id) && !self.verdict(id).is_suspect();
+        let is_reliable = |id: &PointId| self.is_reliable_copy(id, repository);
 
-        let last = copies.iter().rfind(|(_, copy)| is_ancestor(copy));
-        let reliable = copies.iter().rfind(|(id, copy)| is_ancestor(copy) && is_reliable(id));
-        let reliable = reliable.or_else(|| copies.iter().rfind(|(id, _)| is_reliable(id)));
-        last.into_iter().chain(reliable).map(|(id, _)| *id).collect()
+        let ancestors = copies.iter().rev().filter(|(_, copy)| is_ancestor(copy));
+        let mut kept = self.back_to_reliable(ancestors.map(|(id, _)| *id), repository);
+        if !kept.iter().any(is_reliable) {
+            kept.extend(copies.iter().map(|(id, _)| *id).rfind(is_reliable));
+        }
+        kept
+    }
+
+    /// The same for a boundary of which only the path is known.
+    fn copies_kept_on(
+        &self,
+        path: &Ancestry,
+        history: &[(PointId, &OffsiteCopy)],
+        repository: &Repository,
+    ) -> Vec<PointId> {
+        let copies = history.iter();
+        let ranked =
+            copies.filter_map(|(id, copy)| Some((path.rank_of(copy.ancestry.as_deref())?, *id)));
+        let ancestors = BTreeMap::from_iter(ranked);
+        self.back_to_reliable(ancestors.into_values().rev(), repository)
+    }
+
+    /// The first of these copies, and those that are not suspect as far as the first reliable one.
+    fn back_to_reliable(
+        &self,
+        newest_first: impl Iterator<Item = PointId>,
+        repository: &Repository,
+    ) -> Vec<PointId> {
+        let mut kept = Vec::new();
+        for id in newest_first {
+            if kept.is_empty() || !self.verdict(&id).is_suspect() {
+                kept.push(id);
+            }
+            if self.is_reliable_copy(&id, repository) {
+                break;
+            }
+        }
+        kept
+    }
+
+    fn is_reliable_copy(&self, id: &PointId, repository: &Repository) -> bool {
+        !repository.damaged.contains(id) && !self.verdict(id).is_suspect()
     }
 
     /// The boundaries of all VMs. Held points count, because a target may lack their copies.
-    fn all_boundaries(&self) -> Vec<(&Point, CleanReason)> {
+    fn all_boundaries(&self) -> Vec<Boundary<'_>> {
         let held_points = self.held_points().filter_map(|id| self.points.get(id));
-        let mut boundaries = Vec::from_iter(held_points.map(|point| (point, CleanReason::Held)));
+        let mut boundaries =
+            Vec::from_iter(held_points.map(|point| Boundary::at(point, CleanReason::Held)));
 
         let rising = self.changes.histories.iter().filter(|(_, history)| history.rise.is_some());
         let changed = self.unusual_changes().map(|(held, _)| &held.vm);
@@ -130,26 +208,49 @@ impl State {
     }
 
     /// The boundaries that the checks of a VM's backups have found.
-    fn boundaries(&self, vm: &VmKey) -> Vec<(&Point, CleanReason)> {
+    fn boundaries<'s>(&'s self, vm: &'s VmKey) -> Vec<Boundary<'s>> {
         let mut boundaries = Vec::new();
-        for (held, _) in self.unusual_changes().filter(|(held, _)| held.vm == *vm) {
-            boundaries.push((held.id, CleanReason::UnusualChange));
+        let mut add = |id: Option<PointId>, path: Option<Ancestry>, reason| {
+            let listed = id.and_then(|id| self.points.get(&id));
+            boundaries.extend(listed.map(|point| Boundary::at(point, reason)));
+
+            let is_other = |path: &Ancestry| {
+                listed.is_none_or(|point| point.path().last() != path.path.last())
+            };
+            if let Some(path) = path.filter(is_other) {
+                let point = self.last_listed_on(vm, &path);
+                let vms = [vm, point.map_or(vm, Point::origin)];
+                boundaries.push(Boundary { vms, point, unlisted: Some(path), reason });
+            }
+        };
+
+        for (held, change) in self.unusual_changes().filter(|(held, _)| held.vm == *vm) {
+            add(Some(held.id), None, CleanReason::UnusualChange);
+            for path in &change.unlisted_clean {
+                add(None, Some(path.clone()), CleanReason::UnusualChange);
+            }
         }
         if let Some(rise) = self.changes.histories.get(vm).and_then(|history| history.rise) {
-            boundaries.push((rise.after, CleanReason::Rise));
+            let path = rise.clean_path(self.ancestry_of_disks(vm).as_ref());
+            add(Some(rise.after), path, CleanReason::Rise);
         }
 
-        // Each unchecked backup may be the first encrypted one, so the point before each counts.
         if let Some((first, assessment)) = self.changes.pending.get(vm) {
-            let queued = self.changes.queued.get(vm).into_iter().flatten();
-            let mut compared = Vec::from_iter(assessment.compare_with);
-            compared.push(*first);
-            compared.extend(queued);
-            compared.pop();
-            boundaries.extend(compared.into_iter().map(|id| (id, CleanReason::OpenCheck)));
-        }
+            add(assessment.compare_with, None, CleanReason::OpenCheck);
+            if let Some(rise) = assessment.history.rise {
+                let later = self.points.get(first).and_then(|point| point.ancestry.as_deref());
+                add(Some(rise.after), rise.clean_path(later), CleanReason::OpenCheck);
+            }
 
-        let boundaries = boundaries.into_iter();
-        boundaries.filter_map(|(id, reason)| Some((self.points.get(&id)?, reason))).collect()
+            // Each unchecked backup may be the first encrypted one, so the point before each counts.
+            let mut previous = None;
+            for point in self.unassessed_points(vm) {
+                add(previous.replace(point.id), None, CleanReason::OpenCheck);
+                if let Some(ancestry) = &point.ancestry {
+                    add(ancestry.parent, ancestry.of_parent(), CleanReason::OpenCheck);
+                }
+            }
+        }
+        boundaries
     }
 }

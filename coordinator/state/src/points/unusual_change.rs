@@ -61,8 +61,11 @@ pub struct ChangeHistory {
 /// A period in which a VM has written more incompressible data than usual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRise {
-    /// The last point before it.
+    /// The last listed point before it, even if that is damaged.
     pub after: PointId,
+    /// The parent of its first backup. Targets may have that point although the fabric has not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_until: Option<LinePosition>,
     /// The Unix day of its first backup.
     pub first_day: u64,
     /// Incompressible bytes beyond the usual.
@@ -79,6 +82,9 @@ pub struct UnusualChange {
     /// ancestry is unknown; all later points of the VM count then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub beginnings: Vec<LinePosition>,
+    /// The clean points after the held one that were no longer listed, one for each branch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlisted_clean: Vec<Ancestry>,
     /// Whether it was noticed while another change of the VM was not cleared yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_repeated: bool,
@@ -102,6 +108,13 @@ impl ChangeHistory {
         if let Some(rise) = self.rise.take() {
             self.days.retain(|(day, _)| *day < rise.first_day);
         }
+    }
+}
+
+impl ChangeRise {
+    /// The path of the last point before the rise, given that of a later one.
+    pub(super) fn clean_path(&self, later: Option<&Ancestry>) -> Option<Ancestry> {
+        later?.up_to(self.clean_until?)
     }
 }
 
@@ -132,6 +145,12 @@ impl State {
         let queued = self.changes.queued.get(&point.vm);
         self.unassessed_point(&point.vm) == Some(point.id)
             || queued.is_some_and(|queued| queued.contains(&point.id))
+    }
+
+    /// The point of the VM's pending assessment, and those that wait for it.
+    pub(super) fn unassessed_points(&self, vm: &VmKey) -> impl Iterator<Item = &Point> {
+        let queued = self.changes.queued.get(vm).into_iter().flatten().copied();
+        self.unassessed_point(vm).into_iter().chain(queued).filter_map(|id| self.points.get(&id))
     }
 
     /// Why the last attempt to end the VM's pending assessment has failed.
@@ -212,6 +231,10 @@ impl State {
         if self.unassessed_point(vm) != Some(point) {
             return Outcome::Done;
         }
+        if !expected {
+            self.suspect_abandoned_points(vm);
+        }
+
         self.changes.queued.remove(vm);
         self.changes.failures.remove(vm);
         if let Some((_, by_figures)) = self.changes.pending.remove(vm)
@@ -234,26 +257,43 @@ impl State {
         let ChangeAssessment { history, passed_limit_bytes, .. } = assessment;
         if let (Some(rise), Some(limit_bytes)) = (history.rise, passed_limit_bytes)
             && self.change_in(vm, ancestry).is_none()
-            // An operator may have deleted the point since the assessment.
-            && let Some(held) =
-                self.points.get(&rise.after).or_else(|| self.history(vm).first().copied())
+            && let Some(held) = self.point_to_hold(vm, &rise, ancestry)
         {
             // The VM may have been restored from a held point, and then attacked again.
-            let earlier = self.changes.unusual.get(&held.id);
-            let mut beginnings =
-                earlier.map(|change| change.beginnings.clone()).unwrap_or_default();
-            beginnings.extend(ancestry.and_then(|ancestry| ancestry.step_after(held)));
+            let UnusualChange { mut beginnings, mut unlisted_clean, .. } =
+                self.changes.unusual.get(&held.id).cloned().unwrap_or_default();
+            let held_path = held.path();
+            let clean =
+                rise.clean_path(ancestry).filter(|clean| clean.path.last() != held_path.last());
+            let last_clean = clean.as_ref().map_or(&held_path, |clean| &clean.path).last();
+            beginnings
+                .extend(ancestry.zip(last_clean).and_then(|(own, from)| own.step_after(*from)));
+            unlisted_clean.extend(clean);
 
             let change = UnusualChange {
                 noticed_ms: now,
                 excess_bytes: rise.excess_bytes,
                 limit_bytes,
                 beginnings,
+                unlisted_clean,
                 is_repeated: self.unusual_change_of(vm).is_some(),
             };
             self.changes.unusual.insert(held.id, change);
         }
         self.changes.histories.insert(vm.clone(), history);
+    }
+
+    /// An operator may have deleted the point before the rise.
+    fn point_to_hold(
+        &self,
+        vm: &VmKey,
+        rise: &ChangeRise,
+        ancestry: Option<&Ancestry>,
+    ) -> Option<&Point> {
+        self.points
+            .get(&rise.after)
+            .or_else(|| self.last_listed_on(vm, &rise.clean_path(ancestry)?))
+            .or_else(|| self.history(vm).first().copied())
     }
 
     pub(crate) fn hold_for_unusual_change(&self, id: &PointId) -> Option<Hold> {

@@ -33,7 +33,9 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
     }
     if !reply.accepted_point_id.is_empty() {
         let id = &reply.accepted_point_id;
-        if dry_run {
+        if !reply.marked_point_ids.is_empty() {
+            print_abandoned(&reply.marked_point_ids, dry_run);
+        } else if dry_run {
             println!(
                 "recovery point {id} is still being checked for unusual change, and would be \
                  accepted without that check; nothing was changed"
@@ -53,6 +55,19 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
         print_clearance(&reply, dry_run);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_abandoned(point_ids: &[String], dry_run: bool) {
+    let verb = if dry_run { "would be" } else { "were" };
+    println!(
+        "the VM has left these unchecked recovery points behind; they {verb} marked as suspect:"
+    );
+    for id in point_ids {
+        println!("  {id}");
+    }
+
+    let end = if dry_run { "nothing was changed" } else { "retention applies again" };
+    println!("its other points {verb} accepted without the check for unusual change; {end}");
 }
 
 fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {

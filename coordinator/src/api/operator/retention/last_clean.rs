@@ -71,7 +71,7 @@ fn objection_to_points(state: &State, points: &[PointId]) -> Option<Objection> {
     })
 }
 
-/// A damaged copy may go, because the rule keeps an intact one beside it.
+/// A damaged copy stays, too: a listing may only have been short, and most of it may be readable.
 fn objection_to_copies(
     state: &State,
     target: TargetId,
@@ -79,8 +79,7 @@ fn objection_to_copies(
 ) -> Option<Objection> {
     for repository in state.offsite.targets.get(&target)?.repositories.values() {
         for (id, reason) in state.last_clean_copies(repository) {
-            if points.contains(&id) && reason.binds_operators() && !repository.damaged.contains(&id)
-            {
+            if points.contains(&id) && reason.binds_operators() {
                 let copy = &repository.copies[&id];
                 let vm = state.workload_of(&copy.vm);
                 let subject = format!("the copy of recovery point {id}");
@@ -101,21 +100,23 @@ fn objection(
     let clear = format!("`outrider vm clear-change {}`", quote(name));
     if reason == CleanReason::UnusualChange {
         let message = format!(
-            "{subject} stays: it is the last intact one before the unusual change of VM {name:?}. \
-             Once the VM's data is sound, run {clear}"
+            "{subject} stays: it may have the last clean data before the unusual change of VM \
+             {name:?}. Once the VM's data is sound, run {clear}"
         );
         return Objection { message, may_end_soon: false };
     }
 
-    let failure = state.assessment_failure(vm);
+    let failure = state.assessment_failure(vm).and(state.unassessed_point(vm));
     let progress = match failure {
-        Some(failure) => format!("Its last attempt has failed ({failure}). Remove the cause"),
+        Some(point) => {
+            format!("It has failed. Remove the cause that `outrider point show {point}` names")
+        }
         None => "Wait for the result".to_owned(),
     };
     let message = format!(
         "{subject} stays: a check of VM {name:?} for encrypted files needs it, to find the last \
-         clean point. {progress}, or open some of the VM's files. Only if they are intact, run \
-         {clear}"
+         clean point. {progress}, or open some of the VM's files. Once they are intact, if need be \
+         after a restore, run {clear}"
     );
     Objection { message, may_end_soon: failure.is_none() }
 }
@@ -167,7 +168,7 @@ mod tests {
 
         let repositories = &mut world.state.offsite.targets.get_mut(&target).unwrap().repositories;
         repositories.get_mut("").unwrap().damaged.insert(points[1]);
-        assert_eq!(refused_copies(&world, target, points), [true, false, false, false]);
+        assert_eq!(refused_copies(&world, target, points), [true, true, false, false]);
     }
 
     #[test]
@@ -177,13 +178,14 @@ mod tests {
 
         world.apply(Change::AssessmentFailed { vm, point: points[3], reason: "no answer".into() });
         let objection = objection_to_points(&world.state, &points[2..3]).unwrap();
-        assert!(!objection.may_end_soon && objection.message.contains("no answer"));
+        assert!(!objection.may_end_soon && objection.message.contains("outrider point show"));
     }
 
     #[test]
     fn what_stands_in_for_a_held_point_stays_until_the_change_is_cleared() {
         let (mut world, vm, target, points) = open_check();
-        let rise = Some(ChangeRise { after: points[2], first_day: 0, excess_bytes: 2 });
+        let rise =
+            Some(ChangeRise { after: points[2], clean_until: None, first_day: 0, excess_bytes: 2 });
         let assessment = Box::new(ChangeAssessment {
             history: ChangeHistory { rise, ..ChangeHistory::default() },
             passed_limit_bytes: Some(1),

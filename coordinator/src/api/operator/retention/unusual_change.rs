@@ -60,13 +60,20 @@ impl OperatorService {
         let earlier = Vec::from_iter(state.point_before_unassessed(&vm).map(|earlier| earlier.id));
         let all_points = Vec::from_iter(state.points.of(&vm).map(|point| point.id));
         let accepted_point_id = point.to_string();
+        let marked = state.abandoned_unassessed(&vm).into_iter().filter(|_| !expected);
+        let marked_point_ids = marked.map(|id| id.to_string()).collect();
 
         let change = Change::AcceptUnassessed { vm: vm.clone(), point, expected };
         state.apply(Command { at_ms: self.now(), change: change.clone() });
         let effect = effects::of_points(&state, &all_points, self.now());
         if dry_run {
             let shown = self.shown(&earlier);
-            return Ok(rpc::KeptPoints { effect: Some(effect), accepted_point_id, ..shown });
+            return Ok(rpc::KeptPoints {
+                effect: Some(effect),
+                accepted_point_id,
+                marked_point_ids,
+                ..shown
+            });
         }
 
         // Points may expire at once, so this counts as a deletion.
@@ -83,6 +90,7 @@ impl OperatorService {
         }
         let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %point, "a point was accepted without its check");
-        Ok(rpc::KeptPoints { accepted_point_id, ..self.shown_durably(&earlier, effect).await })
+        let shown = self.shown_durably(&earlier, effect).await;
+        Ok(rpc::KeptPoints { accepted_point_id, marked_point_ids, ..shown })
     }
 }

@@ -52,7 +52,7 @@ impl Sites {
 
     /// A backup whose assessment finds an unusual change since `after`.
     fn back_up_encrypted(&mut self, after: PointId) -> PointId {
-        let rise = Some(ChangeRise { after, first_day: 0, excess_bytes: 2 });
+        let rise = Some(ChangeRise { after, clean_until: None, first_day: 0, excess_bytes: 2 });
         let history = ChangeHistory { rise, ..ChangeHistory::default() };
         self.commit(Some(ChangeAssessment {
             history,

@@ -15,6 +15,9 @@ use crate::{Outcome, State, levels};
 const SUSPICION: &str = "it was taken between an unusual change and the replacement of its VM, \
                          and may hold encrypted files; restore another point";
 
+const UNCHECKED: &str = "its VM was set back before its check for encrypted files had finished, so \
+                         it may hold such files; restore another point";
+
 /// What `vm clear-change` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clearance {
@@ -149,6 +152,20 @@ impl State {
 
         self.changes.unusual.retain(|held, _| self.points.contains_key(held));
         Outcome::Done
+    }
+
+    /// The unchecked points that a restore or a failover has left behind. An operator who finds the
+    /// VM's files intact has seen nothing of theirs.
+    pub fn abandoned_unassessed(&self, vm: &VmKey) -> BTreeSet<PointId> {
+        let Some(disks) = self.ancestry_of_disks(vm) else { return BTreeSet::new() };
+        let abandoned = self.unassessed_points(vm).filter(|point| disks.excludes(point));
+        abandoned.map(|point| point.id).collect()
+    }
+
+    pub(super) fn suspect_abandoned_points(&mut self, vm: &VmKey) {
+        for id in self.abandoned_unassessed(vm) {
+            self.suspect(id, PointVerdict { suspicion: UNCHECKED.into(), ..Default::default() });
+        }
     }
 
     /// The points that have a change, and whose data the workload no longer continues.
