@@ -182,6 +182,12 @@ impl Losses {
         self.changed.notify_one();
     }
 
+    /// Records that a record can be read again, so that the next report does not count it.
+    pub(crate) fn note_readable(&self) {
+        self.revision.fetch_add(1, Ordering::Release);
+        self.changed.notify_one();
+    }
+
     pub(crate) fn lost_roots(&self) -> u64 {
         self.lost_roots.load(Ordering::Acquire)
     }

@@ -379,8 +379,7 @@ impl Store {
     ) -> Result<Vec<NamedEntry>, StoreError> {
         let mut after = after.to_vec();
         loop {
-            let listed = self.shared.named.list_after(space as u8, &after, limit);
-            let mut entries = listed.map_err(|e| self.shared.tables(&e))?;
+            let mut entries = self.list_all_names(space, &after, limit)?;
             let Some(last) = entries.last() else { return Ok(entries) };
             after.clone_from(&last.key);
 

@@ -25,7 +25,7 @@ mod unlisted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
+use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self, CollectionStep};
 use outrider_state::jobs::log::StorageJob;
@@ -34,7 +34,7 @@ use outrider_state::points::imports::ImportChange;
 use outrider_state::{Change, State, levels};
 pub use stages::interval;
 pub use status::{group_space, point_counts};
-pub use unlisted::RootSearch;
+pub use unlisted::{RootSearch, UNREADABLE_ROOT, unreadable_root_remedy};
 
 use self::payload::GcPayload;
 use self::stages::{GcStage, Transition};
@@ -138,6 +138,8 @@ enum GcObstacle {
         "the leader cannot read the root records of {0}: check that UDP from the coordinators to its address is not blocked"
     )]
     RootsUnread(String),
+    #[error("the root record of recovery point {0} cannot be read, so its data is unknown")]
+    UnreadableRoot(PointId),
 }
 
 impl GcController {
@@ -160,13 +162,14 @@ impl GcController {
         let is_moving = obstacle == Some(GcObstacle::DataMoving);
         // That node has restarted, so the run cannot finish. It would only hold up removals.
         let lacks_disk = matches!(obstacle, Some(GcObstacle::MissingDisk(_)));
+        let lacks_root = matches!(obstacle, Some(GcObstacle::UnreadableRoot(_)));
         let obstacle = obstacle.map(|why| why.to_string());
         let obstacle = obstacle.or_else(|| admission::deletion_obstacle(cx));
         let failing = nodes.iter().find(|(_, node)| !node.progress.problem.is_empty());
         let failing = failing.map(|(name, node)| format!("{name}: {}", node.progress.problem));
         let has_work = !self.is_idle() || self.has_garbage || self.is_requested;
         self.record_problem(now, obstacle.clone().or(failing).filter(|_| has_work && !is_moving));
-        if (is_moving || lacks_disk) && !self.is_idle() {
+        if (is_moving || lacks_disk || lacks_root) && !self.is_idle() {
             self.start_over();
         }
         if obstacle.is_some() || !state.retention.removing.is_empty() && self.yield_to_removals(now)
@@ -272,6 +275,11 @@ impl GcController {
 
     /// No GC run starts before all nodes were searched for root records that the catalogue lacks.
     fn unread_roots(&self, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacle> {
+        let may_mark = self.is_idle() || self.stage == GcStage::Marking;
+        if let Some(point) = self.unlisted.unreadable.first().filter(|_| may_mark) {
+            return Some(GcObstacle::UnreadableRoot(*point));
+        }
+
         let silent = self.unlisted.silent().find(|node| nodes.contains_key(*node));
         silent.filter(|_| self.is_idle()).cloned().map(GcObstacle::RootsUnread)
     }

@@ -321,8 +321,11 @@ fn progress(
     let damage = status.and_then(|status| status.harm.as_ref());
     // The verdict is read from the state, which learns of the damage after this report.
     let has_verdict = |damage: &rpc::Harm| {
-        let mut points = damage.points.iter().filter_map(|point| point.point_id.parse().ok());
-        let is_recorded = points.all(|point| state.missing(&point) > 0);
+        let points = damage.points.iter().filter_map(|point| point.point_id.parse().ok());
+        let points: BTreeSet<PointId> = points.collect();
+        let mut recorded = state.damage.of(node).into_iter().flat_map(BTreeMap::keys);
+        let is_recorded = points.iter().all(|point| state.missing(point) > 0)
+            && (damage.awaits_catalogue || recorded.all(|point| points.contains(point)));
         damage.mending == 0 && (is_recorded || state.members.level < levels::DAMAGE)
     };
     let state = match (session, status, progress, damage) {

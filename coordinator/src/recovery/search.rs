@@ -242,6 +242,13 @@ impl Search<'_> {
             let (ca_pem, followers) = (String::new(), BTreeSet::new());
             histories.push(History { name, ca_pem, state, followers });
         }
+        for (name, node) in nodes.unreadable_heads(&histories[0].name).await {
+            remarks.push(format!(
+                "the newer state backup of {} on {node} cannot be read: check its disk, or repeat \
+                 the changes to holds, groups and settings that only it has",
+                moment(&name)
+            ));
+        }
         let followed = nodes.highest_generation().await;
         remarks.extend(nodes.failures.iter().map(|error| with_causes(error)));
         let fabric = self.kit.fabric;
@@ -268,8 +275,8 @@ impl Search<'_> {
             Ok(RootDifferences { unknown, removed, unread, .. }) => {
                 for id in unread {
                     remarks.push(format!(
-                        "the root record of recovery point {id} cannot be read: check the disks of \
-                         the storage nodes"
+                        "recovery point {id} is left out, and may be the latest of its VM: its root \
+                         record cannot be read; check the disks of the storage nodes"
                     ));
                 }
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));

@@ -62,13 +62,15 @@ impl UnlistedPointFinder {
                 if leads.is_none() {
                     self.leader.board.set(ALARM_SOURCE, Vec::new());
                 }
-                // Each of these may make further root records or their data readable.
+                // Each of these may change which root records can be read, or their data.
                 let view = leads.map(|term| {
                     let attachments = self.leader.state_backups(|backups, _| backups.attachments());
+                    let lost_roots = self.leader.ask(|controllers, _| controllers.lost_roots());
                     member.replica().read(|state| {
                         (
                             term,
                             attachments,
+                            lost_roots,
                             state.storage.layout.epoch,
                             state.state_backups.taken_over_ms,
                         )
@@ -189,6 +191,7 @@ impl UnlistedPointFinder {
                 unread,
             }) => {
                 whole &= unread.is_empty();
+                search.unreadable = unread;
                 // The nodes that enforce a lock have kept the point.
                 let locked = |id: &PointId| replica.read(|s| s.retention.locks.contains_key(id));
                 let (kept, unfinished): (Vec<_>, _) =

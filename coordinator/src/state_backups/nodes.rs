@@ -283,6 +283,26 @@ impl StorageConnections {
         highest
     }
 
+    /// The state backups after `newest` whose head a node lists, but does not deliver; each with that node.
+    pub(crate) async fn unreadable_heads(
+        &self,
+        newest: &StateBackupName,
+    ) -> Vec<(StateBackupName, String)> {
+        let searches = self.sessions.iter().map(|session| async move {
+            let mut heads = Vec::new();
+            for (key, _) in session.list_names(Space::State, Vec::new()).await? {
+                if let Some((name, StateBackupPiece::Head)) = StateBackupName::parse(&key)
+                    && name > *newest
+                    && session.list_named(Space::State, key).await?.is_empty()
+                {
+                    heads.push((name, session.opened().node.clone()));
+                }
+            }
+            Ok(heads)
+        });
+        self.answers(Vec::from_iter(searches)).await.into_iter().flatten().flatten().collect()
+    }
+
     /// Closes the sessions with these nodes.
     pub(crate) fn disconnect(&mut self, nodes: &BTreeSet<String>) {
         for session in self.sessions.extract_if(.., |s| nodes.contains(&s.opened().node)) {
@@ -368,8 +388,8 @@ async fn roots_of(
                 roots.removed.insert(id);
                 continue;
             }
-            held.push(id);
             if known(&id) || roots.records.get(&id).is_some_and(|(seen, _)| *seen >= fence) {
+                held.push(id);
                 continue;
             }
             let mut records = session.stream_named(Space::Root, key);
@@ -378,6 +398,8 @@ async fn roots_of(
                     roots.records.insert(id, (named.fence, named.record));
                 }
             }
+            // Only now, because a connection that breaks says nothing about the record.
+            held.push(id);
         }
     }
 }

@@ -17,7 +17,7 @@ mod protection;
 use std::collections::BTreeMap;
 
 use imbl::{OrdMap, OrdSet};
-use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmKey, VmRole};
+use outrider_proto::ids::{CleanupTaskId, GroupId, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::root::Root;
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
@@ -212,6 +212,12 @@ impl RetentionChange {
         let unknown = VmKey { realm: String::new(), guid: root.vm_guid, role: VmRole::Primary };
         let vm = state.vms.keys().find(is_its).cloned().unwrap_or(unknown);
         Self::RemoveLost { point: root.point, vm }
+    }
+
+    /// The same for a root record that cannot be read, so that its VM is unknown.
+    pub fn remove_unreadable(point: PointId) -> Self {
+        let guid = VmGuid::from_bytes([0; 16]);
+        Self::RemoveLost { point, vm: VmKey { realm: String::new(), guid, role: VmRole::Primary } }
     }
 
     /// Action and object for the audit log.

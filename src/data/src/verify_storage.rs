@@ -110,10 +110,13 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
     let headers = ["storage", "state", "records", "read", "damaged", "lost"];
     println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
     for point in &reply.damaged {
+        let of_vm = match point.vm_name.as_str() {
+            "" => String::new(),
+            name => format!(" of VM {name:?}"),
+        };
         println!(
-            "\nrecovery point {} of VM {:?} is {}: {}",
+            "\nrecovery point {}{of_vm} is {}: {}",
             point.point_id,
-            point.vm_name,
             damage_label(point),
             point.damage
         );
@@ -128,8 +131,8 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
         }
         (false, _) => "not all storage nodes took part: start them, and verify again",
         (true, true) if reply.nodes.iter().any(|node| node.lost > 0) => {
-            "the listed recovery points are intact, but other records are lost; `outrider storage \
-             gc run` names any unlisted point that needs them"
+            "the listed recovery points are intact, but other records are lost or cannot be read: \
+             check the disks; `outrider storage gc run` names any unlisted point that needs them"
         }
         (true, true) if healed > 0 => {
             "all data is intact again: damaged replicas were repaired from good ones"

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
@@ -22,9 +21,6 @@ use crate::store::Store;
 
 /// Number of names read at once.
 const NAME_BATCH: usize = 1024;
-/// A root record that has been unreadable for this long counts as corrupt. Until then the error may
-/// pass, and the data of its point must still be there.
-const UNREADABLE_ROOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Why the set of root records is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +30,8 @@ pub(super) enum RootsError {
     #[error("storage node {node} did not list its root records")]
     Peer { node: String, source: TransportError },
     #[error(
-        "the only root record of recovery point {0} cannot be read: check the disk; garbage \
-         collection waits up to an hour for it"
+        "the only root record of recovery point {0} cannot be read: check the disk, or give the \
+         point up with `outrider point delete {0}`"
     )]
     Unreadable(PointId),
 }
@@ -49,7 +45,7 @@ pub(super) async fn all(
     name: &str,
     read: &mut BTreeMap<ChunkId, ChunkId>,
 ) -> Result<Vec<(PointId, ChunkId)>, RootsError> {
-    store.retry_roots().await?;
+    store.retry_roots(&[]).await?;
 
     let (mut found, mut own) = (BTreeMap::new(), BTreeMap::new());
     let mut after = Vec::new();
@@ -95,9 +91,8 @@ pub(super) async fn all(
 
     // The catalogue names the trees of the points that the coordinators list.
     let catalogued = store.losses().rootless().unwrap_or_default();
-    for (key, age) in store.unreadable_roots()? {
+    for key in store.unreadable_roots()? {
         if let Some(point) = point(&key)
-            && age < UNREADABLE_ROOT_TIMEOUT
             && !catalogued.contains_key(&point)
             && found.range((point, 0)..=(point, u64::MAX)).next().is_none()
         {

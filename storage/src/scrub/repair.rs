@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use outrider_format::entry::Provenance;
 use outrider_process::runtime::blocking;
+use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, PgId, PointId};
 use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
@@ -129,7 +130,7 @@ impl Repairer {
         }
         let losses = self.store.losses();
         self.forget_readable().await?;
-        self.store.retry_roots().await?;
+        self.store.retry_roots(&[]).await?;
         self.ask_again(&layout, &mut questions.unanswered).await?;
 
         let revision = losses.revision();
@@ -259,6 +260,7 @@ impl Repairer {
         let catalogued = losses.rootless().is_some();
         let (lost_roots, knows_all_points) = (losses.lost_roots(), losses.knows_all_points());
         let began = Instant::now();
+        let unreadable_roots = self.count_unreadable_roots(layout).await?;
         let trace = if lost.is_empty() {
             TraceResult::default()
         } else {
@@ -280,7 +282,7 @@ impl Repairer {
             catalogued,
             lost_roots,
             revision,
-            lost: trace.confirmed_records as u64,
+            lost: trace.confirmed_records as u64 + unreadable_roots,
             points: trace.points.iter().map(|(id, missing)| (*id, missing.total)).collect(),
             unconfirmed: unconfirmed.map(|(id, _)| *id).collect(),
             repairing,
@@ -294,6 +296,33 @@ impl Repairer {
             changed
         });
         Ok(interval.max(began.elapsed() * SEARCH_TIME_DIVISOR))
+    }
+
+    /// The number of root records that neither this node nor another one delivers. Catching up replaces
+    /// the other unreadable ones.
+    async fn count_unreadable_roots(&self, layout: &Layout) -> Result<u64, StoreError> {
+        let mut keys = self.store.unreadable_roots()?;
+        for node in layout.nodes.iter().filter(|node| node.name != self.name) {
+            if keys.is_empty() {
+                break;
+            }
+            let Ok(session) = self.peers.session(node).await else { continue };
+
+            let mut lacking = Vec::new();
+            let mut is_answering = true;
+            for key in keys {
+                if is_answering {
+                    match session.list_named(Space::Root, key.clone()).await {
+                        Ok(copies) if !copies.is_empty() => continue,
+                        Ok(_) => {}
+                        Err(_) => is_answering = false,
+                    }
+                }
+                lacking.push(key);
+            }
+            keys = lacking;
+        }
+        Ok(keys.len() as u64)
     }
 
     fn provenance(&self, layout: &Layout, pg: PgId) -> Provenance {

@@ -7,6 +7,7 @@ use outrider_proto::ids::{ChunkId, JobId, PgId};
 use outrider_proto::receipt::NamedReceipt;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::root::Root;
+use outrider_proto::state_backup::HEAD_PREFIX;
 use outrider_proto::ticket::Operations;
 
 use crate::gc::removal::permit;
@@ -166,6 +167,9 @@ pub(super) async fn list(
         }
         return Ok(send.end_with(Frame::End).await?);
     }
+    if space == Space::Root && access.is_coordinator() {
+        context.store.retry_roots(prefix).await?;
+    }
     for entry in context.store.list_named(space, prefix)? {
         // Damaged records are skipped, because another node has a copy.
         let Some(record) = context.store.get_named(space, &entry).await else { continue };
@@ -179,8 +183,11 @@ pub(super) async fn list(
     Ok(send.end_with(Frame::End).await?)
 }
 
-/// Sends the next names of a space, without their records. The space of the state has one name, whose
-/// fence is the highest generation that this node has seen.
+/// Sends the next names of a space, without their records. Coordinators also get the names of records
+/// that cannot be read, so that they do not take these for absent.
+///
+/// The space of the state has the heads of its backups, and a name whose fence is the highest generation
+/// that this node has seen.
 pub(super) async fn list_names(
     context: &RequestContext,
     access: &SessionAccess,
@@ -193,10 +200,17 @@ pub(super) async fn list_names(
     }
     if space == Space::State {
         let generation = (GENERATION_NAME.to_vec(), context.state_backups.generation().highest());
-        let names = Vec::from_iter((after < GENERATION_NAME).then_some(generation));
+        let heads = context.state_backups.keys(HEAD_PREFIX).into_iter().map(|key| (key, 0));
+        let mut names = Vec::from_iter(heads.chain([generation]));
+        names.retain(|(key, _)| key.as_slice() > after);
+        names.sort();
         return Ok(send.end_with(Frame::Names { names }).await?);
     }
-    let entries = context.store.list_names(space, after, MAX_NAMES)?;
+    let entries = if access.is_coordinator() {
+        context.store.list_all_names(space, after, MAX_NAMES)?
+    } else {
+        context.store.list_names(space, after, MAX_NAMES)?
+    };
     let names = entries.into_iter().map(|entry| (entry.key, entry.fence)).collect();
     Ok(send.end_with(Frame::Names { names }).await?)
 }

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use outrider_format::ReadAt;
 use outrider_format::segment::{self, SegmentNumber};
@@ -20,7 +19,7 @@ use outrider_proto::removal::REMOVAL_FENCE;
 use parking_lot::RwLock;
 
 use super::committer::FoundBy;
-use super::{Store, StoreState};
+use super::{NamedEntry, Store, StoreState};
 use crate::error::StoreError;
 use crate::index::Location;
 
@@ -31,8 +30,6 @@ const MAX_MARKS: usize = 1 << 18;
 struct Mark {
     found_by: FoundBy,
     at: Location,
-    /// The time of the first failure, by the store's monotonic clock.
-    since: Duration,
 }
 
 /// The marks of a store. A mark counts only while the tables have its record at that position.
@@ -120,8 +117,7 @@ impl Store {
             return;
         }
 
-        let since = self.shared.config.clock.monotonic();
-        if self.shared.unreadable.set(id, Mark { found_by: found_by.clone(), at, since }) {
+        if self.shared.unreadable.set(id, Mark { found_by: found_by.clone(), at }) {
             tracing::error!(
                 segment = %at.segment,
                 offset = at.offset,
@@ -151,10 +147,10 @@ impl Store {
         Ok(self.shared.partly_indexed.contains(&segment))
     }
 
-    /// Reads the marked root records again, because no listing leads to them.
-    pub(crate) async fn retry_roots(&self) -> Result<(), StoreError> {
-        let is_named = |mark: &Mark| matches!(mark.found_by, FoundBy::Name { .. });
-        for (id, Mark { found_by, at, .. }) in self.shared.unreadable.select(is_named) {
+    /// Reads the marked root records whose keys have this prefix again. No lookup leads to them.
+    pub(crate) async fn retry_roots(&self, prefix: &[u8]) -> Result<(), StoreError> {
+        let is_wanted = |mark: &Mark| matches!(&mark.found_by, FoundBy::Name { key, .. } if key.starts_with(prefix));
+        for (id, Mark { found_by, at }) in self.shared.unreadable.select(is_wanted) {
             if self.shared.is_current(&found_by, at)? {
                 self.read(id, at, found_by).await;
             }
@@ -162,20 +158,30 @@ impl Store {
         Ok(())
     }
 
-    /// The keys of the marked root records, each with the age of its mark. Removal records, which
-    /// refer to no data, are left out.
-    pub(crate) fn unreadable_roots(&self) -> Result<Vec<(Vec<u8>, Duration)>, StoreError> {
-        let now = self.shared.config.clock.monotonic();
+    /// The keys of the marked root records. Removal records, which refer to no data, are left out.
+    pub(crate) fn unreadable_roots(&self) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut roots = Vec::new();
-        for (_, mark) in self.shared.unreadable.select(|_| true) {
+        let is_named = |mark: &Mark| matches!(mark.found_by, FoundBy::Name { .. });
+        for (_, mark) in self.shared.unreadable.select(is_named) {
             let FoundBy::Name { space, key } = mark.found_by else { continue };
             let entry = self.shared.named.get(space, &key).map_err(|e| self.shared.tables(&e))?;
             if entry.is_some_and(|entry| entry.location == mark.at && entry.fence != REMOVAL_FENCE)
             {
-                roots.push((key, now.saturating_sub(mark.since)));
+                roots.push(key);
             }
         }
         Ok(roots)
+    }
+
+    /// Like [`Self::list_names`], but with the marked records.
+    pub(crate) fn list_all_names(
+        &self,
+        space: Space,
+        after: &[u8],
+        limit: usize,
+    ) -> Result<Vec<NamedEntry>, StoreError> {
+        let listed = self.shared.named.list_after(space as u8, after, limit);
+        listed.map_err(|error| self.shared.tables(&error))
     }
 
     /// Whether a chunk is unreadable because the whole disk is. That says nothing about the chunk.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::BackupKind;
+use outrider_proto::state_backup::HEAD_PREFIX;
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
@@ -30,16 +31,16 @@ pub(crate) async fn copied_since(fabric: &Fabric, unix_ms: u64) {
     .await;
 }
 
-/// Flips a byte in the first part of the newest copy of the state on a storage node.
-fn ruin_newest_copy(storage: &Path) {
+/// Flips a byte in the newest file of a state backup whose name has this prefix.
+fn ruin_newest(storage: &Path, prefix: &[u8]) {
+    let prefix = prefix.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
     let entries = std::fs::read_dir(storage.join("state-copies")).expect("copies");
     let paths = entries.map(|entry| entry.expect("an entry").path());
-    // The names are keys in hexadecimal. Those of parts start with 70, and the greatest one belongs
-    // to the newest copy.
+    // The names are keys in hexadecimal. The greatest one belongs to the newest copy.
     let part = |path: &PathBuf| {
         path.file_name()
             .and_then(|name| name.to_str())
-            .is_some_and(|name| name.starts_with("70") && name.ends_with(".record"))
+            .is_some_and(|name| name.starts_with(&prefix) && name.ends_with(".record"))
     };
     let newest = paths.filter(part).max().expect("a part");
     let mut bytes = std::fs::read(&newest).expect("read");
@@ -89,7 +90,7 @@ async fn an_older_copy_serves_for_a_damaged_one_and_a_point_that_lacks_chunks_is
             None => std::fs::remove_file(&path).expect("removed"),
         }
     }
-    ruin_newest_copy(&storage);
+    ruin_newest(&storage, b"p");
     fabric.storage[0].restart();
     let kit = fabric.recovery_kit().await;
     let recovered = fabric.recover(&kit, 0);
@@ -115,6 +116,25 @@ async fn an_older_copy_serves_for_a_damaged_one_and_a_point_that_lacks_chunks_is
     let salvaged = fabric.operator.cli(&[&export[..], &["--zero-lost"]].concat());
     assert!(salvaged.stderr.contains("written as zeros"), "{salvaged:?}");
     fabric.assert_restores_exactly(&full, "beta").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_names_a_newer_state_backup_whose_head_cannot_be_read() {
+    let mut fabric = Fabric::start(plan(1, "1s")).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    copied_since(&fabric, point.committed_unix_ms).await;
+
+    fabric.lose_coordinator(0);
+    fabric.storage[0].kill();
+    ruin_newest(&fabric.storage_dir(0), HEAD_PREFIX);
+    fabric.storage[0].restart();
+
+    let kit = fabric.recovery_kit().await;
+    let recovered = fabric.recover(&kit, 0);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    let remarks = recovered.json()["remarks"].to_string();
+    assert!(remarks.contains("the newer state backup of"), "{remarks}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

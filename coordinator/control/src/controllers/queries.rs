@@ -165,6 +165,18 @@ impl Controllers {
         self.gc.unlisted.get(point).cloned()
     }
 
+    /// The points that the catalogue lacks, and whose root record no storage node can read.
+    pub fn unreadable_roots(&self) -> Vec<PointId> {
+        self.gc.unlisted.unreadable.iter().copied().collect()
+    }
+
+    /// A number that changes when a storage node fails to read a root record.
+    pub fn lost_roots(&self) -> u64 {
+        let nodes = self.sessions.storage_nodes();
+        let reports = nodes.filter_map(|node| node.status.as_ref()?.harm.as_ref());
+        reports.fold(0, |sum, report| sum.wrapping_add(report.lost_roots))
+    }
+
     pub fn gc_status(&self, cx: &Context<'_>) -> rpc::CollectionReply {
         self.gc.status(&self.sessions, cx)
     }
@@ -205,6 +217,7 @@ impl Controllers {
         alarms.extend(self.orphan_alarms(cx));
         alarms.extend(self.gc.alarm(cx.now));
         alarms.extend(self.gc.unlisted.alarm(cx.state));
+        alarms.extend(self.gc.unlisted.unreadable_alarms());
         alarms.extend(repair::alarm(&self.sessions, cx));
         alarms.extend(self.retention.alarms.iter().cloned());
         alarms.extend(self.offsite.alarms(&self.sessions, self.is_settled(cx), cx));

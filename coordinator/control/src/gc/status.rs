@@ -91,6 +91,10 @@ impl GcController {
         if let Some((_, why)) = &self.problem {
             reply.reason.clone_from(why);
         }
+        if let Some(obstacle @ GcObstacle::UnreadableRoot(point)) = self.unread_roots(&nodes) {
+            (reply.state, reply.reason) = ("blocked".to_owned(), obstacle.to_string());
+            reply.next = super::unreadable_root_remedy(point);
+        }
         if let Some(obstacle) = obstacle(cx.state, &nodes) {
             (reply.state, reply.reason) = ("blocked".to_owned(), obstacle.to_string());
             if obstacle == GcObstacle::DataMoving

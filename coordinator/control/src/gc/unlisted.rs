@@ -10,6 +10,22 @@ use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
 
+/// Further unreadable root records get their alarms when these have ended.
+const MAX_ALARMS: usize = 20;
+
+/// What is wrong with a point of [`RootSearch::unreadable`].
+pub const UNREADABLE_ROOT: &str =
+    "no storage node can read its root record, and it may be the latest point of its VM";
+
+/// What to do about such a point.
+pub fn unreadable_root_remedy(point: PointId) -> String {
+    format!(
+        "check the disks of the storage nodes. Garbage collection waits, and the point is listed \
+         when the record can be read again. If it is lost, back up all VMs, and give the point up \
+         with `outrider point delete {point}`"
+    )
+}
+
 /// The result of looking for root records that the catalogue lacks.
 #[derive(Debug, Default)]
 pub struct RootSearch {
@@ -22,6 +38,8 @@ pub struct RootSearch {
     /// Points that have a removal record and no lock. A disk that was set back may have shown their root
     /// records to an earlier search.
     pub removed: BTreeSet<PointId>,
+    /// Points whose root record a node has, and none can read.
+    pub unreadable: BTreeSet<PointId>,
     /// Storage nodes that did not list their root records.
     pub silent: BTreeSet<String>,
 }
@@ -33,6 +51,8 @@ pub(crate) struct UnlistedRoots {
     /// Why the last attempt to list a lost point has failed.
     obstacles: BTreeMap<PointId, String>,
     uncommitted: BTreeMap<PointId, Root>,
+    /// Nobody knows which data these points need.
+    pub(crate) unreadable: BTreeSet<PointId>,
     /// How often storage nodes had attached when the last search began. `None` before the first has ended.
     attachments: Option<u64>,
     /// The nodes that have answered no search since then.
@@ -41,7 +61,14 @@ pub(crate) struct UnlistedRoots {
 
 impl UnlistedRoots {
     pub(crate) fn record(&mut self, search: RootSearch) {
-        let RootSearch { attachments, unlisted, uncommitted, removed, mut silent } = search;
+        let RootSearch { attachments, unlisted, uncommitted, removed, unreadable, mut silent } =
+            search;
+        // A silent node may still have such a record.
+        let is_read =
+            |id: &PointId| unlisted.iter().chain(&uncommitted).any(|root| root.point == *id);
+        self.unreadable.retain(|id| !silent.is_empty() && !removed.contains(id) && !is_read(id));
+        self.unreadable.extend(unreadable);
+
         for (known, found) in [(&mut self.lost, unlisted), (&mut self.uncommitted, uncommitted)] {
             known.retain(|id, _| !removed.contains(id));
             known.extend(found.into_iter().map(|root| (root.point, root)));
@@ -60,6 +87,7 @@ impl UnlistedRoots {
             is_unknown(id) && state.may_be_of(root.job, *id, root.taken_unix_ms)
         });
         self.uncommitted.retain(|id, root| is_unknown(id) && state.is_uncommitted(root));
+        self.unreadable.retain(is_unknown);
         self.obstacles.retain(|id, _| self.lost.contains_key(id));
     }
 
@@ -93,6 +121,15 @@ impl UnlistedRoots {
              {point}`"
         );
         Some(Alarm::new(AlarmCode::PointUnlisted, "fabric", what, next))
+    }
+
+    /// One alarm for each root record that cannot be read.
+    pub(crate) fn unreadable_alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.unreadable.iter().take(MAX_ALARMS).map(|point| {
+            let what = format!("recovery point {point} is not listed: {UNREADABLE_ROOT}");
+            let next = unreadable_root_remedy(*point);
+            Alarm::new(AlarmCode::PointUnlisted, format!("point/{point}"), what, next)
+        })
     }
 
     pub(crate) fn get(&self, point: &PointId) -> Option<&Root> {

@@ -133,6 +133,10 @@ impl OperatorService {
             self.remove_lost_point(&root).await?;
             return Ok(self.shown(&[root.point]));
         }
+        if let Some(point) = self.unreadable_point(&r.point_ids) {
+            self.remove_unreadable_point(point).await?;
+            return Ok(self.shown(&[point]));
+        }
         let points = self.read(|state| ids(state, &r))?;
         let change = RetentionChange::Delete {
             points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),
@@ -401,12 +405,15 @@ impl OperatorService {
         }
         let manifest = point.as_ref().map(|point| point.manifest.0.to_vec());
         let nodes = self.leader.verify(&r.id, manifest.unwrap_or_default(), &r.node);
-        let damaged = self.read(|state| {
+        let mut damaged: Vec<_> = self.read(|state| {
             let wanted =
                 state.points.values().filter(|p| point.as_ref().is_none_or(|w| w.id == p.id));
             let damaged = wanted.filter(|point| state.missing(&point.id) > 0);
             damaged.map(|point| view::point(state, point)).collect()
         });
+        if point.is_none() {
+            damaged.extend(self.unreadable_points());
+        }
         Ok(rpc::VerifyStorageReply { nodes, damaged })
     }
 

@@ -76,6 +76,8 @@ async fn the_data_of_an_unlisted_point_outlasts_a_read_error_of_its_root_record(
     let marked = world.collector().mark(&empty_catalogue, &mut GcRun::default()).await;
     assert!(marked.is_err(), "its chunks would be garbage");
     assert_eq!(find(&world), Ok(None), "another node's copy would be accepted");
+    let names = world.store().list_all_names(Space::Root, &[], 9).expect("listed");
+    assert_eq!(names.len(), 1, "the coordinators learn that it exists");
 
     world.sectors.heal();
     world.collector().mark(&empty_catalogue, &mut GcRun::default()).await.expect("marked");

@@ -209,3 +209,22 @@ fn a_lost_point_that_cannot_be_listed_has_an_alarm_until_it_is_removed() {
     leader.controllers.protect_unlisted(RootSearch { removed, ..Default::default() });
     assert_eq!(leader.alarms(AlarmCode::PointUnlisted).len(), 0);
 }
+
+#[test]
+fn an_unreadable_root_record_has_an_alarm_and_blocks_collection_until_a_node_answers_otherwise() {
+    let mut leader = TestLeader::with_storage();
+    let point = PointId::random();
+    let unreadable = RootSearch { unreadable: [point].into(), ..Default::default() };
+    let unanswered = RootSearch { silent: ["s1".to_owned()].into(), ..Default::default() };
+
+    for (search, is_open) in
+        [(unreadable, true), (unanswered, true), (RootSearch::default(), false)]
+    {
+        leader.controllers.protect_unlisted(search);
+        let alarms = leader.alarms(AlarmCode::PointUnlisted);
+        assert_eq!(alarms.iter().any(|alarm| alarm.what.contains(&point.to_string())), is_open);
+
+        let next = leader.decide(|controllers, cx| controllers.gc_status(cx)).next;
+        assert_eq!(next.contains(&format!("point delete {point}")), is_open, "{next}");
+    }
+}

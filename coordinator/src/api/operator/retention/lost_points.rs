@@ -1,18 +1,22 @@
-//! Gives up recovery points that the catalogue has lost, and whose data is incomplete, and backups that
-//! were never committed.
+//! Gives up recovery points that the catalogue has lost, and whose data is incomplete or whose root
+//! record cannot be read, and backups that were never committed.
 //!
 //! Such a point does not return from its root record, and garbage collection keeps all that may belong to
 //! it. There is nothing to undelete, so its removal begins at once.
 
 use outrider_control::admission::deletion_obstacle;
+use outrider_control::gc::{UNREADABLE_ROOT, unreadable_root_remedy};
 use outrider_proto::error_code::BUSY;
+use outrider_proto::ids::PointId;
 use outrider_proto::root::Root;
+use outrider_proto::rpc;
 use outrider_proto::status::status;
 use outrider_state::retention::RetentionChange;
 use tonic::Status;
 
 use crate::api::operator::OperatorService;
 use crate::points::replica_count::count_on_layout;
+use crate::state_backups::nodes::StorageConnections;
 
 impl OperatorService {
     /// The root record of a lost point, if a request names only that, by its whole id.
@@ -31,6 +35,66 @@ impl OperatorService {
         if let Some(why) = self.reason_to_wait(root).await? {
             return Err(status(&BUSY, format!("the {kind} {point} stays: {why}")));
         }
+        self.give_up(point, change, kind).await
+    }
+
+    /// The points whose root record cannot be read, as a verification shows them.
+    pub(super) fn unreadable_points(&self) -> Vec<rpc::Point> {
+        let show = |id: PointId| rpc::Point {
+            point_id: id.to_string(),
+            damage: UNREADABLE_ROOT.to_owned(),
+            damage_unconfirmed: true,
+            remedy: unreadable_root_remedy(id),
+            ..rpc::Point::default()
+        };
+        let points = self.leader.ask(|controllers, _| controllers.unreadable_roots());
+        points.into_iter().map(show).collect()
+    }
+
+    /// One of these points, if a request names only that, by its whole id.
+    pub(super) fn unreadable_point(&self, ids: &[String]) -> Option<PointId> {
+        let [id] = ids else { return None };
+        let points = self.leader.ask(|controllers, _| controllers.unreadable_roots());
+        id.parse().ok().filter(|id| points.contains(id))
+    }
+
+    pub(super) async fn remove_unreadable_point(&self, point: PointId) -> Result<(), Status> {
+        let change = RetentionChange::remove_unreadable(point);
+        self.check(&change)?;
+        if let Some(why) = Box::pin(self.reason_to_spare(point)).await {
+            return Err(status(
+                &BUSY,
+                format!("the unreadable recovery point {point} stays: {why}"),
+            ));
+        }
+        self.give_up(point, change, "unreadable recovery point").await
+    }
+
+    /// `None` if all storage nodes have just answered, and none has delivered the root record.
+    async fn reason_to_spare(&self, point: PointId) -> Option<String> {
+        if let Some(obstacle) = self.leader.ask(|_, cx| deletion_obstacle(cx)) {
+            return Some(obstacle);
+        }
+
+        let layout = self.leader.layout();
+        let mut nodes = StorageConnections::connect(&*self.leader.transport, &layout.nodes).await;
+        let roots = nodes.unknown_roots(|id| *id != point).await;
+        nodes.close();
+
+        let silent = layout.nodes.iter().find(|node| !nodes.listed_roots.contains(&node.name));
+        if let Some(node) = silent {
+            return Some(format!("storage node {} may have its root record: start it", node.name));
+        }
+        let is_read = roots.is_ok_and(|roots| roots.unknown.contains_key(&point));
+        is_read.then(|| "it can be read again: wait until `outrider point list` shows it".into())
+    }
+
+    async fn give_up(
+        &self,
+        point: PointId,
+        change: RetentionChange,
+        kind: &str,
+    ) -> Result<(), Status> {
         let what = format!("delete {point}");
         self.approved(&what).await?;
         self.keep(change).await?;
