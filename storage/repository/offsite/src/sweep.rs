@@ -34,6 +34,9 @@ impl Repository {
             let is_released = self.cache.facts().released.contains(&pack.name.digest);
             is_released || !self.is_sound(pack) || self.has_outlasted_grace(pack, now)
         };
+        // A pack of another machine may belong to a root that no listing here has ever shown.
+        let is_own = |pack: &StoredObject| self.cache.facts().uploaded.contains(&pack.name.digest);
+        candidates.retain(|pack| is_due(pack) || is_own(pack));
         if !candidates.iter().all(is_due) && !self.is_full().await? {
             candidates.retain(is_due);
         }

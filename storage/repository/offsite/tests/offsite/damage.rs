@@ -110,7 +110,12 @@ pub(crate) async fn an_outage_of_reads_is_not_damage(case: Case) {
 }
 
 pub(crate) async fn a_full_target_is_emptied(case: Case) {
-    let (config, old, new) = (case.config(), TestPoint::range(0..25), TestPoint::range(20..30));
+    // A storage node remembers in its cache which packs it has uploaded.
+    let cache = tempfile::tempdir().unwrap();
+    let mut config = case.config();
+    config.cache_dir = Some(cache.path().into());
+
+    let (old, new) = (TestPoint::range(0..25), TestPoint::range(20..30));
     let repository = open(&config).await;
     old.copy(&repository).await;
     new.copy(&repository).await;
@@ -118,6 +123,11 @@ pub(crate) async fn a_full_target_is_emptied(case: Case) {
     case.proxy.intercept(|it| refusal_when_full(it).filter(|_| it.is("PUT", "/points/")));
     assert!(TestPoint::range(50..55).try_copy(&repository).await.unwrap_err().is_full());
     case.proxy.intercept(refusal_when_full);
+    // Another machine cannot tell them from the packs of a root that its listings omit.
+    let mut elsewhere = config.clone();
+    elsewhere.cache_dir = None;
+    assert_eq!(open(&elsewhere).await.maintain(&[], None).await.unwrap().deleted_objects, 0);
+
     let report = open(&config).await.maintain(&[old.id()], None).await.unwrap();
     assert!(report.deleted_objects >= 4, "{report:?}");
     new.assert_restores(&config).await;
