@@ -1,7 +1,7 @@
 //! Opens a copy outside the fabric, and selects points in it by id or VM. It is an off-site target,
 //! or a folder that `outrider point copy` made.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -109,6 +109,8 @@ pub struct ExternalCopy {
     is_looked_up: bool,
     /// Whether a point was left out because its entry is damaged.
     pub has_unreadable_points: bool,
+    /// The points that may be suspect or held, because a note on them cannot be read.
+    pub unknown_verdicts: BTreeSet<PointId>,
 }
 
 enum CopyStorage {
@@ -129,6 +131,7 @@ impl ExternalCopy {
             backend: folder.backend(),
             index: PointIndex::new(folder.points()),
             has_unreadable_points: !folder.unreadable_points().is_empty(),
+            unknown_verdicts: BTreeSet::new(),
             is_looked_up: false,
             storage: CopyStorage::Folder(folder),
         }
@@ -193,8 +196,9 @@ impl ExternalCopy {
         }
         let notes =
             repository.notes(points.keys().next().copied().filter(|_| points.len() == 1)).await?;
-        for point in verdicts::apply(&mut described, &notes, &kit.kek) {
-            notify(CopyNotice::UnknownVerdict(point));
+        let unknown_verdicts = verdicts::apply(&mut described, &notes, &kit.kek);
+        for point in &unknown_verdicts {
+            notify(CopyNotice::UnknownVerdict(*point));
         }
         Ok(Self {
             name,
@@ -209,6 +213,7 @@ impl ExternalCopy {
             },
             index: PointIndex::new(described),
             has_unreadable_points: !list.unreadable.is_empty(),
+            unknown_verdicts,
             is_looked_up,
             storage: CopyStorage::Target { repository, reader, points },
         })

@@ -134,7 +134,8 @@ async fn write(args: WriteArgs, json: bool) -> Result<(StreamReport, bool), Comm
     })?;
     let points = copy.select(args.point.as_deref(), args.vm.as_deref())?;
     let ids = points.iter().map(|point| point.point_id.parse()).collect::<Result<Vec<_>, _>>()?;
-    let is_complete = args.point.is_some() || args.vm.is_some() || !copy.has_unreadable_points;
+    // A point whose root cannot be read may belong to any VM.
+    let is_complete = args.point.is_some() || !copy.has_unreadable_points;
     let Some(to) = &args.to else {
         return Ok((repository.write_stream(&ids, &mut tokio::io::stdout()).await?, is_complete));
     };

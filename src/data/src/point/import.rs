@@ -158,6 +158,14 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                     let (id, hold) = (&imported.point_id, output::plain(&verdict.hold));
                     eprintln!("note: {id} was {hold}; an import sets a hold, but no lock");
                 }
+                if source.point_id.parse().is_ok_and(|id| copy.unknown_verdicts.contains(&id)) {
+                    ok = false;
+                    eprintln!(
+                        "warning: recovery point {} may lack a mark as suspect, because a note on \
+                         it cannot be read; repeat the import when it can, or with the newest kit",
+                        imported.point_id
+                    );
+                }
                 (entry.point_id, entry.new) = (Some(imported.point_id), Some(imported.new));
             }
             // The other points are imported all the same.
