@@ -29,6 +29,11 @@ impl ProtectionEvaluator<'_> {
             let next = "turn off the one that is out of date; if this is another VM, import it \
                         with a new id";
             ("runs, too", next.to_owned())
+        } else if self.state.failover_refusal(&twin_key).is_some() {
+            // No VM can inherit from a side of a failover.
+            let next = "if it takes the place of that VM, first end the failover, which `outrider \
+                        standby list` shows; otherwise turn it off, or import it with a new id";
+            ("is in a failover, and does not run", next.to_owned())
         } else {
             let next = format!(
                 "if it takes the place of that VM, run `outrider vm inherit {} --from {}`; \
