@@ -91,6 +91,10 @@ impl Oracle {
     pub(crate) fn inheritance(&self, heir: VmNumber, from: VmNumber) -> Option<Order> {
         let current = self.instance(heir)?;
         let giver = self.vms.get(&from)?;
+        if heir != from && self.may_await_own_history(heir) {
+            return None;
+        }
+
         let former = if heir == from {
             giver.instances.iter().rfind(|former| former.id != current.id)?
         } else {
@@ -101,6 +105,16 @@ impl Oracle {
         let has_points = self.history(from).any(|point| point.serial == former.serial);
         (has_points && !is_there)
             .then(|| Order::Inherit { vm: current.id, from: former.id.clone() })
+    }
+
+    /// A VM that has just moved lists no points yet. After an inheritance, it would list only those
+    /// of the other VM, although its own are newer.
+    fn may_await_own_history(&self, number: VmNumber) -> bool {
+        let vm = &self.vms[&number];
+        let newest = self.history(number).next();
+
+        matches!(vm.origin, Origin::Imported | Origin::Replicated)
+            && newest.is_some_and(|point| point.serial != vm.current().serial)
     }
 
     /// A VM must be able to continue its own history, and that of the VM that it was restored from.
