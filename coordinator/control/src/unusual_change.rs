@@ -127,6 +127,24 @@ pub fn conclude(state: &State, vm: &VmKey, files: Option<FileChanges>) -> Option
     Some(ChangeAssessment { compare_with: None, ..by_files.or_else(|| reassess(state, vm))? })
 }
 
+/// The point whose files decide a VM's pending assessment. If the assessed point has lost data, that
+/// is the next intact backup of the same disks, so that the checks of later backups do not wait for ever.
+pub fn point_to_compare<'s>(state: &'s State, vm: &VmKey) -> Option<&'s Point> {
+    let assessed = state.points.get(&state.unassessed_point(vm)?)?;
+    if state.missing(&assessed.id) == 0 || state.is_damage_unconfirmed(&assessed.id) {
+        return Some(assessed);
+    }
+
+    let can_stand_in = |point: &&Point| {
+        let paths = point.ancestry.as_deref().zip(assessed.ancestry.as_deref());
+        state.missing(&point.id) == 0
+            && point.domain == assessed.domain
+            && paths.and_then(|(own, earlier)| own.descends_from(earlier)) == Some(true)
+    };
+    let queued = state.changes.queued.get(vm).into_iter().flatten();
+    queued.filter_map(|id| state.points.get(id)).find(can_stand_in).or(Some(assessed))
+}
+
 /// `None` if an operator has deleted the point.
 fn assess_pending(
     state: &State,

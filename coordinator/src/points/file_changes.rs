@@ -178,7 +178,7 @@ fn next_change(leader: &Leader, state: &State, vm: &VmKey) -> Option<Change> {
 
 fn needed_comparison(state: &State, vm: &VmKey) -> Option<ComparisonKey> {
     let earlier = unusual_change::reassess(state, vm)?.compare_with?;
-    let point = state.points.get(&state.unassessed_point(vm)?)?;
+    let point = unusual_change::point_to_compare(state, vm)?;
     // An operator may have deleted it.
     state.points.get(&earlier)?;
     Some(ComparisonKey { earlier, point: point.id, manifest: point.manifest })

@@ -188,3 +188,16 @@ fn a_damaged_last_clean_point_is_held_and_the_one_before_it_is_compared_and_kept
     let for_standby = wanted_point(state, &guest.vm, &Default::default());
     assert_eq!(for_standby.map(|point| point.id), Some(intact));
 }
+
+#[test]
+fn the_next_intact_backup_is_compared_in_the_place_of_a_damaged_one() {
+    let mut guest = Guest::after_usual_days(10);
+    let points = [20 * GIB, GIB, GIB].map(|bytes| guest.back_up_unassessed(bytes));
+
+    for (damaged, compared) in [(0, 0), (1, 1), (2, 2), (3, 0)] {
+        let report = points[..damaged].iter().map(|id| (*id, 1)).collect();
+        guest.w.apply(Change::Damage { node: "s1".into(), points: report });
+        let point = point_to_compare(&guest.w.state, &guest.vm).expect("pending");
+        assert_eq!(point.id, points[compared], "{damaged} are damaged");
+    }
+}
