@@ -212,7 +212,7 @@ impl JobStore {
     ///
     /// # Errors
     /// [`ClientError::NoReplica`] if no replica accepts it; [`ClientError::TooFewWritable`] while a
-    /// barrier waits for a replica that is full or read-only.
+    /// barrier waits for a replica that is full, read-only or offline.
     pub async fn put(&self, record: Record) -> Result<(), ClientError> {
         self.inner.check_unblocked().await?;
         let bytes = record.bytes().len();

@@ -39,7 +39,7 @@ fn record(n: u32) -> Record {
 struct Fixture {
     tier: Arc<MemoryTier>,
     client: StoreClient,
-    _layout: watch::Sender<outrider_proto::layout::Layout>,
+    layout: watch::Sender<outrider_proto::layout::Layout>,
 }
 
 fn fixture(nodes: usize, replicas: u8, min_durable: u8) -> (Fixture, JobStore) {
@@ -58,7 +58,7 @@ fn fixture(nodes: usize, replicas: u8, min_durable: u8) -> (Fixture, JobStore) {
         ticket: JobTicket::default(),
         lease_epoch: LeaseEpoch(1),
     });
-    (Fixture { tier, client, _layout: sender }, store)
+    (Fixture { tier, client, layout: sender }, store)
 }
 
 async fn put_all(store: &JobStore, numbers: std::ops::Range<u32>) -> Vec<ChunkId> {
@@ -93,6 +93,22 @@ async fn a_closed_window_is_claimed_with_receipts_and_can_be_read() {
     store.barrier().await.expect("durable");
     assert_eq!(claimed(&store), (100, 100), "what was found present is claimed, too");
     fixture.client.shutdown(Duration::from_secs(5)).await;
+}
+
+#[tokio::test]
+async fn a_job_waits_for_an_offline_replica_instead_of_sending_its_records_again() {
+    let (fixture, store) = fixture(2, 2, 2);
+    fixture.tier.stop("s2");
+    fixture.layout.send_replace(fixture.tier.layout());
+    put_all(&store, 0..10).await;
+
+    let failure = store.barrier().await.expect_err("one copy is too few");
+    let is_waiting = matches!(failure, BarrierError::Store(ClientError::TooFewWritable { .. }));
+    assert!(is_waiting, "{failure:?}");
+
+    fixture.tier.resume("s2");
+    fixture.layout.send_replace(fixture.tier.layout());
+    assert!(matches!(store.barrier().await, Ok(()) | Err(BarrierError::Lost { .. })));
 }
 
 /// Storage nodes in memory that remember which tickets opened sessions.

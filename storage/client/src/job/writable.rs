@@ -1,8 +1,8 @@
 //! Finds out whether enough replicas accept writes.
 //!
 //! A replica that refuses forwarded records shows only as a missing receipt, like one that has
-//! restarted. After a restart the records have to be sent again; for a full replica the job has to
-//! wait.
+//! restarted. After a restart the records have to be sent again; for a full or offline replica the job
+//! has to wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ impl JobStoreInner {
         }
     }
 
-    /// Fails if one of the PGs cannot make records durable because a replica is full or read-only.
+    /// Fails if one of the PGs cannot make records durable because a replica is full, read-only or offline.
     pub(super) async fn check_writable(&self, pgs: BTreeSet<PgId>) -> Result<(), ClientError> {
         let layout = self.layout()?;
         let nodes = pgs.iter().flat_map(|pg| layout.replicas_of(*pg));
@@ -53,8 +53,13 @@ impl JobStoreInner {
                 let mut errors = of_pg().filter_map(|answer| answer.as_ref().err());
                 errors.find(|error| error.refusal() == Some(refusal))
             };
+            // A node that only this host cannot reach may still get the records from another replica.
+            let offline = layout.replicas_of(pg).filter(|node| !node.online);
+            let mut outages =
+                offline.filter_map(|node| answers.get(node.name.as_str())?.as_ref().err());
             if got < needed
-                && let Some(last) = refused(Refusal::Full).or(refused(Refusal::Io))
+                && let Some(last) =
+                    refused(Refusal::Full).or(refused(Refusal::Io)).or(outages.next())
             {
                 self.lock().blocked = Some(pg);
                 return Err(ClientError::TooFewWritable { pg, got, needed, last: last.clone() });
