@@ -300,6 +300,9 @@ impl<'s> ProtectionEvaluator<'s> {
     /// Whether the VM is backed up as often as its group asks.
     fn backups(&self, subject: &Subject<'_>) -> Finding {
         let Subject { key, vm, .. } = *subject;
+        if let Some(found) = self.failed_rollback(key) {
+            return found;
+        }
         if let Some(since_ms) = vm.gone_since_ms {
             return self.absent(subject, since_ms);
         }
@@ -373,6 +376,12 @@ impl<'s> ProtectionEvaluator<'s> {
         }
         let (passed, newest) = (span(self.now_ms.saturating_sub(since_ms)), self.newest(subject));
         let is_missed = self.has_skipped_too_many(subject) && !self.is_replaced(subject);
+        if let Some((job, _)) = self.replacing_job(key) {
+            let why = format!("is being replaced by a restore; {newest}");
+            let next = format!("`outrider job show {}` says what the restore waits for", job.id);
+            return Finding::new(Condition::Gone, why, next)
+                .alarm_if(is_missed, AlarmCode::BackupStopped);
+        }
         if self.state.is_off(subject.vm) {
             let why = format!(
                 "has been off for {passed}, or was deleted: QEMU hosts back VMs up only while they run; {newest}"

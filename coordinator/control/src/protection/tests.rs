@@ -570,3 +570,22 @@ fn a_guest_completes_its_vm_only_with_each_disk_that_could_be_the_missing_one() 
         );
     }
 }
+
+#[test]
+fn a_vm_that_is_being_replaced_is_not_called_lost_and_one_that_cannot_return_is_an_alarm() {
+    let mut w = World::new();
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+    let (vm, point) = backed_up(&mut w, 1, "hv1");
+    let manifest = w.state.points.get(&point).expect("committed").manifest;
+    let mut restore = Restore::copy(point, manifest, "hv1".into(), "vm1".into());
+    restore.options.overwrite = true;
+    let job = w.create(&vm, Work::Restore(Box::new(restore))).expect("created");
+    w.lease(job, "hv1");
+
+    w.apply(Change::VmGone { vm: vm.clone() });
+    assert!(seen(&w, &vm).why.starts_with("is being replaced"), "{:?}", seen(&w, &vm));
+
+    w.apply(Change::Cancel { job, by: "ann".into() });
+    attempt(&mut w, job, AttemptReport::default(), None);
+    assert_eq!(verdict(&w, &vm), (Condition::Failing, vec![AlarmCode::BackupStopped]));
+}

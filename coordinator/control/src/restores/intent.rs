@@ -23,6 +23,9 @@ pub struct RestoreIntent {
     pub instance: VmKey,
     pub point: Point,
     pub purpose: RestorePurpose,
+    /// Whether it replaces another VM, such as the copy from a drill, to bring back an instance whose
+    /// host does not answer.
+    pub recovers_unreachable: bool,
     /// The name of the restored VM.
     pub name: String,
     pub wishes: RestoreWishes,
@@ -131,7 +134,18 @@ impl RestoreIntent {
             }
         };
 
+        let replaces_reachable_vm = wishes
+            .replace
+            .as_ref()
+            .is_some_and(|other| matches!(Presence::of(state, live, other), Presence::On(_)));
+        let is_unreachable = matches!(
+            Presence::of(state, live, instance),
+            Presence::Unreachable(host) if !is_drill(state, &wishes, host)
+        );
+        let keeps_name = name == present_name(state, instance, point);
+
         Self {
+            recovers_unreachable: replaces_reachable_vm && is_unreachable && keeps_name,
             workload: state.workload_id(instance),
             instance: instance.clone(),
             point: point.clone(),
@@ -204,10 +218,7 @@ fn purpose_of(
         Presence::Unreachable(host) if overwrite && waits_for_host(wishes, host) => {
             RestorePurpose::Replace(instance.clone())
         }
-        // Nothing says that the host is down, and nobody recovers a VM without its network.
-        Presence::Unreachable(host) if wishes.options.disconnect && is_up(state, host) => {
-            RestorePurpose::Copy
-        }
+        Presence::Unreachable(host) if is_drill(state, wishes, host) => RestorePurpose::Copy,
         Presence::Lost if state.workloads.is_branch(instance) => RestorePurpose::Copy,
         Presence::Unreachable(_) | Presence::Lost => RestorePurpose::Recover,
     }
@@ -222,8 +233,9 @@ fn waits_for_host(wishes: &RestoreWishes, host: &str) -> bool {
     }
 }
 
-fn is_up(state: &State, host: &str) -> bool {
-    state.hosts.get(host).is_some_and(|host| host.up)
+/// Nothing says that the silent host is down, and nobody recovers a VM without its network.
+fn is_drill(state: &State, wishes: &RestoreWishes, host: &str) -> bool {
+    wishes.options.disconnect && state.hosts.get(host).is_some_and(|host| host.up)
 }
 
 pub(super) fn is_vm(point: &Point) -> bool {

@@ -51,8 +51,8 @@ pub(super) fn parameters(
     })
 }
 
-/// The VM that the host must be told to replace. By itself, it replaces only the instance that was
-/// backed up, and only if its GUID or its name singles it out.
+/// The VM that the host must be told to replace. By itself, it looks for a VM of the restored one's
+/// name, which may be another VM or none by the time that the job runs.
 fn replaced_id<'a>(
     state: &State,
     intent: &'a RestoreIntent,
@@ -70,9 +70,11 @@ fn replaced_id<'a>(
         let is_later_instance =
             intent.instance != *intent.point.origin() && state.tracks_workloads();
         let is_ambiguous = namesakes > 1 && !intent.wishes.options.keep_guid;
+        let is_planned = matches!(intent.purpose, RestorePurpose::Replace(_))
+            && state.members.level >= levels::RESTORE_PLANS;
 
         let is_replaced = intent.wishes.options.overwrite
-            && (is_later_instance || is_ambiguous)
+            && (is_planned || is_later_instance || is_ambiguous)
             && is_there(&intent.instance);
         return Ok(is_replaced.then_some(&intent.instance));
     };
@@ -134,7 +136,9 @@ fn continuation(state: &State, intent: &RestoreIntent, host: &str) -> Continuati
 
     let takes_over = match &intent.purpose {
         RestorePurpose::Replace(vm) => {
-            vm == instance || is_lost && !state.workloads.is_branch(instance)
+            vm == instance
+                || intent.recovers_unreachable
+                || is_lost && !state.workloads.is_branch(instance)
         }
         RestorePurpose::Recover => true,
         RestorePurpose::Copy | RestorePurpose::Test => false,

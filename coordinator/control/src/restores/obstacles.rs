@@ -6,6 +6,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_proto::restore_space::SpaceShortage;
 use outrider_proto::shell::quote;
+use outrider_proto::windows_names::ResourceName;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::inventory::vms::{Vm, is_primary};
@@ -137,7 +138,7 @@ impl<'a> Planner<'a> {
             findings.refuse(refusal);
         }
         let obstacles = [
-            self.name_obstacle(intent, restore),
+            self.name_obstacle(intent, restore).or_else(|| self.sibling_obstacle(intent, restore)),
             self.rival_obstacle(intent),
             self.folder_obstacle(intent, restore),
             busy_obstacle(state, intent, restore),
@@ -224,9 +225,14 @@ impl<'a> Planner<'a> {
         let host = &restore.host;
 
         if !restore.options.overwrite {
+            let option = if *key == intent.instance {
+                "--overwrite".to_owned()
+            } else {
+                format!("`--replace {}`", quote(key))
+            };
             return Some(format!(
                 "a VM named {name:?} is on host {host} already: choose another name with --name, \
-                 or restore in its place with --overwrite"
+                 or restore in its place with {option}"
             ));
         }
         Some(format!(
@@ -234,6 +240,36 @@ impl<'a> Planner<'a> {
              another name, or replace it with `--replace {}`",
             quote(key)
         ))
+    }
+
+    /// A node refuses the name or the GUID of a clustered original that another node has.
+    pub(super) fn sibling_obstacle(
+        &self,
+        intent: &RestoreIntent,
+        restore: &Restore,
+    ) -> Option<String> {
+        let PlanInputs { state, live, .. } = self.inputs;
+        let original = &intent.instance;
+        let Presence::On(owner) = Presence::of(state, live, original) else { return None };
+        let vm = state.vms.get(original)?;
+        let host = state.hosts.get(&restore.host)?;
+
+        let is_sibling = owner != restore.host
+            && host.realm == original.realm
+            && host.cluster_node.is_some()
+            && vm.clustered;
+        let collides = original.guid == intent.point.origin().guid
+            && (restore.options.keep_guid
+                || ResourceName::from(restore.name.as_str()).is(&intent.point.vm_name));
+
+        (intent.purpose == RestorePurpose::Copy && is_sibling && collides).then(|| {
+            format!(
+                "VM {:?} is on host {owner} of the same cluster: restore a copy with another \
+                 --name and without --keep-guid, or replace the VM with --overwrite and without \
+                 --to-host",
+                vm.name
+            )
+        })
     }
 
     fn rival_obstacle(&self, intent: &'a RestoreIntent) -> Option<String> {

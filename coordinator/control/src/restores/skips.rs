@@ -11,6 +11,7 @@ use outrider_state::workloads::WorkloadId;
 
 use super::hosts::answers;
 use super::intent::{Presence, RestoreIntent, Selection};
+use super::job::starts_vm;
 use super::{PlanInputs, Step};
 use crate::protection::flaws::way_back;
 
@@ -124,6 +125,15 @@ impl<'a> EarlierJobs<'a> {
             return None;
         }
 
+        if let Some(difference) = unmet_wish(intent, job, restore) {
+            let reason = format!(
+                "job {} has restored it from this point, but {difference}: change that in the \
+                 hypervisor, or restore this VM alone with --overwrite",
+                job.id
+            );
+            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+        }
+
         let reason = "it was restored already from this point; to do it again, restore it alone";
         let step = Step::There(Some(job.id));
         Some(Skip { step, host: restore.host.clone(), reason: reason.to_owned() })
@@ -215,6 +225,28 @@ impl<'a> EarlierJobs<'a> {
             reason: LEFT_ALONE.to_owned(),
         })
     }
+}
+
+/// How the VM of an earlier job differs from the one that is wanted now.
+fn unmet_wish(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
+    let wanted = &intent.wishes.options;
+    let done = &restore.options;
+    let could_keep_guid = job.vm.guid == intent.point.origin().guid;
+
+    // A request that only asks for lost VMs says nothing about the network of those that exist.
+    let wants_its_network = wanted.power_on || wanted.overwrite || !wanted.switches.is_empty();
+
+    let differences = [
+        (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),
+        (wanted.power_on && !starts_vm(restore), "without --power-on"),
+        (wanted.highly_available && !done.highly_available, "without --highly-available"),
+        (wanted.with_checkpoints && !done.with_checkpoints, "without --with-checkpoints"),
+        (wanted.checkpoint != done.checkpoint, "as of another checkpoint"),
+        (wanted.disconnect && !done.disconnect, "without --disconnect"),
+        (wants_its_network && done.disconnect && !wanted.disconnect, "with --disconnect"),
+        (wants_its_network && wanted.switches != done.switches, "with other switches"),
+    ];
+    differences.into_iter().find_map(|(differs, difference)| differs.then_some(difference))
 }
 
 fn has_definition(intent: &RestoreIntent) -> bool {

@@ -26,10 +26,10 @@ use crate::wire;
 const IMAGE_OVERHEAD_BYTES: u64 = 1 << 30;
 
 const WAYS_OUT_IN_PLACE: &str = "the old disks stay until the new ones are complete, so free space \
-                                 there, restore to another volume with --to, or delete the VM with \
-                                 its disks and restore it as a lost one";
-const WAYS_OUT: &str = "free space there, or choose another volume with --to or another host with \
-                        --to-host";
+                                 there, name a new folder on another volume with --to, or delete \
+                                 the VM with its disks and restore it as a lost one";
+const WAYS_OUT: &str = "free space there, name a new folder on another volume with --to, or \
+                        choose another host with --to-host";
 
 /// A volume, with the restores that this plan puts on it.
 #[derive(Debug)]
@@ -271,6 +271,13 @@ impl<'a> Volumes<'a> {
             return Placement::NoVolume;
         }
 
+        // An estimate must not tear a VM apart.
+        let is_measured = point_facts.is_some_and(|point| !point.disks.is_empty());
+        let is_new_vm = matches!(intent.purpose, RestorePurpose::Recover | RestorePurpose::Copy);
+        if is_new_vm && folder.is_empty() && is_measured && !fit(&disks, &listed) {
+            disks = spread(&disks, listed).unwrap_or(disks);
+        }
+
         for disk in &mut disks {
             let volume = WindowsPath::new(&disk.volume);
             let kept =
@@ -472,4 +479,27 @@ pub fn place_single_disk(
         record_places(restore, &place);
     }
     DiskSpace::Granted
+}
+
+fn fit(disks: &[rpc::DiskPlace], volumes: &[VolumeSpace]) -> bool {
+    claims_of(disks).iter().all(|claim| {
+        volumes.iter().any(|volume| volume.is(&claim.volume) && volume.check(claim.bytes).is_ok())
+    })
+}
+
+/// Puts each disk on the volume with the most available space, the largest first. `None` if one of
+/// them does not fit.
+fn spread(disks: &[rpc::DiskPlace], mut volumes: Vec<VolumeSpace>) -> Option<Vec<rpc::DiskPlace>> {
+    let mut disks = disks.to_vec();
+    let mut largest_first = Vec::from_iter(&mut disks);
+    largest_first.sort_by_key(|disk| Reverse(disk.needed_bytes));
+
+    for disk in largest_first {
+        let volume = volumes.iter_mut().max_by_key(|volume| volume.available_bytes())?;
+        volume.check(disk.needed_bytes).ok()?;
+
+        disk.volume.clone_from(&volume.path);
+        volume.add_claims(&claims_of(std::slice::from_ref(disk)));
+    }
+    Some(disks)
 }

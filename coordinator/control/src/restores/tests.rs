@@ -385,6 +385,11 @@ fn the_copy_of_another_point_never_counts_as_done() {
 
     assert_eq!(site.plan(newer_point, &wishes).step, Step::There(Some(job)));
     assert_eq!(site.plan(older_point, &wishes).step, Step::Blocked);
+
+    let mut started = wishes.clone();
+    started.options.power_on = true;
+    let obstacles = site.plan(newer_point, &started).findings.obstacles.concat();
+    assert!(obstacles.contains("but without --power-on"), "{obstacles}");
 }
 
 #[test]
@@ -408,4 +413,93 @@ fn a_copy_that_starts_on_the_network_of_its_running_original_gets_a_warning() {
     let on_other_switches = PointFacts { keeps_a_switch: Some(false), ..PointFacts::default() };
     site.facts.points.insert((point, "twin".into()), on_other_switches);
     assert_eq!(warnings(&site, &wishes), "");
+}
+
+#[test]
+fn the_host_is_told_the_guid_of_the_vm_to_replace_unless_that_gets_another_name() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let replace =
+        |wishes: &RestoreWishes| site.plan(point, wishes).restore.expect("planned").options.replace;
+
+    let mut wishes = in_place();
+    assert_eq!(replace(&wishes), vm.guid.to_string());
+    wishes.options.keep_guid = true;
+    assert_eq!(replace(&wishes), vm.guid.to_string());
+    wishes.name = Some("other".into());
+    assert_eq!(replace(&wishes), "");
+}
+
+#[test]
+fn a_restore_follows_its_vm_after_that_was_renamed() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let job = site.start(&site.plan(point, &in_place()), None);
+
+    site.world.apply(Change::VmSeen(Box::new(sighting(&vm, "renamed"))));
+
+    let state = &site.world.state;
+    assert_eq!(state.vm_to_replace(state.jobs.get(job).expect("created")), Some(vm));
+}
+
+#[test]
+fn a_copy_on_another_node_of_the_cluster_needs_its_own_name() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    site.world.state.hosts.get_mut("hv2").expect("known").cluster_node = Some("hv2".into());
+    site.world.state.vms.get_mut(&vm).expect("known").clustered = true;
+    let on_sibling = |wishes| RestoreWishes { hosts: vec!["hv2".into()], ..wishes };
+
+    for wishes in [RestoreWishes::plain(), in_place()] {
+        let findings = site.plan(point, &on_sibling(wishes)).findings;
+        assert!(findings.obstacles.concat().contains("without --to-host"), "{findings:?}");
+        assert!(findings.warnings.is_empty(), "{findings:?}");
+    }
+    assert_eq!(site.plan(point, &on_sibling(copy_named("drill"))).step, Step::Restore);
+}
+
+#[test]
+fn a_copy_that_keeps_the_guid_in_another_cluster_is_called_a_duplicate() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    site.world.state.hosts.get_mut("hv2").expect("known").realm = "west".into();
+    let mut wishes = RestoreWishes { hosts: vec!["hv2".into()], ..RestoreWishes::plain() };
+    wishes.options.keep_guid = true;
+
+    assert!(site.plan(point, &wishes).findings.warnings.concat().contains("duplicate"));
+}
+
+#[test]
+fn replacing_the_copy_from_a_drill_recovers_a_vm_whose_host_is_unreachable() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let copy = site.world.vm(2, "hv2");
+    site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "vm1"))));
+    let mut wishes = RestoreWishes { replace: Some(copy), ..RestoreWishes::plain() };
+    wishes.options.power_on = true;
+
+    let restore = site.plan(point, &wishes).restore.expect("planned");
+    assert_eq!(restore.options.continues, Continuation::Nothing);
+
+    site.live.attached.remove("hv1");
+    let planned = site.plan(point, &wishes);
+    let warnings = planned.findings.warnings.concat();
+    assert!(warnings.contains("unreachable") && !warnings.contains("running VM"), "{warnings}");
+    let workload = Continuation::Workload(site.world.state.workload_id(&vm));
+    assert_eq!(planned.restore.expect("planned").options.continues, workload);
+}
+
+#[test]
+fn a_lost_vm_that_fits_on_no_single_volume_is_spread_over_several() {
+    let mut site = Site::new([15, 14]);
+    let (vm, point) = site.vm(1, &["V1", "V2"]);
+    site.world.apply(Change::VmGone { vm });
+    let draft = site.plan(point, &RestoreWishes::plain());
+
+    site.measure(&draft, 5);
+    assert_eq!(volumes_of(&site.plan(point, &RestoreWishes::plain())), ["V1", "V1"]);
+
+    site.measure(&draft, 10);
+    let planned = site.plan(point, &RestoreWishes::plain());
+    assert_eq!((planned.step, volumes_of(&planned)), (Step::Restore, vec!["V1", "V2"]));
 }

@@ -52,6 +52,7 @@ impl Planner<'_> {
         let warnings = [
             self.original_stays(intent, restore),
             self.namesake(intent, restore),
+            self.duplicate(intent, restore),
             lost_role(state, intent, restore),
             changed_guid(intent, restore),
         ];
@@ -65,7 +66,8 @@ impl Planner<'_> {
         let original = state.current_instance(&intent.workload);
 
         let stays = intent.purpose != RestorePurpose::Replace(original.clone())
-            && intent.purpose != RestorePurpose::Recover;
+            && intent.purpose != RestorePurpose::Recover
+            && !intent.recovers_unreachable;
         let running = state.vms.get(original).filter(|original| {
             stays && original.gone_since_ms.is_none() && original.state == "running"
         });
@@ -94,7 +96,9 @@ impl Planner<'_> {
     /// The operator seems to want the VM itself back, but it exists or may exist on another host.
     fn original_stays(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
         let PlanInputs { state, live, .. } = self.inputs;
-        if matches!(intent.purpose, RestorePurpose::Replace(_)) {
+        let recovers = intent.purpose == RestorePurpose::Recover || intent.recovers_unreachable;
+        let only_replaces = matches!(intent.purpose, RestorePurpose::Replace(_)) && !recovers;
+        if only_replaces || self.sibling_obstacle(intent, restore).is_some() {
             return None;
         }
 
@@ -111,16 +115,29 @@ impl Planner<'_> {
                     )
                 })
             }
-            Presence::Unreachable(host) if host != restore.host => {
-                (intent.purpose == RestorePurpose::Recover).then(|| {
-                    format!(
-                        "The agent on host {host} is unreachable: make sure that the VM does not \
+            Presence::Unreachable(host) if host != restore.host => recovers.then(|| {
+                format!(
+                    "The agent on host {host} is unreachable: make sure that the VM does not \
                          run there any more."
-                    )
-                })
-            }
+                )
+            }),
             Presence::On(_) | Presence::Unreachable(_) | Presence::Lost => None,
         }
+    }
+
+    fn duplicate(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+        let PlanInputs { state, live, .. } = self.inputs;
+        let original = &intent.instance;
+        let Presence::On(owner) = Presence::of(state, live, original) else { return None };
+
+        let is_elsewhere = state.hosts.get(&restore.host)?.realm != original.realm;
+        let has_its_guid = restore.options.keep_guid && original.guid == intent.point.origin().guid;
+        (intent.purpose == RestorePurpose::Copy && is_elsewhere && has_its_guid).then(|| {
+            format!(
+                "The copy has the GUID of the VM on host {owner}, so it counts as a duplicate and \
+                 is not backed up. Leave out --keep-guid to get a VM of its own."
+            )
+        })
     }
 
     fn namesake(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {

@@ -122,7 +122,12 @@ impl OperatorService {
         }
 
         match self.read(|state| vm.job(state, run, &RandomIds)) {
-            Some(job) => self.create(job).await,
+            Some(job) => {
+                // A script may have asked for no plan.
+                let mut job = self.create(job).await?;
+                job.warnings.extend_from_slice(&vm.findings.warnings);
+                Ok(job)
+            }
             // Another job is restoring the VM under this name.
             None => {
                 let reasons = [&vm.findings.obstacles[..], &vm.findings.remarks[..]].concat();

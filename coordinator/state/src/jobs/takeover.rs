@@ -118,7 +118,8 @@ impl State {
         let key = VmKey { realm, guid, role: VmRole::Primary };
 
         let is_namesake = restore.name.is_empty() || self.vms.get(&key)?.name == restore.name;
-        (options.keep_guid || is_namesake).then_some(key)
+        let is_named_by_guid = options.keep_guid || !options.replace.is_empty();
+        (is_named_by_guid || is_namesake).then_some(key)
     }
 
     /// The host to which the VM that a restore replaces has moved.

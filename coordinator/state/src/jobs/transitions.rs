@@ -337,7 +337,10 @@ impl State {
                     lease.incarnation = incarnation;
                 }
             }
-            job.warnings.push(format!("change tracking of {key} starts over: {why}"));
+            // This needs no attention, but members of older releases record it.
+            if self.members.level < crate::levels::RESTORE_PLANS {
+                job.warnings.push(format!("change tracking of {key} starts over: {why}"));
+            }
         }
         Outcome::Incarnation(incarnation)
     }

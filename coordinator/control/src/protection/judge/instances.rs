@@ -3,7 +3,7 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, Work};
+use outrider_state::jobs::{Job, RestorePurpose, Work};
 
 use super::{ProtectionEvaluator, Subject};
 use crate::alarm::AlarmCode;
@@ -125,6 +125,34 @@ impl ProtectionEvaluator<'_> {
             let may_have_it = vm.host.as_ref().map_or(host.realm == key.realm, |own| own == name);
             may_have_it && host.up && !self.silent_hosts.contains(name)
         })
+    }
+
+    /// The unfinished restore that replaces a VM, and whether it was given up.
+    pub(super) fn replacing_job(&self, key: &VmKey) -> Option<(&Job, bool)> {
+        let job = self.state.jobs.active(key)?;
+        let Work::Restore(restore) = &job.work else { return None };
+
+        let replaces_it = match &restore.options.purpose {
+            Some(purpose) => matches!(purpose, RestorePurpose::Replace(vm) if vm == key),
+            None => restore.options.overwrite,
+        };
+        replaces_it.then_some((job, restore.rollback.is_some()))
+    }
+
+    /// The host tries again and again to bring such a VM back, which may be off or gone meanwhile.
+    pub(super) fn failed_rollback(&self, key: &VmKey) -> Option<Finding> {
+        let (job, _) = self
+            .replacing_job(key)
+            .filter(|(job, is_given_up)| *is_given_up && job.failures > 0)?;
+
+        let why = "may be out of service, and is not backed up: a restore in its place was given \
+                   up, and its host cannot undo it";
+        let next = format!(
+            "`outrider job show {0}` has the cause; remove it, or end the attempts with \
+             `outrider job cancel {0}`",
+            job.id
+        );
+        Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupStopped))
     }
 
     /// A VM that is restored with its GUID is a duplicate until its job ends.

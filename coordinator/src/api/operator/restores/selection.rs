@@ -179,6 +179,12 @@ fn select_point<'s>(
     if let Ok(point) = selected.point {
         selected.vm_name.clone_from(&point.vm_name);
         selected.remarks = remarks(state, point, listed_vm, before_ms);
+
+        let has_change = selected.vm.as_ref().is_some_and(|vm| change_time(state, vm).is_some());
+        if request.before_change && selected.wanted.point_id.is_empty() && !has_change {
+            let remark = "no unusual change of it is known, so no later point is left out for one";
+            selected.remarks.push(remark.to_owned());
+        }
     }
     if let Some(vm) = listed_vm {
         selected.vm_name.clone_from(&vm.name);

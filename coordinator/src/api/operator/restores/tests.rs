@@ -405,3 +405,58 @@ fn a_group_brings_back_its_lost_member_although_another_cluster_has_the_name() {
     assert_eq!((row.step, row.shown.host.as_str()), (Step::Restore, "hv1"));
     assert_eq!(row.shown.point.expect("chosen").point_id, point.to_string());
 }
+
+#[test]
+fn a_request_whose_vm_contradicts_its_point_is_refused() {
+    let mut w = World::new();
+    let (own_vm, point) = erp(&mut w, 1, 1);
+    let (other_vm, _) = erp(&mut w, 2, 1);
+    let resolve = |vm: &VmKey| {
+        let request = rpc::RestoreRequest {
+            vm: vm.to_string(),
+            point_id: point.to_string(),
+            ..rpc::RestoreRequest::default()
+        };
+        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default())
+    };
+
+    resolve(&own_vm).expect("they agree");
+    let refusal = resolve(&other_vm).expect_err("the point is of another VM");
+    assert!(refusal.message().contains("is not a point of"), "{refusal}");
+}
+
+#[test]
+fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
+    let mut w = World::new();
+    let (former, point) = erp(&mut w, 1, 1);
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+    w.apply(Change::VmGone { vm: former.clone() });
+
+    let manifest = w.state.points.get(&point).expect("committed").manifest;
+    let restore = outrider_state::jobs::Restore::copy(point, manifest, "hv1".into(), "erp".into());
+    let work = outrider_state::jobs::Work::Restore(Box::new(restore));
+    let job = w.create(&former, work).expect("created");
+    let recovered = w.vm(2, "hv1");
+    w.apply(Change::VmSeen(Box::new(sighting(&recovered, "erp"))));
+    let restored_vm = Some(recovered.clone());
+    let report =
+        AttemptReport { data_safe: true, host_clean: true, restored_vm, ..Default::default() };
+    outrider_state::testing::attempt(&mut w, job, report, None);
+
+    let resolve = |w: &World, replace: String| {
+        let request = rpc::RestoreRequest {
+            vm: "erp".into(),
+            overwrite: true,
+            replace,
+            ..Default::default()
+        };
+        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default())
+    };
+    resolve(&w, String::new()).expect("only one runs");
+
+    w.vm(1, "hv1");
+    w.apply(Change::VmSeen(Box::new(sighting(&former, "erp"))));
+    let refusal = resolve(&w, String::new()).expect_err("both run");
+    assert!(refusal.message().contains("--replace"), "{refusal}");
+    resolve(&w, recovered.to_string()).expect("the operator has chosen");
+}
