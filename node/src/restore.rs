@@ -186,13 +186,13 @@ async fn restore_vm(
     context.phase("planning");
     let inputs = RestoreInputs::of(context, reader, &manifest, request);
     let mut warnings = Vec::new();
-    let checked = match Box::pin(check::run(context, message, vm, inputs, &mut warnings)).await {
+    let checked = match Box::pin(check::run(context, message, inputs, &mut warnings)).await {
         Ok(checked) => checked,
         Err(error) => return JobOutcome { warnings, ..JobOutcome::failed(error, true) },
     };
 
     let mut restore = VmRestore::new(context, inputs, checked, warnings);
-    let result = Box::pin(phases(&mut restore)).await;
+    let result = Box::pin(phases(&mut restore, vm)).await;
 
     // The caller removes everything of a test restore, whatever its result.
     if let Err(error) = &result
@@ -204,7 +204,7 @@ async fn restore_vm(
 }
 
 /// The phases that change the host. Each records its progress, and can be repeated after a crash.
-async fn phases(restore: &mut VmRestore<'_>) -> Result<VmGuid, JobError> {
+async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid, JobError> {
     let mode = restore.request.mode;
 
     let vm = if let Some(vm) = restore.progress.made {
@@ -223,7 +223,7 @@ async fn phases(restore: &mut VmRestore<'_>) -> Result<VmGuid, JobError> {
             RestoreMode::Instant => restore.export().await?,
         }
 
-        restore.register().await?
+        restore.register(original).await?
     };
 
     // From here on the VM may run, so no later attempt may start over and replace it.

@@ -22,7 +22,8 @@ pub struct NewVm {
     pub disks_with_4k_sectors: Vec<String>,
     /// Folder with the files of the VM.
     pub folder: PathBuf,
-    /// The folders with those of its disks that lie on other volumes.
+    /// The folders with those of its disks that lie on other volumes. With `from_own_files`, these
+    /// are the disk files outside `folder` themselves, because their folders may not be the VM's own.
     pub other_folders: Vec<PathBuf>,
     /// Display name.
     pub name: String,

@@ -34,6 +34,8 @@ pub(crate) struct VmRestore<'a> {
     pub(crate) on_shared_volume: bool,
     /// Whether the disks are complete, and only the import was refused.
     pub(crate) is_import_refused: bool,
+    /// Whether the restored VM has migrated before it could be started.
+    pub(crate) has_left_unstarted: bool,
     /// Stops the writing of the disks when the VM that is replaced has moved.
     pub(crate) pause: Arc<Pause>,
     /// The disks of the recovery point, while the VM runs from them.
@@ -71,6 +73,7 @@ impl<'a> VmRestore<'a> {
             space,
             on_shared_volume,
             is_import_refused: false,
+            has_left_unstarted: false,
             pause: Arc::default(),
             export: None,
             warnings,

@@ -17,14 +17,14 @@ pub(crate) mod guardians;
 pub(crate) mod host;
 pub(crate) mod inputs;
 pub(crate) mod location;
-mod places;
+pub(crate) mod places;
 pub(crate) mod preview;
 pub(crate) mod trial;
 
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{NewVm, paths};
-use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc;
 
 use self::inputs::RestoreInputs;
@@ -38,9 +38,10 @@ use super::{RestoreContext, blocking};
 use crate::job::JobError;
 
 const WAYS_OUT_IN_PLACE: &str = "the old disks stay until the restored VM exists, so both have to \
-    fit: free space there, name a folder on another volume with --to, or delete the VM with its \
-    disks and then restore it with --keep-guid";
-const WAYS_OUT_FOR_NEW_VM: &str = "free space there, or name a folder on another volume with --to";
+    fit: free space there, name a new folder on another volume with --to, or delete the VM with \
+    its disks and then restore it with --keep-guid";
+const WAYS_OUT_FOR_NEW_VM: &str =
+    "free space there, or name a new folder on another volume with --to";
 const WAYS_OUT_FOR_TEST: &str = "free space there, or give the VM's group another \
     --test-restore-folder or --test-restore-host";
 
@@ -55,7 +56,6 @@ pub(super) struct CheckedRestore {
 pub(super) async fn run(
     context: &RestoreContext,
     message: &rpc::JobLease,
-    vm: &VmKey,
     inputs: RestoreInputs<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<CheckedRestore, JobError> {
@@ -71,6 +71,7 @@ pub(super) async fn run(
     let file_sizes = inputs.size_files(&volumes).await?;
     let disks = places::unplaced(&inputs.disk_files(), &file_sizes);
     let inventory = hypervisor.inventory().await?;
+    warnings.extend(inputs.failover_warning(&inventory, &volumes.roots));
     let target = inputs.locate(inventory, &volumes, &disks, context.lease.job()).await?;
 
     // The VM has already run from the folders that a restore in place chooses by itself.
@@ -90,10 +91,6 @@ pub(super) async fn run(
     let lease = Some(&context.lease);
     let tpm_access = guardians::provide(inputs, lease, &facts, vm_to_stop.is_some()).await?;
     warnings.extend(tpm_access.note());
-
-    if inputs.request.keeps_guid() || target.replaces == Some(inputs.manifest.vm.guid) {
-        end_change_tracking(context, message, vm, inputs).await?;
-    }
 
     let is_listed =
         |folder: &PathBuf| volumes.roots.iter().any(|(root, _)| paths::is_within(folder, root));
@@ -209,22 +206,4 @@ async fn without_kept_disks(
         needs
     });
     Ok(remaining_needs.await?)
-}
-
-/// Makes the VM's next backup read its disks in full: their change tracking does not record what a
-/// restore writes.
-async fn end_change_tracking(
-    context: &RestoreContext,
-    message: &rpc::JobLease,
-    vm: &VmKey,
-    inputs: RestoreInputs<'_>,
-) -> Result<(), JobError> {
-    let request = rpc::RaiseIncarnationRequest {
-        job_id: context.lease.job().to_string(),
-        lease_epoch: context.lease.epoch().0,
-        vm: message.vm.clone(),
-        why: format!("restore of recovery point {} for VM {vm}", inputs.manifest.point),
-    };
-    context.coordinator.raise_incarnation(request).await?;
-    Ok(())
 }

@@ -4,11 +4,13 @@
 //! | file | job |
 //! | --- | --- |
 //! | `new_vm` | describes the restored VM to the hypervisor (pure) |
+//! | `drift` | what has become of the VM that is replaced since the restore was planned |
 //! | `planned_vms` | finds what an interrupted registration has left |
 //! | `lost_role` | registers a new VM, and recreates the cluster role that a lost one has left |
 //! | `replace` | replaces a VM so that one of the two always exists |
 //! | `recovery` | puts a VM back into service that was not replaced after all |
 
+mod drift;
 mod lost_role;
 pub(crate) mod new_vm;
 pub(crate) mod planned_vms;
@@ -16,35 +18,59 @@ pub(crate) mod recovery;
 pub(crate) mod replace;
 
 use outrider_hypervisor::DefinedVm;
-use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::{DiskConversion, MissingResource, RestoreEffects};
+use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::rpc::{
+    DiskConversion, MissingResource, RaiseIncarnationRequest, RestoreEffects,
+};
 
 use super::VmRestore;
+use super::write::takeover::until_answered;
 use crate::job::JobError;
 
 impl VmRestore<'_> {
     /// Registers the restored VM, as a new one or in the place of an old one.
-    pub(super) async fn register(&mut self) -> Result<VmGuid, JobError> {
+    pub(super) async fn register(&mut self, original: &VmKey) -> Result<VmGuid, JobError> {
         let context = self.context;
         context.phase("defining the VM");
         context.lease.wait_to_mutate().await?;
         planned_vms::remove(&context.hypervisor, &context.lease, &self.target.folder).await?;
 
         // The host is checked again, because writing the disks may have taken hours.
+        let drift = Box::pin(self.follow_drift()).await?;
         let new = self.new_vm();
         let effects = context.hypervisor.restore_effects(&new).await?;
         let stops_old_vm = self.target.replaces.is_some() && !self.progress.has_stopped_old_vm();
         self.warnings.extend(self.inputs().check_startable(&effects.missing, stops_old_vm)?);
 
+        if self.request.keeps_guid() || self.target.replaces == Some(self.manifest.vm.guid) {
+            self.end_change_tracking(original).await?;
+        }
+
         let DefinedVm { vm, adjustments } = match self.target.replaces {
             Some(old_vm) => self.replace(old_vm, new).await?,
             None => self.register_new(new).await?,
         };
+        self.warnings.extend(drift);
         self.report_differences(&effects, adjustments);
 
         self.progress.made = Some(vm);
         self.save_progress().await?;
         Ok(vm)
+    }
+
+    /// Makes the VM's next backup read its disks in full: their change tracking does not record what a
+    /// restore writes.
+    async fn end_change_tracking(&self, vm: &VmKey) -> Result<(), JobError> {
+        let context = self.context;
+        let request = RaiseIncarnationRequest {
+            job_id: context.lease.job().to_string(),
+            lease_epoch: context.lease.epoch().0,
+            vm: Some(vm.into()),
+            why: format!("restore of recovery point {} for VM {vm}", self.manifest.point),
+        };
+
+        until_answered(context, || context.coordinator.raise_incarnation(request.clone())).await?;
+        Ok(())
     }
 
     /// Continues with a VM that an earlier attempt has registered.

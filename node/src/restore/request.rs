@@ -122,8 +122,9 @@ pub(crate) enum Destination {
 /// The operator's permission to replace an existing VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Replacement {
-    /// Another VM than the original, which has its name. `None`: only the original may be replaced.
-    pub(crate) other_vm: Option<VmGuid>,
+    /// The VM that is replaced. It had the name of the restored VM when the restore was planned.
+    /// `None`: only the original may be replaced.
+    pub(crate) named_vm: Option<VmGuid>,
     pub(crate) keeps_files: bool,
 }
 
@@ -224,7 +225,7 @@ impl RestoreRequest {
     pub(crate) fn parse(work: &RestoreWork) -> Result<Self, FieldError> {
         let mode = RestoreMode::parse(work);
         let replacement = Replacement {
-            other_vm: parse_optional(MESSAGE, "replace", &work.replace)?,
+            named_vm: parse_optional(MESSAGE, "replace", &work.replace)?,
             keeps_files: work.keep_replaced,
         };
         let planned_volumes = work
@@ -283,9 +284,14 @@ impl RestoreRequest {
         self.replacement.is_some_and(|replacement| replacement.keeps_files)
     }
 
-    /// The VM that the operator has named with `--replace`.
+    /// The VM that the plan replaces. The restored VM takes the name that this one has by then.
     pub(crate) fn named_replacement(&self) -> Option<VmGuid> {
-        self.replacement?.other_vm
+        self.replacement?.named_vm
+    }
+
+    /// Whether the restored VM stands for one that has existed, even if that one is gone.
+    pub(crate) fn comes_back(&self) -> bool {
+        self.keeps_guid() || self.named_replacement().is_some()
     }
 
     pub(crate) fn starts_vm(&self) -> bool {

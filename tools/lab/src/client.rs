@@ -143,6 +143,11 @@ impl LabControl {
         self.ask(Command::DeleteVm { vm: vm.into() }).await
     }
 
+    /// Gives a VM another name.
+    pub async fn rename_vm(&self, vm: &str, name: &str) -> Result<(), ControlError> {
+        self.ask(Command::RenameVm { vm: vm.into(), name: name.into() }).await
+    }
+
     /// Removes a VM as the loss of its volume does: its cluster role remains, and has failed.
     pub async fn lose_vm(&self, vm: &str) -> Result<(), ControlError> {
         self.ask(Command::LoseVm { vm: vm.into() }).await

@@ -120,6 +120,9 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
         Command::SetUpHost { host, setup } => {
             json(cluster.change(|s| hardware::set_up_host(s, &host, &setup))?)
         }
+        Command::RenameVm { vm, name } => {
+            json(cluster.change_vm(id_of(&vm)?, |vm| vm.name.clone_from(&name))?)
+        }
         Command::SetVss { vm, ok } => json(cluster.change_vm(id_of(&vm)?, |vm| vm.vss = ok)?),
         Command::ShapeVm { vm, shape } => {
             let id = id_of(&vm)?;

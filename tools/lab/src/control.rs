@@ -261,6 +261,7 @@ pub(crate) enum Command {
     StartVm { vm: String },
     StopVm { vm: String },
     PauseVm { vm: String },
+    RenameVm { vm: String, name: String },
     DeleteVm { vm: String },
     LoseVm { vm: String },
     SaveVm { vm: String },

@@ -39,13 +39,15 @@ fn vm_in_the_way<'a>(
 
     let name = request.vm_name(manifest);
     let namesakes: Vec<&VmSummary> = inventory.vms.iter().filter(|vm| vm.name == name).collect();
-    let named_vm = namesakes.iter().find(|vm| Some(vm.guid) == request.named_replacement());
-    let Some(&namesake) = named_vm.or(namesakes.first()) else { return Ok(None) };
+
+    // The VM of the plan may have been renamed since, and another one may have taken its name.
+    let named_vm = inventory.vms.iter().find(|vm| Some(vm.guid) == request.named_replacement());
+    let Some(namesake) = named_vm.or(namesakes.first().copied()) else { return Ok(None) };
 
     if request.keeps_guid() {
         return Err(JobError::TargetTaken(format!(
             "VM {:?} ({}) on this host has the name of the one that is to be restored \
-             ({original}) and is another VM, which is not replaced: restore under another name, \
+             ({original}) and is another VM, which is not replaced; restore under another name, \
              or without --keep-guid",
             namesake.name, namesake.guid
         )));
@@ -55,8 +57,8 @@ fn vm_in_the_way<'a>(
     if replaces_by_name && namesakes.len() > 1 {
         let guids: Vec<String> = namesakes.iter().map(|vm| vm.guid.to_string()).collect();
         return Err(JobError::TargetTaken(format!(
-            "several VMs on this host are called {name:?} ({}): name the one that is to be \
-             replaced with --replace, or restore in the place of the original with --keep-guid",
+            "several VMs on this host are called {name:?} ({}); restore with --replace and the \
+             GUID of one of them, or in the place of the original with --keep-guid",
             guids.join(", ")
         )));
     }
@@ -67,30 +69,32 @@ fn vm_in_the_way<'a>(
 fn objection(existing: &VmSummary, original: VmGuid, request: &RestoreRequest) -> Option<String> {
     let VmSummary { name, guid, .. } = existing;
     let Some(replacement) = request.replacement else {
+        let option =
+            if *guid == original { "--overwrite".to_owned() } else { format!("--replace {guid}") };
         return Some(format!(
             "VM {name:?} ({guid}) exists on this host; restore under another name and a new \
-             GUID, or with --overwrite"
+             GUID, or with {option}"
         ));
     };
 
     if existing.replica != ReplicaRole::None {
         return Some(format!(
             "VM {name:?} ({guid}) is the receiving side of a replication on this host, which \
-             nothing else may write to: restore under another name and a new GUID, or end the \
+             nothing else may write to; restore under another name and a new GUID, or end the \
              replication first (Remove-VMReplication)"
         ));
     }
 
-    match replacement.other_vm {
+    match replacement.named_vm {
         Some(named_vm) if named_vm == *guid => None,
         _ if *guid != original => Some(format!(
             "VM {name:?} ({guid}) on this host has the name of the one that is to be restored \
-             ({original}) and is another VM: restore under another name, or replace it with \
+             ({original}) and is another VM; restore under another name, or replace it with \
              --replace {guid}"
         )),
         Some(named_vm) => Some(format!(
             "VM {name:?} ({guid}) is in the way on this host, and --replace names another one \
-             ({named_vm}): restore under another name, or replace this one with --overwrite alone"
+             ({named_vm}); restore under another name, or replace this one with --overwrite alone"
         )),
         None => None,
     }

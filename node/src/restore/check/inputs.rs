@@ -1,11 +1,12 @@
 //! The request of a restore with its manifest and its host, and the checks that need all three.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
 use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
-use outrider_proto::ids::JobId;
+use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::{DiskPlace, MissingResource};
 use outrider_proto::windows_names::{NodeName, ResourceName};
@@ -66,6 +67,25 @@ pub(crate) async fn manifest(
             standby::failback_manifest(original, manifest, |file| hypervisor.is_definition(file))
         }
     }
+}
+
+/// The warning for files of a clustered VM in a folder that the other nodes do not reach.
+pub(crate) fn unshared_folder_warning(
+    hypervisor: &dyn Hypervisor,
+    folder: &Path,
+    roots: &[(PathBuf, u64)],
+) -> Option<String> {
+    // A folder on a file server has a warning of its own.
+    let is_shared = roots.iter().any(|(root, _)| is_within(folder, root))
+        || hypervisor.folder_warning(folder).is_some();
+
+    (hypervisor.cluster().is_some() && !is_shared).then(|| {
+        format!(
+            "{} is on no Cluster Shared Volume, so the clustered VM cannot migrate or fail over: \
+             choose a shared folder, or move the files to one with Move-VMStorage",
+            folder.display()
+        )
+    })
 }
 
 impl<'a> RestoreInputs<'a> {
@@ -138,6 +158,10 @@ impl<'a> RestoreInputs<'a> {
             self.check_guid_is_free(&inventory).await?;
         }
         let namesake_node = self.node_of_namesake(&inventory).await?;
+        let new_owner = match self.request.named_replacement() {
+            Some(vm) => self.other_owner(vm, &inventory).await?,
+            None => None,
+        };
 
         let manifest = self.manifest.clone();
         let request = self.request.clone();
@@ -147,11 +171,15 @@ impl<'a> RestoreInputs<'a> {
             move || location::choose(&manifest, &request, &inventory, &volumes, &disks, job);
         let target = blocking(choose).await??;
 
+        if let Some(node) = new_owner.filter(|_| target.makes_additional_vm()) {
+            return Err(JobError::VmMoved { host: node.to_string() });
+        }
+
         let is_new_copy = target.replaces.is_none() && target.progress.is_none();
         if let Some(node) = namesake_node.filter(|_| is_new_copy) {
             return Err(JobError::TargetTaken(format!(
-                "VM {original_name:?} exists on the cluster node {node}: restore under another \
-                 name, or there with --overwrite"
+                "VM {original_name:?} exists on the cluster node {node}; restore a copy with \
+                 another --name, or replace the VM with --overwrite and without --to-host"
             )));
         }
 
@@ -168,6 +196,41 @@ impl<'a> RestoreInputs<'a> {
             Some(obstacle) => Err(JobError::HostUnsuitable(obstacle)),
             None => Ok(()),
         }
+    }
+
+    /// The working node that has a VM, unless that is this host.
+    pub(crate) async fn other_owner(
+        self,
+        vm: VmGuid,
+        inventory: &Inventory,
+    ) -> Result<Option<NodeName>, JobError> {
+        let is_here = inventory.vms.iter().any(|other| other.guid == vm && other.realized);
+        let Some(cluster) = self.hypervisor.cluster().filter(|_| !is_here) else { return Ok(None) };
+
+        let this_node = inventory.node.clone().unwrap_or_else(|| self.host.into());
+        let is_up = |owner: &NodeName| inventory.nodes_up.iter().any(|node| owner.is(node));
+        let owner = cluster.owner_of(vm).await?.as_deref().map(NodeName::from);
+        Ok(owner.filter(|owner| *owner != this_node && is_up(owner)))
+    }
+
+    /// Warns if the restored VM gets a cluster role, and a folder that only this host reaches.
+    pub(crate) fn failover_warning(
+        self,
+        inventory: &Inventory,
+        roots: &[(PathBuf, u64)],
+    ) -> Option<String> {
+        let Self { hypervisor, manifest, request, .. } = self;
+        let folder = request.destination.named_folder()?;
+
+        let replaced = request.replacement.map(|old| old.named_vm.unwrap_or(manifest.vm.guid));
+        let had_role = match inventory.vms.iter().find(|vm| Some(vm.guid) == replaced) {
+            Some(old_vm) => old_vm.clustered,
+            None => request.comes_back() && manifest.machine.group.is_some(),
+        };
+        if !had_role && !request.is_highly_available {
+            return None;
+        }
+        unshared_folder_warning(hypervisor.as_ref(), folder, roots)
     }
 
     /// The working node that has the original, if a copy would get the original's name.
@@ -198,8 +261,9 @@ impl<'a> RestoreInputs<'a> {
         match cluster.owner_of(guid).await? {
             Some(owner) if !is_here && NodeName::from(owner.as_str()) != this_node => {
                 Err(JobError::TargetTaken(format!(
-                    "VM {:?} ({guid}) runs on the cluster node {owner}: restore it there, or \
-                     with a new GUID here",
+                    "VM {:?} ({guid}) runs on the cluster node {owner}; restore it in its place \
+                     with --overwrite and without --to-host, or as a copy with another --name \
+                     and without --keep-guid",
                     self.manifest.vm_name
                 )))
             }

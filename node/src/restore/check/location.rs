@@ -29,6 +29,7 @@ const MAX_MISSING_FOLDERS: usize = 32;
 /// The place of a restored VM.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RestoreLocation {
+    /// The name of the restored VM. Its folders have the name in the request.
     pub(crate) name: String,
     /// The folder with its definition, its first disk and the progress file.
     pub(crate) folder: PathBuf,
@@ -81,7 +82,7 @@ pub(crate) fn choose(
     };
 
     Ok(RestoreLocation {
-        name,
+        name: present_name(request, inventory).unwrap_or(name),
         folder,
         disk_folders,
         replaces,
@@ -99,7 +100,11 @@ fn resume(
     folder: PathBuf,
     mut progress: ProgressFile,
 ) -> Result<RestoreLocation, JobError> {
-    let name = request.vm_name(manifest).to_owned();
+    let name = match &progress.replaced {
+        Some(replaced) if request.named_replacement().is_some() => Some(replaced.name.clone()),
+        _ => present_name(request, inventory),
+    };
+    let name = name.unwrap_or_else(|| request.vm_name(manifest).to_owned());
     let disk_folders = progress.disk_folders.clone();
 
     // The attempt may have died after the VM was realized, and before it recorded that.
@@ -126,6 +131,12 @@ fn resume(
         unfinished,
         claimed: true,
     })
+}
+
+/// The name that the VM which the plan replaces has now.
+pub(crate) fn present_name(request: &RestoreRequest, inventory: &Inventory) -> Option<String> {
+    let guid = request.named_replacement()?;
+    inventory.vms.iter().find(|vm| vm.guid == guid && vm.realized).map(|vm| vm.name.clone())
 }
 
 /// Whether a VM was made of the disks in these folders.
@@ -189,8 +200,11 @@ fn check_exists(folder: &Path) -> Result<(), JobError> {
 }
 
 fn not_empty(folder: &Path) -> JobError {
-    let folder = folder.display();
-    JobError::TargetTaken(format!("the folder {folder} is not empty; name an empty or a new one"))
+    JobError::TargetTaken(format!(
+        "the folder {} is not empty; restore with --to into an empty or a new folder, which may \
+         be inside this one",
+        folder.display()
+    ))
 }
 
 /// Restores of two VMs with one name find the same folder free, also on different cluster nodes.
@@ -278,6 +292,12 @@ impl RestoreLocation {
     /// All folders of the VM, its own first.
     pub(crate) fn folders(&self) -> Vec<PathBuf> {
         [vec![self.folder.clone()], self.other_folders()].concat()
+    }
+
+    /// Whether a VM has yet to be registered, and none is removed for it.
+    pub(crate) fn makes_additional_vm(&self) -> bool {
+        let is_registered = self.progress.as_ref().is_some_and(|progress| progress.made.is_some());
+        self.replaces.is_none() && !is_registered
     }
 
     /// Whether an earlier attempt has begun to take the replaced VM out of service.
@@ -391,6 +411,25 @@ pub(crate) mod tests {
             tree: CheckpointTree::default(),
             tracking: Vec::new(),
             stream: None,
+        }
+    }
+
+    #[test]
+    fn the_vm_of_the_plan_is_replaced_under_its_present_name_and_its_namesake_stays() {
+        let vm = state(PowerState::Running, true).vm;
+        let manifest = of(&vm);
+        let namesake = VmSummary { guid: VmGuid::random(), ..vm.clone() };
+        let renamed = VmSummary { name: "broken".into(), ..vm.clone() };
+        let inventory = Inventory { vms: vec![namesake, renamed], ..Inventory::default() };
+        let dir = tempfile::tempdir().expect("a directory");
+        let roots = [(dir.path().to_owned(), 1)];
+
+        for keep_guid in [false, true] {
+            let replace = vm.guid.to_string();
+            let work = RestoreWork { overwrite: true, keep_guid, replace, ..Default::default() };
+            let place =
+                choose(&manifest, &work, &inventory, &roots, JobId::random()).expect("a place");
+            assert_eq!((place.replaces, place.name.as_str()), (Some(vm.guid), "broken"));
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) enum Predecessor<'a> {
 }
 
 /// One place for each slot, still without a volume. `sizes` has the size of each file.
-pub(super) fn unplaced(files: &[DiskFile], sizes: &[u64]) -> Vec<DiskPlace> {
+pub(crate) fn unplaced(files: &[DiskFile], sizes: &[u64]) -> Vec<DiskPlace> {
     let mut places: Vec<DiskPlace> = Vec::new();
 
     // The files of a disk's checkpoints lie beside it.

@@ -89,6 +89,7 @@ pub(crate) async fn run(
         let named_vm = request.named_replacement();
         inventory.vms.retain(|vm| vm.guid == manifest.vm.guid || Some(vm.guid) == named_vm);
     }
+    preview.remarks.extend(inputs.failover_warning(&inventory, &volumes.roots));
     let target = inputs.locate(inventory, &volumes, &preview.disks, JobId::random()).await?;
     preview.disks = with_paths(inputs, &target, volumes, preview.disks.clone()).await?;
 

@@ -77,7 +77,11 @@ async fn undo(
         },
     };
     if let Some(vm) = made.filter(|_| request.is_instant() && !progress.hydrated) {
-        discard(context, request, vm).await?;
+        if progress.made.is_none() {
+            check_is_restored_vm(context, request, progress.replaced.as_ref(), vm).await?;
+        }
+        tracing::info!(%vm, "removing a VM that runs from its recovery point");
+        hypervisor.discard_vm(lease, vm).await?;
         notes
             .push(format!("VM {:?} ({vm}) was removed with all that it had written", request.name));
         progress.made = None;
@@ -114,23 +118,24 @@ async fn undo(
     Ok(None)
 }
 
-/// Removes a VM that still reads from the recovery point. Its disks are incomplete.
-async fn discard(
+/// A VM that was found only by its disks may be another one, to which somebody has attached such a disk.
+async fn check_is_restored_vm(
     context: &RestoreContext,
     request: &RestoreRequest,
+    replaced: Option<&ReplacedVm>,
     vm: VmGuid,
 ) -> Result<(), JobError> {
-    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
-    let seen = hypervisor.inventory().await?;
-    // A disk of the restore may have been attached to another VM.
-    if let Some(other) = seen.vms.iter().find(|seen| seen.guid == vm && seen.name != request.name) {
+    let has_its_name =
+        |name: &str| name == request.name || replaced.is_some_and(|old_vm| old_vm.name == name);
+
+    let seen = context.hypervisor.inventory().await?;
+    if let Some(other) = seen.vms.iter().find(|seen| seen.guid == vm && !has_its_name(&seen.name)) {
         return Err(JobError::TargetTaken(format!(
             "VM {:?} ({vm}) uses a disk of this restore, which is incomplete: detach it there",
             other.name
         )));
     }
-    tracing::info!(%vm, "removing a VM that runs from its recovery point");
-    Ok(hypervisor.discard_vm(lease, vm).await?)
+    Ok(())
 }
 
 /// Checks that the volumes where the restore may have begun can be searched. On Windows, every path

@@ -20,10 +20,10 @@ impl RestoreInputs<'_> {
         let machine = &manifest.machine;
         let with_4k_sectors = manifest.disks.iter().filter(|disk| disk.logical_sector == 4096);
 
-        // A VM that comes back as itself gets its cluster role back. One that is replaced passes on
+        // A VM that comes back after its loss gets its cluster role back. One that is replaced passes on
         // the role that it has now.
         let has_lost_role =
-            request.keeps_guid() && target.replaces.is_none() && machine.group.is_some();
+            request.comes_back() && target.replaces.is_none() && machine.group.is_some();
 
         NewVm {
             definition: self.definition_file(target).unwrap_or_default(),

@@ -1,8 +1,10 @@
 //! Puts a VM back into service that was to be replaced, after the restore has failed or was cancelled.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{NewVm, PowerState};
 
 use super::replace::listed;
@@ -75,9 +77,21 @@ pub(super) async fn define_again(
         disks.push((slot.clone(), current_file(context, replaced, attached).await?));
     }
 
-    let old_vm = NewVm { definition, disks, ..described(replaced) };
+    let other_folders = outside_files(replaced).await?;
+    let old_vm = NewVm { definition, disks, other_folders, ..described(replaced) };
     context.hypervisor.define_vm(&context.lease, &old_vm).await?;
     Ok(format!("VM {:?} was brought back as it was, without its checkpoints", replaced.name))
+}
+
+/// The disk files outside the VM's folder. The VM gets access to each of them, and not to their folders,
+/// which may hold the disks of other VMs.
+async fn outside_files(replaced: &ReplacedVm) -> Result<Vec<PathBuf>, JobError> {
+    let attached = replaced.disks.iter().map(|(_, file)| file);
+    let mut files: BTreeSet<PathBuf> =
+        attached.chain(replaced.chains.iter().flatten()).cloned().collect();
+    files.retain(|file| !is_within(file, &replaced.folder));
+
+    Ok(blocking(move || files.into_iter().filter(|file| file.is_file()).collect()).await?)
 }
 
 /// The role is removed before its VM, so a VM that still exists may have lost it. Returns what the role

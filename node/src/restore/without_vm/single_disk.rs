@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::restore::check::inputs::unshared_folder_warning;
 use crate::restore::space::sizes::{DiskSource, Precision};
 use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
 use crate::restore::without_vm::export::named_as;
@@ -85,9 +86,20 @@ async fn restore(
         Some(vm) => Some((vm, attachment(context, vm).await?)),
         None => None,
     };
+    if let Some((vm, _)) = target
+        && hypervisor.inventory().await?.vms.iter().any(|other| other.guid == vm && other.clustered)
+    {
+        let roots = hypervisor.storage_roots().await?;
+        warnings.extend(unshared_folder_warning(hypervisor.as_ref(), &folder, &roots));
+    }
     context.lease.wait_to_mutate().await?;
     let (place, complete) = (folder.clone(), file.clone());
-    let prepare = move || make_private(&place, resumes).and_then(|()| complete.try_exists());
+    let prepare = move || {
+        if let Some(parent) = place.parent().filter(|_| place.has_root()) {
+            std::fs::create_dir_all(parent)?;
+        }
+        make_private(&place, resumes).and_then(|()| complete.try_exists())
+    };
     if !blocking(prepare).await?.map_err(JobError::file("make the folder", &folder))? {
         context.phase("writing disks");
         write(context, &reader, (disk, manifest.chunk_size), &folder, &file).await?;

@@ -223,7 +223,7 @@ async fn offer(context: &JobContext, request: OfferRestoreRequest) -> Result<(),
 }
 
 /// Repeats a call for as long as the lease lasts.
-async fn until_answered<T, Call>(
+pub(crate) async fn until_answered<T, Call>(
     context: &JobContext,
     call: impl Fn() -> Call,
 ) -> Result<T, JobError>

@@ -18,14 +18,18 @@ fn account(vm: Uuid) -> String {
     format!("S-1-5-83-1-{}", parts.join("-"))
 }
 
-/// Grants full control of the folder, inherited by its current and future content.
-pub(super) fn grant(vm: Uuid, folder: &Path) -> io::Result<()> {
-    icacls(folder, &["/grant", &format!("*{}:(OI)(CI)F", account(vm))])
+/// Grants full control of a file, or of a folder with its current and future content.
+pub(super) fn grant(vm: Uuid, path: &Path) -> io::Result<()> {
+    if path.is_file() {
+        // With `/T`, the name would match the files of that name in all subfolders.
+        return icacls(path, &["/grant", &format!("*{}:F", account(vm))]);
+    }
+    icacls(path, &["/grant", &format!("*{}:(OI)(CI)F", account(vm)), "/T"])
 }
 
 /// Removes all explicit entries, including those that Hyper-V has added.
 pub(super) fn reset(folder: &Path) -> io::Result<()> {
-    icacls(folder, &["/reset"])
+    icacls(folder, &["/reset", "/T"])
 }
 
 fn icacls(folder: &Path, action: &[&str]) -> io::Result<()> {
@@ -37,7 +41,6 @@ fn icacls(folder: &Path, action: &[&str]) -> io::Result<()> {
     let output = std::process::Command::new(Path::new(&system).join(r"System32\icacls.exe"))
         .arg(folder)
         .args(action)
-        .arg("/T")
         .arg("/Q")
         .stdin(std::process::Stdio::null())
         .output()?;

@@ -30,12 +30,13 @@ impl VmRestore<'_> {
             self.warnings
                 .push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
         }
+        let is_started = self.request.starts_vm() && !self.has_left_unstarted;
         self.remark(format!(
             "VM {:?} ({}), which {}, was replaced; the restored VM {}",
             replaced.name,
             replaced.vm,
             if replaced.ran { "was running" } else { "was off" },
-            if self.request.starts_vm() { "was started" } else { "was not started by the restore" }
+            if is_started { "was started" } else { "was not started by the restore" }
         ));
         if let Err(error) = self.record_successors(made).await {
             tracing::warn!(%error, "cannot record the restored disks; another rollback will keep them");
