@@ -14,6 +14,9 @@ use super::connect::Connection;
 use super::{job, restore};
 
 const MAX_ENDED_JOBS: u32 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A single failure may have a passing cause.
+const MAX_FAILED_DISCARDS: usize = 2;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -117,11 +120,20 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Discard { vm, connection } => {
             let operator = connection.open()?;
-            let id = chosen(&running(&operator).await?, &vm)?;
+            let jobs = running(&operator).await?;
+            let id = chosen(&jobs, &vm)?;
+            let attempts = jobs.iter().filter(|job| job.job_id == id).flat_map(|job| &job.attempts);
+            let last_attempt = attempts.map(|attempt| attempt.number).max().unwrap_or_default();
+
             operator
                 .cancel_job(rpc::CancelJobRequest { job_id: id.clone(), discard: true })
                 .await?;
-            let job::Watched { seen, stopped } = job::watch(&operator, &[id], None, json).await?;
+            let ids = [id.clone()];
+            let job::Watched { seen, stopped } = tokio::select! {
+                watched = job::watch(&operator, &ids, None, json) => watched?,
+                failure = failed_discard(&operator, &id, last_attempt) => return Err(failure),
+            };
+
             if json {
                 output::result(stopped.is_none(), &JobList::new(&seen));
             }
@@ -138,6 +150,30 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 None if clean => ExitCode::SUCCESS,
                 None => ExitCode::FAILURE,
             })
+        }
+    }
+}
+
+/// Returns when the attempts after `last_attempt` keep failing. The job would never end by itself.
+async fn failed_discard(operator: &Operator, id: &str, last_attempt: u32) -> CommandError {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+
+        // The watch reports coordinators that do not answer.
+        let request =
+            rpc::ListJobsRequest { job_id: id.to_owned(), limit: 1, ..Default::default() };
+        let jobs = operator.jobs(request).await.unwrap_or_default();
+        let Some(job) = jobs.first().filter(|job| !has_ended(job)) else { continue };
+
+        let attempts = job.attempts.iter().filter(|attempt| attempt.number > last_attempt);
+        let causes = Vec::from_iter(attempts.filter_map(|next| next.end.strip_prefix("failed: ")));
+        if let Some(cause) = causes.last().filter(|_| causes.len() >= MAX_FAILED_DISCARDS) {
+            let name = &job.target_name;
+            return CommandError::new(format!("the instant recovery of {name:?} is not undone"))
+                .because((*cause).to_owned())
+                .hint(format!(
+                    "Remove the cause; the host keeps trying. `outrider job cancel {id}` ends that."
+                ));
         }
     }
 }

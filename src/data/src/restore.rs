@@ -364,7 +364,12 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
     println!("restores  {} on {}", plan.name, plan.host);
     println!("replaces  {}", output::or_dash(&plan.replaces));
     println!("disks     {}", output::bytes(plan.disk_bytes));
-    for (label, text) in plan.outline.iter().flat_map(job::outline_lines) {
+
+    let vm = plan.point.as_ref().and_then(|point| point.vm.as_ref());
+    let name_in_point = plan.point.as_ref().map_or(&plan.name, |point| &point.vm_name);
+    let vm_name = if plan.replaces.is_empty() { name_in_point } else { &plan.replaces };
+    let outline_lines = |outline| job::outline_lines(outline, vm, vm_name);
+    for (label, text) in plan.outline.iter().flat_map(outline_lines) {
         println!("{label:<9} {}", output::plain(&text));
     }
     if plan.expected_ms > 0 {

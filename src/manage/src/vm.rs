@@ -174,7 +174,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Inherit(args) => inherit::run(args, json).await,
         Command::Start { vm, connection } => {
-            let started = connection.open()?.start_vm(rpc::StartVmRequest { vm }).await?;
+            let operator = connection.open()?;
+            warn_of_copy(&operator, &vm).await;
+            let started = operator.start_vm(rpc::StartVmRequest { vm }).await?;
             if json {
                 output::result(true, &StartedVm::from(&started));
             } else {
@@ -192,6 +194,22 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
+    }
+}
+
+/// The coordinators do not know to which switches a VM is connected.
+async fn warn_of_copy(operator: &outrider_client::Operator, name: &str) {
+    // The start itself reports a VM that is unknown.
+    let found = operator.vms(name).await.unwrap_or_default();
+
+    if let [vm] = found.as_slice()
+        && vm.condition == "restored-copy"
+    {
+        eprintln!(
+            "warning: VM {:?} is a restored copy with the computer name and static IP addresses of \
+             its original; unless it is disconnected, take it off that VM's network",
+            vm.name
+        );
     }
 }
 

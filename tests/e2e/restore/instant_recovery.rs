@@ -1,7 +1,8 @@
 //! VMs that run from their recovery point on Hyper-V. Their guests write over real iSCSI sessions.
 
 use outrider_disk::ReadDisk;
-use outrider_lab::{DiskSource, GuestWrite, HoldSpec, VmState, WaitFor, When};
+use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
+use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, HoldSpec, VmState, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place};
@@ -224,4 +225,42 @@ async fn an_instantly_recovered_vm_survives_a_crash_of_its_host_and_is_backed_up
     let [original, copy] = [fabric.lab.vm(VM).await, fabric.lab.vm("now").await];
     assert_eq!(contents(&original.expect("it exists")), contents(&copy.expect("it exists")));
     assert_nothing_is_lent(&fabric).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renamed_vm_is_discarded_and_the_old_one_starts_with_its_disks_on_two_volumes() {
+    let fabric = Fabric::start(Plan::default()).await;
+    let data_disk = fabric.dir().join("Volume2").join("data.vhdx");
+    let created = VhdxWriter::create(&data_disk, &CreateOptions::dynamic(4 * MIB));
+    created.and_then(VhdxWriter::close).expect("a new disk");
+    let system_disk = DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 };
+    fabric.vm_with(VM, "alpha", vec![system_disk, DiskSource::InPlace(data_disk.clone())]).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    asks_for_a_shutdown(&fabric, &job).await;
+    fabric.lab.rename_vm(VM, "trial").await.expect("renamed");
+    let discarded = fabric.operator.cli(&["instant", "discard", &job]);
+
+    assert_eq!(discarded.code, Some(0), "{discarded:?}");
+    let old_vm = fabric.lab.vm(VM).await.expect("it is back");
+    assert_eq!((old_vm.enabled_state, &old_vm.disks[1].chain[0]), (2, &data_disk));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_discard_fails_while_the_old_vm_does_not_start_and_its_host_keeps_trying() {
+    let (fabric, point) = protected(Plan::default()).await;
+    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    asks_for_a_shutdown(&fabric, &job).await;
+    let refusal = FaultKind::MethodReturns { method: "BringOnline".into(), code: 5 };
+    let fault = fabric.lab.set_fault(Fault::new(refusal)).await.expect("in force");
+
+    let discarded = fabric.operator.cli(&["instant", "discard", VM]);
+    assert!(discarded.code == Some(1) && discarded.stderr.contains("not undone"), "{discarded:?}");
+
+    fabric.lab.clear_fault(fault).await.expect("cleared");
+    assert!(fabric.operator.ended(&job).await.host_clean);
+    assert_eq!(fabric.lab.vm(VM).await.expect("it is back").enabled_state, 2);
 }

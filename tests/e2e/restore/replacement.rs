@@ -2,10 +2,13 @@
 
 use std::path::PathBuf;
 
-use outrider_lab::{Fault, FaultKind, GroupSetup, Quirk, VmSetup, VmState};
+use outrider_lab::{
+    Fault, FaultKind, GroupSetup, HoldSpec, MigrationKind, Quirk, VmSetup, VmState, WaitFor, When,
+};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, group, in_place, report, restored};
+use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan};
 
 const VM: &str = "ledger";
@@ -99,6 +102,12 @@ async fn a_clustered_copy_that_is_left_off_does_not_start_with_the_cluster() {
     report(&fabric, rpc::RestoreRequest { highly_available: true, power_on: false, ..copy }).await;
     let role = fabric.seen("copy").await.group.expect("it is clustered");
     assert!(role.values.contains(&("PersistentState".into(), 0)), "{role:?}");
+
+    outrider_tests::eventually("starting the copy warns of its original's network", async || {
+        let started = fabric.operator.cli(&["vm", "start", "copy"]);
+        if started.stderr.contains("is a restored copy") { Ok(()) } else { Err(started.stderr) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,4 +129,100 @@ async fn a_vm_that_cannot_be_removed_keeps_its_checkpoints_and_its_role() {
     let files = files_of_restores(&fabric);
     let disks = files.iter().filter(|file| file.extension().is_some_and(|found| found == "vhdx"));
     assert_eq!(disks.count(), 2, "the restored disk stays: {files:?}");
+}
+
+/// Runs a restore that must succeed, and makes a change after its first call of `method`. Returns its
+/// warnings.
+async fn overtaken(
+    fabric: &Fabric,
+    request: rpc::RestoreRequest,
+    method: &str,
+    change: impl AsyncFnOnce(),
+) -> String {
+    let spec = HoldSpec { method: method.into(), vm: None, host: None, when: When::Before };
+    let hold = fabric.lab.hold(spec).await.expect("a hold");
+    let job = fabric.operator.restore(request).await.expect("starts");
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
+    change().await;
+    fabric.lab.release(hold).await.expect("released");
+
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.state.starts_with("completed"), "{job:?}");
+    job.warnings.join("\n")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_is_renamed_and_moved_meanwhile_is_replaced_and_the_job_says_what_differs() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.write(VM, MIB, 7).await;
+
+    let request = rpc::RestoreRequest { keep_guid: false, ..started_in_place(&point) };
+    let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", async || {
+        fabric.lab.rename_vm(VM, "broken").await.expect("renamed");
+        fabric.lab.migrate_storage("broken", "Volume2").await.expect("moved");
+        let is_moved = async || {
+            let files = disk_files(&fabric.lab.vm("broken").await.expect("it exists"));
+            let is_there = files[0].starts_with(fabric.dir().join("Volume2"));
+            is_there.then_some(()).ok_or_else(|| format!("{files:?}"))
+        };
+        outrider_tests::eventually("the disk has moved", is_moved).await;
+    })
+    .await;
+
+    assert!(warnings.contains("renamed to") && warnings.contains("move it again"), "{warnings}");
+    assert!(fabric.lab.vm(VM).await.is_err(), "there is no second VM");
+    let vm = fabric.seen("broken").await;
+    assert!(vm.group.is_some(), "{vm:?}");
+    fabric.assert_disks_are(&vm, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_is_deleted_meanwhile_comes_back_with_its_role_and_a_warning() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let request = rpc::RestoreRequest { keep_guid: false, ..started_in_place(&point) };
+    let delete = async || fabric.lab.delete_vm(VM).await.expect("deleted");
+    let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", delete).await;
+
+    assert!(warnings.contains("nothing was replaced"), "{warnings}");
+    assert!(fabric.seen(VM).await.group.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_vm_that_migrates_before_its_start_does_not_fail_the_job() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let request =
+        rpc::RestoreRequest { highly_available: true, ..copy_to(&point, "alpha", "copy") };
+    let warnings = overtaken(&fabric, request, "BringOnline", async || {
+        fabric.lab.migrate("copy", "beta", MigrationKind::Quick).await.expect("migrated");
+    })
+    .await;
+
+    assert!(warnings.contains("before the restore could start it"), "{warnings}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clustered_vm_in_a_local_folder_gets_a_warning() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let local = |name: &str| fabric.dir().join(name).display().to_string();
+
+    let request = rpc::RestoreRequest { target_folder: local("vm"), ..in_place(&point) };
+    let warnings = report(&fabric, request).await;
+    assert!(warnings.contains("cannot migrate or fail over"), "{warnings}");
+
+    // The folder of the disk does not exist yet.
+    let folder = local("disks");
+    let command = ["disk", "restore", "--vm", VM, "--disk", "1", "--attach-to", VM, "--wait"];
+    let attached = fabric.operator.cli(&[&command[..], &["--to", &folder]].concat());
+    assert_eq!(attached.code, Some(0), "{attached:?}");
+    assert!(format!("{attached:?}").contains("cannot migrate or fail over"), "{attached:?}");
 }

@@ -29,7 +29,8 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
     line("cause", job.why.clone());
-    for (label, text) in job.outline.iter().flat_map(super::outline_lines) {
+    let outline_lines = |outline| super::outline_lines(outline, job.vm.as_ref(), &job.vm_name);
+    for (label, text) in job.outline.iter().flat_map(outline_lines) {
         line(label, text);
     }
     if has_ended(job) {

@@ -3,8 +3,17 @@
 use outrider_proto::rpc;
 use outrider_terminal::output::bytes;
 
-/// The lines of an outline, each with its label.
-pub fn outline_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> {
+/// The lines of an outline, each with its label. `vm` is the VM whose point is restored.
+pub fn outline_lines(
+    outline: &rpc::RestoreOutline,
+    vm: Option<&rpc::VmKey>,
+    vm_name: &str,
+) -> Vec<(&'static str, String)> {
+    // A VM is replaced only under its own name, so only ids tell another VM from this one.
+    let replaces_namesake =
+        !outline.replaces.is_empty() && vm.is_none_or(|vm| vm.guid != outline.replaces);
+    let shown = |id: &str| if replaces_namesake { id.to_owned() } else { format!("{vm_name:?}") };
+
     let mut lines = vec![("intent", intent(outline).to_owned()), ("guid", guid(outline))];
 
     lines.extend(outline.disks.iter().map(|disk| ("disk", disk_place(disk))));
@@ -16,12 +25,12 @@ pub fn outline_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String
         _ => {}
     }
     if !outline.replaces.is_empty() {
-        lines.push(("stops", replaced_vm(outline)));
+        lines.push(("stops", replaced_vm(outline, &shown(&outline.replaces))));
     }
 
     lines.push(("power", if outline.starts { "is started" } else { "stays off" }.to_owned()));
     if !outline.continues.is_empty() {
-        lines.push(("history", format!("continues that of {}", outline.continues)));
+        lines.push(("history", format!("continues that of VM {}", shown(&outline.continues))));
     } else if outline.intent != "test" {
         lines.push(("history", "begins its own".to_owned()));
     }
@@ -65,14 +74,14 @@ fn network(outline: &rpc::RestoreOutline) -> String {
     if choices.is_empty() { "as in the recovery point".to_owned() } else { choices }
 }
 
-fn replaced_vm(outline: &rpc::RestoreOutline) -> String {
+fn replaced_vm(outline: &rpc::RestoreOutline, vm: &str) -> String {
     let disks = if outline.keeps_replaced_disks {
         "its disks are kept"
     } else {
         "its disks are deleted at the end"
     };
 
-    format!("VM {} is turned off and removed with its checkpoints; {disks}", outline.replaces)
+    format!("VM {vm} is turned off and removed with its checkpoints; {disks}")
 }
 
 #[cfg(test)]
@@ -93,7 +102,7 @@ mod tests {
             ..rpc::RestoreOutline::default()
         };
 
-        let lines = outline_lines(&outline);
+        let lines = outline_lines(&outline, None, "sql");
 
         let has_line = |label: &str, start: &str| {
             lines.iter().any(|(other, text)| *other == label && text.starts_with(start))
@@ -101,5 +110,10 @@ mod tests {
         assert!(has_line("disk", "V1/sql/os.vhdx:"), "{lines:?}");
         assert!(has_line("disk", "a new folder on V2:"), "{lines:?}");
         assert!(has_line("stops", "VM old is turned off"), "{lines:?}");
+
+        let own_vm = rpc::VmKey { guid: "old".into(), ..rpc::VmKey::default() };
+        let outline = rpc::RestoreOutline { continues: "east/old".into(), ..outline };
+        let lines = outline_lines(&outline, Some(&own_vm), "sql");
+        assert_eq!(lines.iter().filter(|(_, text)| text.contains("VM \"sql\"")).count(), 2);
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn until_listed(
     let all_listed = async {
         while let Some((_, vm)) = unlisted.last() {
             let found = operator.vms(&vm.to_string()).await.unwrap_or_default();
-            if found.iter().any(|vm| !vm.host.is_empty()) {
+            if found.iter().any(|vm| vm.duplicate || !vm.host.is_empty()) {
                 unlisted.pop();
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
