@@ -201,6 +201,8 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         "none"
     } else if options.highly_available {
         "create"
+    } else if replaces_other_without_role(state, restore) {
+        "none"
     } else if replaced.is_some() || options.keep_guid {
         "keep"
     } else {
@@ -226,6 +228,15 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         starts: starts_vm(restore),
         continues,
     })
+}
+
+/// A restored VM takes the role of the VM that it replaces, and the copy from a drill has none.
+pub(super) fn replaces_other_without_role(state: &State, restore: &Restore) -> bool {
+    let Some(RestorePurpose::Replace(replaced)) = &restore.options.purpose else { return false };
+    let Some(point) = state.points.get(&restore.point) else { return false };
+
+    state.workload_id(replaced) != state.workload_id(&point.vm)
+        && state.vms.get(replaced).is_some_and(|vm| !vm.clustered)
 }
 
 pub(super) fn starts_vm(restore: &Restore) -> bool {

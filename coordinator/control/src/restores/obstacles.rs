@@ -224,6 +224,17 @@ impl<'a> Planner<'a> {
         let (key, Vm { name, .. }) = self.vm_in_the_way(intent, restore)?;
         let host = &restore.host;
 
+        // Replacing the VM there would only wait for the host, which is an obstacle of its own.
+        if intent.purpose == RestorePurpose::Recover
+            && *key == intent.instance
+            && !answers(self.inputs.state, self.inputs.live, host)
+        {
+            return Some(format!(
+                "VM {name:?} may still run on host {host}: make sure that it is off there, and \
+                 name another host with --to-host"
+            ));
+        }
+
         if !restore.options.overwrite {
             let option = if *key == intent.instance {
                 "--overwrite".to_owned()

@@ -1,9 +1,10 @@
 //! Finds the VMs of a request that get no job.
 //!
 //! A request for many VMs can be repeated after an interruption, and then restores only the rest.
-//! An earlier job counts only if it has restored the very point that is wanted now.
+//! An earlier job counts only if it has restored the very point that is wanted now, or if that point
+//! is merely a later backup of the VM that the job has put in place.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::JobId;
 use outrider_state::jobs::{Continuation, Job, JobEnd, JobStage, Restore, RestorePurpose, Work};
@@ -35,6 +36,8 @@ pub(super) struct EarlierJobs<'a> {
     by_workload: BTreeMap<WorkloadId, Vec<(&'a Job, &'a Restore)>>,
     /// The earlier request that has restored some of these VMs, but not all.
     unfinished_run: Option<JobId>,
+    /// The earlier requests that have jobs for other VMs than these, and so are not being repeated.
+    other_runs: BTreeSet<JobId>,
 }
 
 impl<'a> EarlierJobs<'a> {
@@ -54,13 +57,18 @@ impl<'a> EarlierJobs<'a> {
             jobs.sort_by_key(|(job, _)| std::cmp::Reverse((job.number, job.created_ms)));
         }
 
-        let mut earlier = Self { inputs, by_workload, unfinished_run: None };
+        let wanted = BTreeSet::from_iter(intents.iter().map(|intent| &intent.workload));
+        let others = by_workload.iter().filter(|(workload, _)| !wanted.contains(workload));
+        let other_jobs = others.flat_map(|(_, jobs)| jobs);
+        let other_runs = other_jobs.filter_map(|(_, restore)| run_of(restore)).collect();
+
+        let mut earlier = Self { inputs, by_workload, unfinished_run: None, other_runs };
         earlier.unfinished_run = earlier.find_unfinished_run(intents);
         earlier
     }
 
     pub(super) fn run(&self) -> Option<JobId> {
-        self.unfinished_run
+        self.unfinished_run.filter(|run| !self.other_runs.contains(run))
     }
 
     pub(super) fn skip(&self, intent: &RestoreIntent) -> Option<Skip> {
@@ -120,9 +128,34 @@ impl<'a> EarlierJobs<'a> {
     fn finished_restore(&self, intent: &RestoreIntent) -> Option<Skip> {
         let (job, restore) = self.same_restore(intent).filter(|(job, _)| has_completed(job))?;
 
-        let is_resumed = self.unfinished_run.is_some() && run_of(restore) == self.unfinished_run;
-        if intent.wishes.options.overwrite && !is_resumed || !self.has_its_vm(job, restore) {
+        if !self.has_its_vm(intent, job, restore) {
             return None;
+        }
+
+        // Skipping it may leave damaged data in place, and replacing it may destroy new data.
+        let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
+        let may_be_repeated = self.unfinished_run.is_some() && self.is_recent(job);
+        if intent.wishes.options.overwrite && is_of_other_run && may_be_repeated {
+            let reason = format!(
+                "job {} has restored it recently, for a command with other VMs: leave it out to \
+                 keep what it has written since, or restore it alone to replace it again",
+                job.id
+            );
+            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+        }
+
+        let is_resumed = self.run().is_some() && run_of(restore) == self.run();
+        if intent.wishes.options.overwrite && !is_resumed {
+            return None;
+        }
+
+        if restore.point != intent.point.id {
+            let reason = format!(
+                "job {} has restored it already, and it was backed up since: it is left as it is; \
+                 to replace it again, restore it alone",
+                job.id
+            );
+            return Some(Skip { step: Step::There(None), host: restore.host.clone(), reason });
         }
 
         if let Some(difference) = unmet_wish(intent, job, restore) {
@@ -146,7 +179,12 @@ impl<'a> EarlierJobs<'a> {
         }
 
         let (job, restore) = *self.jobs_of(intent).iter().find(|(job, restore)| {
-            restore.name == intent.name
+            // A VM that is replaced under its present name may have been renamed since.
+            let is_same_vm = is_in_place(intent)
+                && intent.wishes.name.is_none()
+                && job.restored_vm.as_ref() == Some(&intent.instance);
+
+            (restore.name == intent.name || is_same_vm)
                 && intent.wishes.allows_host(&restore.host)
                 && (has_completed(job) || !job.has_ended())
         })?;
@@ -154,10 +192,11 @@ impl<'a> EarlierJobs<'a> {
         // The copy of a drill does not bring a lost VM back.
         let is_only_copy = intent.purpose != RestorePurpose::Copy
             && restore.options.continues == Continuation::Nothing;
-        (restore.point == intent.point.id && !is_only_copy).then_some((job, restore))
+        let is_wanted = restore.point == intent.point.id || is_backed_up_since(intent, job);
+        (is_wanted && !is_only_copy).then_some((job, restore))
     }
 
-    fn has_its_vm(&self, job: &Job, restore: &Restore) -> bool {
+    fn has_its_vm(&self, intent: &RestoreIntent, job: &Job, restore: &Restore) -> bool {
         let state = self.inputs.state;
         let Some(restored_vm) = &job.restored_vm else { return false };
 
@@ -165,8 +204,10 @@ impl<'a> EarlierJobs<'a> {
         let vm = state.vms.get(state.workload_of(restored_vm));
         let exists = vm.is_none_or(|vm| vm.gone_since_ms.is_none() || state.is_off(vm));
         let host = vm.and_then(|vm| vm.host.as_ref()).unwrap_or(&restore.host);
+        let is_renamed_copy =
+            intent.purpose == RestorePurpose::Copy && vm.is_some_and(|vm| vm.name != intent.name);
 
-        exists && answers(state, self.inputs.live, host)
+        exists && !is_renamed_copy && answers(state, self.inputs.live, host)
     }
 
     fn find_unfinished_run(&self, intents: &[RestoreIntent]) -> Option<JobId> {
@@ -180,13 +221,16 @@ impl<'a> EarlierJobs<'a> {
         let is_finished = restores.iter().all(|found| {
             found.is_some_and(|(job, restore)| has_completed(job) && run_of(restore) == run)
         });
-        let is_recent = match latest_job.stage {
+        run.filter(|_| self.is_recent(latest_job) && !is_finished)
+    }
+
+    fn is_recent(&self, job: &Job) -> bool {
+        match job.stage {
             JobStage::Ended { at_ms, .. } => {
                 self.inputs.now_ms.saturating_sub(at_ms) < RESUME_WINDOW_MS
             }
             JobStage::Pending { .. } | JobStage::Leased(_) => true,
-        };
-        run.filter(|_| is_recent && !is_finished)
+        }
     }
 
     /// A stream or a machine has its line in a plan for many, or its group would seem to be complete.
@@ -227,6 +271,19 @@ impl<'a> EarlierJobs<'a> {
     }
 }
 
+fn is_in_place(intent: &RestoreIntent) -> bool {
+    intent.wishes.options.overwrite
+        && matches!(&intent.purpose, RestorePurpose::Replace(vm) if *vm == intent.instance)
+}
+
+/// Whether the request means another point now only because the restored VM was backed up.
+fn is_backed_up_since(intent: &RestoreIntent, job: &Job) -> bool {
+    is_in_place(intent)
+        && intent.wishes.selection != Selection::ListedWithPoint
+        && has_completed(job)
+        && intent.point.committed_ms > job.created_ms
+}
+
 /// How the VM of an earlier job differs from the one that is wanted now.
 fn unmet_wish(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
     let wanted = &intent.wishes.options;
@@ -236,7 +293,9 @@ fn unmet_wish(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'
     // A request that only asks for lost VMs says nothing about the network of those that exist.
     let wants_its_network = wanted.power_on || wanted.overwrite || !wanted.switches.is_empty();
 
+    let folder = &intent.wishes.folder;
     let differences = [
+        (!folder.is_empty() && *folder != restore.folder, "into another folder"),
         (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),
         (wanted.power_on && !starts_vm(restore), "without --power-on"),
         (wanted.highly_available && !done.highly_available, "without --highly-available"),

@@ -503,3 +503,110 @@ fn a_lost_vm_that_fits_on_no_single_volume_is_spread_over_several() {
     let planned = site.plan(point, &RestoreWishes::plain());
     assert_eq!((planned.step, volumes_of(&planned)), (Step::Restore, vec!["V1", "V2"]));
 }
+
+fn group_in_place() -> RestoreWishes {
+    let mut wishes = RestoreWishes { selection: Selection::GroupMember, ..in_place() };
+    wishes.options.keep_guid = true;
+    wishes
+}
+
+#[test]
+fn a_repeated_replacement_spares_a_restored_vm_that_was_backed_up_or_renamed_since() {
+    let mut site = Site::new([100, 100]);
+    let (restored_vm, old_point) = site.vm(1, &["V1"]);
+    let (missing_vm, missing_point) = site.vm(2, &["V1"]);
+    let wishes = group_in_place();
+    let interrupted = site.plan_all(&[old_point, missing_point], &wishes);
+    site.complete(&interrupted.vms[0], None, &restored_vm);
+
+    site.world.now += 60_000;
+    let points = [site.back_up(&restored_vm, 1), missing_point];
+    let steps =
+        |site: &Site| Vec::from_iter(site.plan_all(&points, &wishes).vms.iter().map(|vm| vm.step));
+    assert_eq!(steps(&site), [Step::There(None), Step::Restore]);
+
+    site.world.apply(Change::VmSeen(Box::new(sighting(&restored_vm, "renamed"))));
+    assert_eq!(steps(&site), [Step::There(None), Step::Restore]);
+
+    let resumed = site.plan_all(&points, &wishes);
+    site.complete(&resumed.vms[1], resumed.resumed_run, &missing_vm);
+    assert_eq!(steps(&site), [Step::Restore; 2], "this is a second rollback");
+}
+
+#[test]
+fn a_replacement_of_other_vms_does_not_finish_an_earlier_one() {
+    let mut site = Site::new([100, 100]);
+    let [first, second, third] = [1, 2, 3].map(|number| site.vm(number, &["V1"]));
+    let wishes = group_in_place();
+    let earlier = site.plan_all(&[first.1, second.1], &wishes);
+    let run = site.complete(&earlier.vms[0], None, &first.0);
+    site.start(&earlier.vms[1], Some(run));
+
+    let other = site.plan_all(&[first.1, third.1], &wishes);
+    assert_eq!((other.vms[0].step, other.vms[1].step), (Step::Blocked, Step::Restore));
+    assert_eq!(other.resumed_run, None);
+
+    site.complete(&other.vms[1], None, &third.0);
+    let repeated = site.plan_all(&[first.1, third.1], &wishes);
+    assert!(repeated.vms[0].findings.obstacles.concat().contains("restore it alone"));
+}
+
+#[test]
+fn a_copy_in_another_folder_or_under_another_name_does_not_count_as_done() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let wishes = RestoreWishes { selection: Selection::Listed, ..copy_named("vm2") };
+    let planned = site.plan(point, &wishes);
+    let copy = site.world.vm(2, &planned.host);
+    site.complete(&planned, None, &copy);
+
+    let elsewhere = RestoreWishes { folder: "V2/copy".into(), ..wishes.clone() };
+    assert!(site.plan(point, &elsewhere).findings.obstacles.concat().contains("another folder"));
+
+    site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "renamed"))));
+    assert_eq!(site.plan(point, &wishes).step, Step::Restore);
+}
+
+#[test]
+fn a_vm_that_replaces_a_copy_without_a_role_is_promised_none() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let copy = site.world.vm(2, "hv2");
+    site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "vm1"))));
+    site.world.apply(Change::VmGone { vm });
+    site.world.state.hosts.get_mut("hv2").expect("known").cluster_node = Some("hv2".into());
+    site.world.state.vms.get_mut(&copy).expect("known").clustered = false;
+
+    let mut wishes = RestoreWishes { replace: Some(copy), ..RestoreWishes::plain() };
+    for (highly_available, role) in [(false, "none"), (true, "create")] {
+        wishes.options.highly_available = highly_available;
+        let planned = site.plan(point, &wishes);
+
+        let shown = outline(&site.world.state, planned.restore.as_ref().expect("planned"));
+        assert_eq!(shown.expect("an outline").cluster_role, role);
+        let is_warned = planned.findings.warnings.concat().contains("--highly-available");
+        assert_eq!(is_warned, !highly_available);
+    }
+}
+
+#[test]
+fn a_vm_on_a_silent_host_is_advised_to_go_to_another_one() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    site.live.attached.remove("hv1");
+
+    let obstacles = site.plan(point, &RestoreWishes::plain()).findings.obstacles.concat();
+    assert!(obstacles.contains("--to-host") && !obstacles.contains("--overwrite"), "{obstacles}");
+}
+
+#[test]
+fn a_replacement_under_the_name_of_a_vm_on_another_host_gets_a_warning() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    site.world.vm(2, "hv2");
+    let mut wishes = RestoreWishes { name: Some("vm2".into()), ..in_place() };
+    wishes.options.keep_guid = true;
+
+    let warnings = site.plan(point, &wishes).findings.warnings.concat();
+    assert!(warnings.contains("Host hv2 has a VM named"), "{warnings}");
+}

@@ -9,7 +9,7 @@ use outrider_state::jobs::{Continuation, Restore, RestorePurpose};
 use outrider_state::points::Point;
 
 use super::intent::{Presence, RestoreIntent, Selection, present_name};
-use super::job::starts_vm;
+use super::job::{replaces_other_without_role, starts_vm};
 use super::obstacles::{Conversion, conversion};
 use super::{PlanInputs, PlannedVm, Planner, PointQuestion};
 use crate::protection::flaws;
@@ -54,6 +54,7 @@ impl Planner<'_> {
             self.namesake(intent, restore),
             self.duplicate(intent, restore),
             lost_role(state, intent, restore),
+            role_of_copy(state, restore),
             changed_guid(intent, restore),
         ];
         vm.findings.warnings.extend(warnings.into_iter().flatten());
@@ -143,7 +144,8 @@ impl Planner<'_> {
     fn namesake(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
         let is_new_name =
             restore.name != present_name(self.inputs.state, &intent.instance, &intent.point);
-        if !is_new_name || self.vm_in_the_way(intent, restore).is_some() {
+        let in_the_way = self.vm_in_the_way(intent, restore);
+        if !is_new_name || in_the_way.is_some_and(|(_, vm)| vm.name == restore.name) {
             return None;
         }
 
@@ -199,6 +201,19 @@ fn lost_role(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option
     (intent.purpose == RestorePurpose::Recover && is_in_cluster && !gets_role).then(|| {
         "Without --keep-guid or --highly-available, the restored VM gets no cluster role and does \
          not fail over; Add-ClusterVirtualMachineRole adds one later."
+            .to_owned()
+    })
+}
+
+fn role_of_copy(state: &State, restore: &Restore) -> Option<String> {
+    let is_in_cluster = state.hosts.get(&restore.host)?.cluster_node.is_some();
+    let recovers = matches!(restore.options.continues, Continuation::Workload(_));
+    let gets_role =
+        restore.options.highly_available || !replaces_other_without_role(state, restore);
+
+    (is_in_cluster && recovers && !gets_role).then(|| {
+        "The VM that is replaced has no cluster role, so the restored VM gets none and does not \
+         fail over. Add --highly-available to give it one."
             .to_owned()
     })
 }

@@ -39,9 +39,15 @@ pub(crate) enum NameError {
     )]
     NoPoints(String),
     #[error(
-        "VM {name:?} has no recovery point yet; {former}, which had this name before, has: use that id instead of the name, or let the VM continue that history with `outrider vm inherit`"
+        "VM {name:?} has no recovery point yet; {former}, which had this name before, has: use \
+         that id instead of the name, or let {present} continue that history with `outrider vm \
+         inherit`"
     )]
-    FormerPoints { name: String, former: String },
+    FormerPoints { name: String, former: String, present: String },
+    #[error(
+        "recovery point {point} is not a point of VM {vm:?}: name only the VM, or only the point"
+    )]
+    PointOfOtherVm { point: PointId, vm: String },
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
     #[error(
@@ -443,13 +449,31 @@ pub(super) fn point<'s>(state: &'s State, id: &str, vm: &str) -> Result<&'s Poin
         let found = point_id(state, id).and_then(|found| {
             state.points.get(&found).ok_or_else(|| NameError::UnknownPoint(id.to_owned()))
         });
-        return found.map_err(|error| match error {
+        let point = found.map_err(|error| match error {
             NameError::UnknownPoint(_) => offsite_point(state, id).unwrap_or(error),
             _ => error,
-        });
+        })?;
+
+        if is_of_other_vm(state, point, vm) {
+            return Err(NameError::PointOfOtherVm { point: point.id, vm: vm.to_owned() });
+        }
+        return Ok(point);
     }
     let key = vm_to_restore(state, vm)?;
     state.latest(&key).ok_or_else(|| no_points(state, vm))
+}
+
+/// The point decides which VM a call acts on, so it must not contradict the VM that the caller names.
+fn is_of_other_vm(state: &State, point: &Point, vm: &str) -> bool {
+    if vm.is_empty() {
+        return false;
+    }
+    let Ok(named_vm) = vm_with_points(state, vm) else { return false };
+
+    let workload = state.workload_id(&named_vm);
+    let owners = [&point.vm, state.workloads.current(point.origin())];
+    owners.into_iter().all(|owner| state.workload_id(owner) != workload)
+        && !vms_of_points(state, vm).contains(&point.vm)
 }
 
 /// Names a target that has a point which the fabric has removed.
@@ -471,7 +495,11 @@ pub(super) fn no_points(state: &State, vm: &str) -> NameError {
     let same_name = state.points.values().filter(|p| is_named(p, &spelling));
     match same_name.max_by_key(|p| (p.number, p.committed_ms)) {
         Some(point) => {
-            NameError::FormerPoints { name: vm.to_owned(), former: point.vm.to_string() }
+            let present = match vm_with_points(state, vm) {
+                Ok(key) => format!("the present VM {key}"),
+                Err(_) => "the VM".to_owned(),
+            };
+            NameError::FormerPoints { name: vm.to_owned(), former: point.vm.to_string(), present }
         }
         None => NameError::NoPoints(vm.to_owned()),
     }

@@ -72,6 +72,7 @@ pub(super) fn named(error: NameError) -> Status {
         | NameError::FormerPoints { .. } => &error_code::UNKNOWN_POINT,
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
         NameError::Bad { .. } => &error_code::BAD_NAME,
+        NameError::PointOfOtherVm { .. } => return Status::invalid_argument(error.to_string()),
     };
     status(code, error.to_string())
 }

@@ -413,7 +413,7 @@ fn chosen_point(
         }
         ("", before_ms) => latest_before(before_ms),
         ("latest", _) => latest_before(u64::MAX),
-        _ => Some(names::point(state, id, &vm.to_string()).map_err(named)?)
+        _ => Some(names::point(state, id, "").map_err(named)?)
             .filter(|it| it.vm == *vm || it.vm == *original),
     };
     let name = &standby.name;

@@ -47,10 +47,17 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if !request.test {
         warn_before(&operator, request.clone()).await?;
     }
+    let is_instant = request.options.as_ref().is_some_and(|options| options.instant);
     let started = operator.start_restores(request).await?;
     let taken = started.restores.iter().filter(|restore| restore.state == "started");
     for point in taken.filter_map(|restore| restore.point.as_ref()) {
         eprintln!("{}", using(point));
+    }
+    if wait && is_instant {
+        eprintln!(
+            "waiting until no VM needs its recovery point any more. On Hyper-V, shut each VM down \
+             once when its disks are copied: `outrider instant finish` says when"
+        );
     }
     if wait { follow(&operator, started, timeout, json).await } else { Ok(begun(&started, json)) }
 }

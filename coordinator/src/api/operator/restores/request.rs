@@ -75,7 +75,6 @@ fn resolve_one(
 ) -> Result<ResolvedRequest, Status> {
     let mut wishes = common_wishes(request)?;
     let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
-    check_point_is_of_vm(state, point, &request.vm)?;
     if request.overwrite && request.replace.is_empty() {
         check_one_instance_runs(state, point, &request.vm)?;
     }
@@ -89,27 +88,6 @@ fn resolve_one(
 
     let intents = vec![RestoreIntent::new(state, live, point, wishes)];
     Ok(ResolvedRequest { intents, ..ResolvedRequest::default() })
-}
-
-/// The point decides which VM is replaced, so it must not contradict the VM that the caller names.
-fn check_point_is_of_vm(state: &State, point: &Point, vm: &str) -> Result<(), Status> {
-    if vm.is_empty() {
-        return Ok(());
-    }
-    let Ok(named_vm) = names::vm_with_points(state, vm) else { return Ok(()) };
-
-    let workload = state.workload_id(&named_vm);
-    let owners = [&point.vm, state.workloads.current(point.origin())];
-    if owners.into_iter().any(|owner| state.workload_id(owner) == workload)
-        || names::vms_of_points(state, vm).contains(&point.vm)
-    {
-        return Ok(());
-    }
-
-    Err(Status::invalid_argument(format!(
-        "recovery point {} is not a point of VM {vm:?}: name only the VM, or only the point",
-        point.id
-    )))
 }
 
 /// The name of a workload means its current instance. While a former one runs under that name, too,

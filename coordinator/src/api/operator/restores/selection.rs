@@ -170,7 +170,7 @@ fn select_point<'s>(
             Err(error) => selected.point = Err(error.to_string()),
         }
     } else {
-        let point = names::point(state, &selected.wanted.point_id, "");
+        let point = names::point(state, &selected.wanted.point_id, &selected.wanted.vm);
         selected.vm = point.as_ref().ok().map(|point| point.vm.clone());
         selected.point = point.map_err(|error| error.to_string());
     }

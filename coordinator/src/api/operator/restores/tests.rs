@@ -423,6 +423,13 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
     resolve(&own_vm).expect("they agree");
     let refusal = resolve(&other_vm).expect_err("the point is of another VM");
     assert!(refusal.message().contains("is not a point of"), "{refusal}");
+
+    let (vm, point_id) = (other_vm.to_string(), point.to_string());
+    names::point(&w.state, &point_id, &vm).expect_err("disks and files are refused, too");
+    let vms = vec![rpc::WantedVm { vm, point_id, ..rpc::WantedVm::default() }];
+    let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
+    let planned = plan(&w.state, &live(&["hv1"]), &Rooms::new(), &request, w.now).expect("a plan");
+    assert!(planned.vms[0].shown.obstacles.concat().contains("is not a point of"), "{planned:?}");
 }
 
 #[test]
@@ -459,4 +466,16 @@ fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     let refusal = resolve(&w, String::new()).expect_err("both run");
     assert!(refusal.message().contains("--replace"), "{refusal}");
     resolve(&w, recovered.to_string()).expect("the operator has chosen");
+}
+
+#[test]
+fn the_name_of_a_copy_without_points_is_refused_with_its_id_and_that_of_the_lost_vm() {
+    let mut w = World::new();
+    let (lost, _) = erp(&mut w, 1, 1);
+    let copy = w.vm(2, "hv1");
+    w.apply(Change::VmSeen(Box::new(sighting(&copy, "erp"))));
+    w.apply(Change::VmGone { vm: lost.clone() });
+
+    let refusal = names::point(&w.state, "", "erp").expect_err("it has no point").to_string();
+    assert!([lost, copy].iter().all(|vm| refusal.contains(&vm.to_string())), "{refusal}");
 }
