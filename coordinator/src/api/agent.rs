@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::clocks::taken_ms;
+use outrider_control::orphans::kept_disks;
 use outrider_control::verification::sample_point_of;
 use outrider_control::{schedule, wire};
 use outrider_process::identity::PeerName;
@@ -535,11 +536,11 @@ fn answer(
             .map(|job| schedule::space_budget::reservations(state, job))
             .unwrap_or_default(),
         space_claims: Vec::new(),
-        restore: job.and_then(|job| restore_status(state, job)),
+        restore: job.and_then(|job| restore_status(state, job, host)),
     })
 }
 
-fn restore_status(state: &State, job: &Job) -> Option<rpc::RestoreStatus> {
+fn restore_status(state: &State, job: &Job, host: &str) -> Option<rpc::RestoreStatus> {
     let Work::Restore(restore) = &job.work else { return None };
 
     // After the withdrawal, the restore itself may have removed the VM. One that was gone before the
@@ -559,7 +560,9 @@ fn restore_status(state: &State, job: &Job) -> Option<rpc::RestoreStatus> {
         replaced_vm: replaced_vm.map(|vm| vm.guid.to_string()).unwrap_or_default(),
         new_owner: state.new_owner(job).cloned().unwrap_or_default(),
         must_resume: job.must_resume(),
-        is_alone: !state.jobs.restores().any(is_rival),
+        // The agent takes kept disks only if nothing else may need them.
+        is_alone: !state.jobs.restores().any(is_rival)
+            && !kept_disks::may_be_used_elsewhere(state, host, restore),
         has_failed: restore.rollback == Some(JobEnd::Failed),
     })
 }

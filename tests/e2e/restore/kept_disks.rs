@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use outrider_disk::DiskWriter;
 use outrider_hypervisor::history::ImageFile;
-use outrider_lab::{Fault, FaultKind};
+use outrider_lab::{CreateVm, DiskSource, Fault, FaultKind};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
@@ -87,5 +87,23 @@ async fn kept_disks_are_discarded_on_request_and_a_changed_one_is_neither_used_n
     assert!(retry.warnings.join("").contains("was not used"), "{retry:?}");
     fabric.assert_disks_are(&fabric.seen("copy").await, &point).await;
     refused(&fabric, &["host", "discard-disks", &job], "has changed since");
+    assert!(disk.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kept_disk_of_a_vm_on_another_node_is_neither_deleted_nor_taken() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let (job, disk) = fail_late(&fabric, in_place(&point)).await;
+
+    let disks = vec![DiskSource::InPlace(disk.clone())];
+    let plain_vm = CreateVm { start: false, ..CreateVm::new("plain", "beta", "Volume1", disks) };
+    fabric.lab.create_vm(plain_vm).await.expect("created");
+    fabric.operator.placed_on("plain", "beta").await;
+    refused(&fabric, &["host", "discard-disks", &job], "has a disk there");
+
+    let retry = restored(&fabric, in_place(&point)).await;
+    assert!(retry.state.starts_with("completed"), "{retry:?}");
     assert!(disk.exists());
 }

@@ -15,6 +15,7 @@ use outrider_proto::ids::VmGuid;
 use super::deletion::own_files;
 use crate::job::JobError;
 use crate::restore::VmRestore;
+use crate::restore::progress::file::PROGRESS_FILE;
 use crate::restore::progress::{folder_index, host_record};
 use crate::restore::register::{planned_vms, replace};
 
@@ -102,7 +103,9 @@ impl VmRestore<'_> {
 
         if self.is_import_refused {
             self.warnings.push(format!(
-                "the disks are complete: you can also make a plain VM of them with `{}`",
+                "the disks are complete: to make a plain VM of them after the job has ended, \
+                 delete {}, so that no retry or discard takes them, and run `{}`",
+                self.target.folder.join(PROGRESS_FILE).display(),
                 self.plain_vm_commands()
             ));
         }

@@ -39,6 +39,10 @@ impl OperatorService {
             return Err(no_kept_disks(job, &silent_hosts));
         }
 
+        for (folder, host) in &holders {
+            self.read(|state| check_other_hosts(state, host, folder, &silent_hosts))?;
+        }
+
         for (folder, host) in holders {
             self.read(|state| check_unused(state, job, &folder))?;
             self.note("discard kept disks", &format!("{} on {host}", folder.folder)).await?;
@@ -79,6 +83,29 @@ fn no_kept_disks(job: JobId, silent_hosts: &[&str]) -> Status {
         "no host that answers keeps disks of job {job}; repeat this when the agents on {} run",
         silent_hosts.join(", ")
     ))
+}
+
+/// Refuses if a VM on another host of the cluster uses the disks, or if that is unknown.
+fn check_other_hosts(
+    state: &State,
+    host: &str,
+    folder: &rpc::RestoreFolder,
+    silent_hosts: &[&str],
+) -> Result<(), Status> {
+    let realm_of = |host: &str| state.hosts.get(host).map(|host| &host.realm);
+    let silent_host = silent_hosts.iter().find(|other| realm_of(other) == realm_of(host));
+
+    let why = if let Some(vm) = kept_disks::user_on_other_host(state, host, folder) {
+        format!("VM {vm:?} has a disk there; move its storage first, or leave the files to it")
+    } else if let Some(other) = silent_host.filter(|_| !folder.disks.is_empty()) {
+        format!("a VM on host {other} may use them; repeat this when its agent answers")
+    } else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(format!(
+        "the files in {} were not deleted: {why}",
+        folder.folder
+    )))
 }
 
 /// Refuses while the restore itself, or a retry of it, may use the disks.
