@@ -72,7 +72,10 @@ codes! {
     MEMBERSHIP = "OUT-C-0023", Refused, "The coordinators cannot be changed in this way.", "Check the members with `outrider coordinator list`, start those that are down, and add or remove one at a time, so that a quorum remains.";
     IDENTITY_SHARED = "OUT-C-0031", Refused, "Another process runs with this identity.", "Stop the one that is not wanted, or give it an identity and a data folder of its own.";
     POINT_RETAINED = "OUT-C-0041", Refused, "The recovery point is held, locked, being restored, or the last good one of its VM.", "See `outrider point why` for what retains it. Release the hold, wait for the lock or the restore to end, or confirm the last good point with --last.";
-    LAST_CLEAN_POINT = "OUT-C-0042", Refused, "The recovery point or its copy may be the last one before its VM's files were encrypted.", "Open some of the VM's files. If they are encrypted, restore the VM first. `outrider vm clear-change` then releases the point.";
+    LAST_CLEAN_POINT = "OUT-C-0042", Refused,
+        "The recovery point or its copy may be the last one before its VM's files were encrypted.",
+        "Open some of the VM's files. If they are encrypted, restore the VM first. `outrider vm \
+         clear-change` then releases the point.";
     USER_REFUSED = "OUT-C-0061", Refused, "A user or an API token of that name exists already, or none does.", "List the users with `outrider user list`.";
     NOT_LOGGED_IN = "OUT-C-0062", Refused, "The request to the console or the HTTP API is not authenticated.", "Log in, or send an API token that has not expired.";
     ROLE_TOO_LOW = "OUT-C-0063", Refused, "The user's role does not allow this.", "Ask an administrator of the fabric to do it, or to give you the role that the error names.";

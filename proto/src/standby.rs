@@ -74,7 +74,8 @@ impl PlanItem {
     #[must_use]
     pub fn full_read(disk: &str, size_bytes: u64, reason: &str) -> Self {
         let text = format!(
-            "the last backup must read all of {disk} ({} MiB) during the downtime, because {reason}",
+            "the last backup must read all of {disk} ({} MiB) during the downtime, because \
+             {reason}",
             size_bytes.div_ceil(1 << 20)
         );
         Self { full_read_bytes: size_bytes, ..Self::new(Self::WARNING, text) }

@@ -56,7 +56,10 @@ pub(crate) enum NotAPoint {
 pub(crate) enum DataGap {
     #[error("chunk {} of it is missing or unreadable on all storage nodes", .0.short())]
     Lost(ChunkId),
-    #[error("chunk {} of it can only be on a storage node that does not answer: {silent}", id.short())]
+    #[error(
+        "chunk {} of it can only be on a storage node that does not answer: {silent}",
+        id.short()
+    )]
     Unknown { id: ChunkId, silent: String },
 }
 

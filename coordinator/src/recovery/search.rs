@@ -275,8 +275,8 @@ impl Search<'_> {
             Ok(RootDifferences { unknown, removed, unread, .. }) => {
                 for id in unread {
                     remarks.push(format!(
-                        "recovery point {id} is left out, and may be the latest of its VM: its root \
-                         record cannot be read; check the disks of the storage nodes"
+                        "recovery point {id} is left out, and may be the latest of its VM: its \
+                         root record cannot be read; check the disks of the storage nodes"
                     ));
                 }
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));

@@ -257,7 +257,11 @@ impl UnlistedPointFinder {
                 }
                 Err(why) => {
                     let reason = with_causes(&why);
-                    tracing::info!(point_id = %id, why = reason, "a root record is not a recovery point");
+                    tracing::info!(
+                        point_id = %id,
+                        why = reason,
+                        "a root record is not a recovery point"
+                    );
                     self.leader.tell(|c, _| c.note_unlistable(id, reason));
                     if why.may_change() {
                         whole = false;

@@ -185,9 +185,30 @@ pub const METHODS: &[Method] = &[
     Method { class: "MSCluster_ResourceGroup", name: "DestroyGroup", arguments: "Options: 1", answer: "none, or an error of the provider", unsure: "", source: "B O" },
     Method { class: "MSCluster_Resource", name: "TakeOffline", arguments: "TimeOut: seconds", answer: "none, or an error that says that it is on its way (258, 997, 1460); the VM is saved when its OfflineAction is 1", unsure: "that leaving Parameters and Flags out is accepted", source: "B" },
     Method { class: "MSCluster_Resource", name: "BringOnline", arguments: "TimeOut: seconds", answer: "none; the VM runs", unsure: "", source: "B" },
-    Method { class: "MSCluster_ResourceGroup", name: "Rename", arguments: "NewName", answer: "none, or an error of the provider", unsure: "", source: "B" },
-    Method { class: "MSCluster_Resource", name: "GetPossibleOwners", arguments: "none", answer: "NodeNames", unsure: "", source: "B" },
-    Method { class: "MSCluster_Resource", name: "RemovePossibleOwner", arguments: "NodeName", answer: "none, or an error of the provider", unsure: "", source: "B" },
+    Method {
+        class: "MSCluster_ResourceGroup",
+        name: "Rename",
+        arguments: "NewName",
+        answer: "none, or an error of the provider",
+        unsure: "",
+        source: "B",
+    },
+    Method {
+        class: "MSCluster_Resource",
+        name: "GetPossibleOwners",
+        arguments: "none",
+        answer: "NodeNames",
+        unsure: "",
+        source: "B",
+    },
+    Method {
+        class: "MSCluster_Resource",
+        name: "RemovePossibleOwner",
+        arguments: "NodeName",
+        answer: "none, or an error of the provider",
+        unsure: "",
+        source: "B",
+    },
 ];
 
 #[cfg(test)]

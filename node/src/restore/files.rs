@@ -20,7 +20,11 @@ pub(super) fn safe_name(name: &str, otherwise: &str) -> String {
 pub(super) fn remove_file(path: &Path) -> bool {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "cannot remove a file of a failed restore");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot remove a file of a failed restore"
+            );
             false
         }
         _ => true,

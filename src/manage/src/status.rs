@@ -87,7 +87,8 @@ pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc:
             rpc::Alarm {
                 code: "stale-answer".to_owned(),
                 object: "fabric".to_owned(),
-                what: "the leading coordinator does not answer, so another one shows its last known state"
+                what: "the leading coordinator does not answer, so another one shows its last \
+                       known state"
                     .to_owned(),
                 next: "check that a quorum of the coordinators is running and reachable from here"
                     .to_owned(),

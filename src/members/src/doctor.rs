@@ -121,7 +121,8 @@ fn print_findings(role: ProcessRole, findings: &[Finding], json: bool) -> ExitCo
         match stops {
             0 if differs > 0 => {
                 eprintln!(
-                    "found no problem that stops {work}; read the rows marked \"differs\" ({differs})"
+                    "found no problem that stops {work}; read the rows marked \"differs\" \
+                     ({differs})"
                 );
             }
             0 => eprintln!("found no problem that stops {work}"),

@@ -159,7 +159,8 @@ impl Repairer {
             if losses.give_up(&lost) > 0 {
                 tracing::error!(
                     records = lost.len(),
-                    "no replica that answers has a good copy of damaged records: the next backup of each VM that needs them reads them from its disks and sends them again"
+                    "no replica that answers has a good copy of damaged records: the next backup \
+                     of each VM that needs them reads them from its disks and sends them again"
                 );
             }
         }

@@ -184,7 +184,8 @@ impl Planner<'_> {
         let warnings = targets.into_iter().map(|target| {
             format!(
                 "This stops the off-site copies of {:?} to target {target:?}, because the restored \
-                 VM leaves its group. Add it again with `outrider group edit GROUP --vm {} --move`.",
+                 VM leaves its group. Add it again with `outrider group edit GROUP --vm {} \
+                 --move`.",
                 old_vm.name,
                 quote(&restore.name)
             )

@@ -24,7 +24,12 @@ impl OperatorService {
             Some(change) => self.propose(change).await.map(drop)?,
             None => self.note("confirm continued history", &request.vm).await?,
         }
-        tracing::info!(operator = self.caller.name, vm = %heir, from = request.from, "a VM continues the history of another one");
+        tracing::info!(
+            operator = self.caller.name,
+            vm = %heir,
+            from = request.from,
+            "a VM continues the history of another one"
+        );
 
         // The state may have changed between the trial and the proposal.
         let mut reply = tried.or_else(|_| self.try_inheritance(None, &heir))?;

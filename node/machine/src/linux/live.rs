@@ -233,7 +233,10 @@ impl LiveCapture {
         let proofs = proofs.map_err(MachineError::Trace)?;
 
         volumes.extend(settings.snapshot(&self.all, frozen)?);
-        tracing::info!(longest_pause = ?self.longest_pause.get(), "the volumes were frozen and thawed");
+        tracing::info!(
+            longest_pause = ?self.longest_pause.get(),
+            "the volumes were frozen and thawed"
+        );
 
         let has_moved = |volume: &&Volume| {
             volume.ciphertext.as_ref().is_some_and(|ciphertext| !ciphertext.is_unmoved())

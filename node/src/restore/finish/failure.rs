@@ -86,7 +86,11 @@ impl VmRestore<'_> {
             Ok(false) => self.warnings.push(own_files::others(&folder)),
             Err(error) => {
                 let shown = folder.display();
-                tracing::warn!(folder = %shown, %error, "cannot remove the files of a failed restore");
+                tracing::warn!(
+                    folder = %shown,
+                    %error,
+                    "cannot remove the files of a failed restore"
+                );
                 self.report_remaining(vec![folder]);
             }
         }

@@ -200,7 +200,12 @@ impl VmRestore<'_> {
             self.save_progress().await?;
         }
 
-        tracing::info!(path = %path.display(), leaf, found = disk.is_some(), "resuming a partly written disk");
+        tracing::info!(
+            path = %path.display(),
+            leaf,
+            found = disk.is_some(),
+            "resuming a partly written disk"
+        );
         Ok(disk.map(|disk| (disk, leaf)))
     }
 }

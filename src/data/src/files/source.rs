@@ -18,7 +18,12 @@ pub(super) struct Source {
     #[command(flatten)]
     pub(super) which: PointSelector,
     /// With --vm, the newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
-    #[arg(long, value_name = "TIME", value_parser = crate::restore::past, conflicts_with_all = ["point", "without_coordinators"])]
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = crate::restore::past,
+        conflicts_with_all = ["point", "without_coordinators"]
+    )]
     before: Option<u64>,
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]

@@ -106,7 +106,8 @@ impl ProtectionEvaluator<'_> {
         let mut next = format!("protect it with `{add}`");
         if original.gone_since_ms.is_some() || !self.is_reachable(original_key, original) {
             next += &format!(
-                "; if it takes the place of that VM, run `outrider vm inherit {} --from {}` instead",
+                "; if it takes the place of that VM, run `outrider vm inherit {} --from {}` \
+                 instead",
                 quote(key),
                 quote(original_key)
             );
