@@ -28,7 +28,7 @@ calls! {
     /// what restores of many VMs would do; changes nothing
     plan_bulk: POST "/restores/bulk/plan" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
         RestoreOperator, unaudited, unscoped, grpc(&["Restores.PlanRestores"]);
-    /// start restores or test restores of many VMs; repeating it restores nothing twice
+    /// start restores or test restores of many VMs; repeating it finishes an interrupted call
     start_bulk: POST "/restores/bulk" (BulkRestoreRequest) -> StartedRestores, RestoreOperator,
         unscoped, grpc(&["Restores.StartRestores"]),
         example(r#"{"group": "nightly", "test": true}"#);
