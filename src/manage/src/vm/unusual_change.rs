@@ -38,7 +38,8 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
         } else if dry_run {
             println!(
                 "recovery point {id} is still being checked for unusual change, and would be \
-                 accepted without that check; nothing was changed"
+                 accepted without that check, together with ALL later points; first make sure \
+                 that the files in the newest point are intact; nothing was changed"
             );
         } else {
             println!(
