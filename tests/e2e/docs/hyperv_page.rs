@@ -2,6 +2,8 @@
 //! and MinIO. Folders are the machines, and the scripts in `hyperv_page/` stand in for Windows.
 #![cfg(target_os = "linux")]
 
+mod wine;
+
 use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,6 +24,7 @@ use super::reader::{distant_time_of_day, read_page};
 
 const PAGE: &str = "guides/start-hyperv.md";
 const MACHINES: [&str; 3] = ["backup1", "hv1", "hv2"];
+const INSTALLER: &str = concat!("outrider-", env!("CARGO_PKG_VERSION"), "-windows-x86_64.msi");
 const CLUSTER: &str = "cluster1";
 /// All of 127/8 is loopback, so the backup server has an address of its own and the usual ports.
 const BACKUP_SERVER: &str = "127.0.94.10";
@@ -63,7 +66,7 @@ async fn the_hyperv_guide_leads_to_a_restored_vm_and_an_off_site_copy() {
 
     let blocks = parse_blocks(&read_page(PAGE)).expect("the test accounts for every block");
     let script = adapt(&script_of(&blocks), dir, &bucket.url());
-    let transcript = tokio::task::block_in_place(|| run_script(&pwsh, &script, dir, lab_address));
+    let transcript = tokio::task::block_in_place(|| run_on_linux(&pwsh, &script, dir, lab_address));
     assert_outputs_match(&blocks, &transcript);
 
     let identity = dir.join("C/Outrider/operators/admin");
@@ -179,21 +182,38 @@ fn adapt(script: &str, dir: &Path, bucket: &str) -> String {
         .replace('\\', "/")
 }
 
-/// Returns all that the script printed. The script must succeed.
-fn run_script(pwsh: &Path, script: &str, dir: &Path, lab: SocketAddr) -> String {
+fn run_on_linux(pwsh: &Path, script: &str, dir: &Path, lab: SocketAddr) -> String {
     for folder in ["C/Setup", "E", "machines"] {
         std::fs::create_dir_all(dir.join(folder)).expect("a folder");
     }
-    std::fs::write(dir.join("guide.ps1"), script).expect("written");
+    write_lab_settings(dir, lab);
+
+    let mut shell = Command::new(pwsh);
+    shell
+        .env("PROGRAM", std::path::absolute(outrider()).expect("a path"))
+        .env("INSTALLER", dir.join("C/Setup").join(INSTALLER))
+        .env("CLUSTER", CLUSTER)
+        .env("LAB_SETTINGS", dir.join("lab.toml"))
+        .env("ALIVE", dir.join("alive"))
+        .env("DEADLINE_SECONDS", DEADLINE.as_secs().to_string());
+    run_script(shell, "hyperv_page", script, dir)
+}
+
+fn write_lab_settings(dir: &Path, lab: SocketAddr) {
     std::fs::write(dir.join("lab.toml"), format!("[lab]\naddress = \"{lab}\"\n")).expect("written");
+}
+
+/// Returns all that the script printed. The script must succeed. `commands` is the folder that has
+/// `msiexec` and `outrider`.
+fn run_script(mut shell: Command, commands: &str, script: &str, dir: &Path) -> String {
+    std::fs::write(dir.join("guide.ps1"), script).expect("written");
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let stand_ins = root.join("tests/e2e/docs/hyperv_page");
-    let path = format!("{}:{}", text(&stand_ins), std::env::var("PATH").unwrap_or_default());
-    let installer = format!("C/Setup/outrider-{}-windows-x86_64.msi", env!("CARGO_PKG_VERSION"));
+    let commands = root.join("tests/e2e/docs").join(commands);
+    let path = format!("{}:{}", text(&commands), std::env::var("PATH").unwrap_or_default());
     let transcript_file = File::create(dir.join("transcript")).expect("a file");
 
-    let status = Command::new(pwsh)
+    let status = shell
         .args(["-NoProfile", "-NonInteractive", "-File", "guide.ps1"])
         .current_dir(dir)
         .envs([("POWERSHELL_TELEMETRY_OPTOUT", "1"), ("POWERSHELL_UPDATECHECK", "Off")])
@@ -201,14 +221,8 @@ fn run_script(pwsh: &Path, script: &str, dir: &Path, lab: SocketAddr) -> String 
         .env("HOME", dir)
         .env("PATH", path)
         .env("NO_PROXY", format!("127.0.0.1,{BACKUP_SERVER}"))
-        .env("PROGRAM", std::path::absolute(outrider()).expect("a path"))
-        .env("INSTALLER", dir.join(installer))
         .env("MACHINES", dir.join("machines"))
-        .env("CLUSTER", CLUSTER)
-        .env("LAB_SETTINGS", dir.join("lab.toml"))
         .env("CLIPBOARD", dir.join("clipboard"))
-        .env("ALIVE", dir.join("alive"))
-        .env("DEADLINE_SECONDS", DEADLINE.as_secs().to_string())
         .stdin(Stdio::null())
         .stdout(transcript_file.try_clone().expect("a second handle"))
         .stderr(transcript_file)

@@ -16,17 +16,19 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 use super::first_hour::{Shell, assert_restored, content};
 
-const WINE: &str = "/usr/lib/wine/wine64";
+pub(crate) const WINE: &str = "/usr/lib/wine/wine64";
+pub(crate) const WINE_SETTINGS: [(&str, &str); 2] =
+    [("WINEDEBUG", "-all"), ("WINEDLLOVERRIDES", "mscoree=;mshtml=")];
 
 /// A separate Windows machine. Its Wine prefix is a copy, so that tests do not see each other's
 /// services.
-struct Machine {
+pub(crate) struct Machine {
     prefix: PathBuf,
     program: PathBuf,
 }
 
 impl Machine {
-    fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         let program = PathBuf::from(std::env::var_os("OUTRIDER_WINDOWS_EXE").expect("it is named"));
         let tools = outrider_prerequisites::tool_cache().expect("a cache");
         let prefix = dir.join("windows");
@@ -74,7 +76,20 @@ impl Machine {
         }
     }
 
-    fn c(&self, path: &str) -> PathBuf {
+    pub(crate) fn build_msi(&self, version: &str, package: &Path) {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/windows/msi");
+        let built = Command::new(script).arg(&self.program).arg(version).arg(package).output();
+        assert!(built.as_ref().is_ok_and(|built| built.status.success()), "{built:?}");
+    }
+
+    /// Writes the registry value by which Windows names a node's failover cluster.
+    pub(crate) fn join_cluster(&self, name: &str) {
+        let key = r"HKLM\SYSTEM\CurrentControlSet\Services\ClusSvc\Parameters";
+        let joined = self.wine(Path::new("reg"), &["add", key, "/v", "ClusterName", "/d", name]);
+        assert!(joined.status.success(), "{joined:?}");
+    }
+
+    pub(crate) fn c(&self, path: &str) -> PathBuf {
         self.prefix.join("drive_c").join(path)
     }
 }
@@ -100,11 +115,7 @@ impl Drop for Machine {
 
 fn in_prefix(prefix: &Path, program: &str) -> Command {
     let mut command = Command::new(program);
-    command
-        .env("WINEPREFIX", prefix)
-        .env("WINEDEBUG", "-all")
-        .env("WINEDLLOVERRIDES", "mscoree=;mshtml=")
-        .stdin(Stdio::null());
+    command.env("WINEPREFIX", prefix).envs(WINE_SETTINGS).stdin(Stdio::null());
     command
 }
 
@@ -189,9 +200,7 @@ async fn the_msi_joins_a_host_silently_upgrades_it_and_removes_it() {
     let line = InstallLine::of(&mut fabric, "gamma").await.seen_as(windows_path);
     let [older, newer] = ["0.1.0", "0.2.0"].map(|version| {
         let package = fabric.dir().join(format!("{version}.msi"));
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/windows/msi");
-        let built = Command::new(script).arg(&machine.program).arg(version).arg(&package).output();
-        assert!(built.as_ref().is_ok_and(|built| built.status.success()), "{built:?}");
+        machine.build_msi(version, &package);
         windows_path(&package)
     });
     let command_line = machine.c("Program Files/Outrider/bin/outrider.exe");
@@ -285,9 +294,7 @@ async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
 async fn one_service_runs_a_whole_fabric() {
     let dir = tempfile::tempdir().expect("a folder");
     let machine = Machine::new(dir.path());
-    let key = r"HKLM\SYSTEM\CurrentControlSet\Services\ClusSvc\Parameters";
-    let joined = machine.wine(Path::new("reg"), &["add", key, "/v", "ClusterName", "/d", "Prod"]);
-    assert!(joined.status.success(), "{joined:?}");
+    machine.join_cluster("Prod");
     let install = ["install", "up", "--address", "127.0.93.2", "--name", "hv1"];
     assert_eq!(machine.service(&install, 0), "running");
     let operator = r"C:\ProgramData\Outrider\up\fabric\operators\admin\operator.toml";
