@@ -36,7 +36,7 @@ use outrider_state::jobs::{Restore, RestorePurpose};
 use outrider_state::points::Point;
 
 pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
-pub use self::intent::{Presence, RestoreIntent, RestoreWishes, Selection, present_name};
+pub use self::intent::{Presence, RestoreIntent, RestoreSpec, Selection, present_name};
 pub use self::job::outline;
 pub use self::obstacles::{PlanRefusal, require_feature, require_hypervisor};
 use self::skips::EarlierJobs;

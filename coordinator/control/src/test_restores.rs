@@ -59,7 +59,7 @@ pub(crate) fn start(
 /// Whether a test restore on this host only reads the point, because the host makes no VM of it.
 pub fn only_reads(state: &State, point: &Point, host: &str) -> bool {
     let assembles =
-        state.hosts.get(host).is_some_and(|it| it.supports(HostFeature::MachineRestore));
+        state.hosts.get(host).is_some_and(|host| host.supports(HostFeature::MachineRestore));
     let makes_vm = point.workload_kind().supports(WorkloadAction::BootTest)
         || assembles && point.vm_obstacle().is_none();
     !makes_vm

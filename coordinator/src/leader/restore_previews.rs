@@ -25,7 +25,8 @@ impl Leader {
         operation: &Operation,
         deadline: Instant,
     ) -> Vec<PlanItem> {
-        let (live, obstacle) = (self.live(), |text| PlanItem::new(PlanItem::OBSTACLE, text));
+        let live = self.live();
+        let obstacle = |text| PlanItem::new(PlanItem::OBSTACLE, text);
         let outline = self.with_term(|_, cx| plan::outline(vm, operation, &live, cx));
         let Some((mut items, jobs)) = outline.flatten() else {
             return vec![obstacle("the standby's state has just changed: try again".to_owned())];
@@ -36,10 +37,14 @@ impl Leader {
                 continue;
             };
             // The host knows only the point that it holds now.
-            preview.items.retain(|it| operation.point.is_none() || it.kind != "disk");
+            preview.items.retain(|item| operation.point.is_none() || item.kind != "disk");
             let missing = preview.effects.unwrap_or_default().missing;
-            items.extend(missing.iter().map(|it| PlanItem::lack(it, false)).chain(preview.items));
-            items.extend(preview.remarks.iter().map(|it| PlanItem::new(PlanItem::WARNING, it)));
+            items.extend(
+                missing.iter().map(|resource| PlanItem::lack(resource, false)).chain(preview.items),
+            );
+            items.extend(
+                preview.remarks.iter().map(|remark| PlanItem::new(PlanItem::WARNING, remark)),
+            );
             items.extend(preview.obstacles.into_iter().map(obstacle));
         }
         items
@@ -102,7 +107,8 @@ impl Leader {
         let (caller, answer) = oneshot::channel();
         self.with_term(|term, cx| {
             let (host, mut request) = preview_request(job, cx)?;
-            let (agent, number) = (term.agents.get_mut(host)?, self.next_serial());
+            let agent = term.agents.get_mut(host)?;
+            let number = self.next_serial();
             agent.previews.retain(|_, caller| !caller.is_closed());
             agent.previews.insert(number, caller);
             request.number = number;

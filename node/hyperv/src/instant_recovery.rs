@@ -209,7 +209,8 @@ impl HyperV {
             // An earlier attempt may have connected with another secret.
             self.end_export(lease).await?;
         }
-        let (job, mut exports) = (lease.job(), self.exports.0.lock().await);
+        let job = lease.job();
+        let mut exports = self.exports.0.lock().await;
         match exports.get(&job) {
             Some(export) => {
                 export.disks.iter().zip(disks).for_each(|(at, new)| at.read_from(new.source));
@@ -393,7 +394,8 @@ async fn read(folder: &Path) -> Result<ExportRecord, HypervisorError> {
 }
 
 async fn write(folder: &Path, record: &ExportRecord) -> Result<(), HypervisorError> {
-    let (path, record) = (folder.join(RECORD_FILE), record.clone());
+    let path = folder.join(RECORD_FILE);
+    let record = record.clone();
     let write = move || {
         let text = serde_json::to_vec_pretty(&record).map_err(export_error)?;
         outrider_process::io::fs::write_atomic(&path, &text).map_err(export_error)

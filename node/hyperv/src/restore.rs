@@ -68,9 +68,10 @@ impl RestoreTarget for HyperV {
     }
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
-        match new.definition.ends_with(LAYOUT_FILE) {
-            true => self.define_machine(lease, new).await,
-            false => self.import_vm(lease, new).await,
+        if new.definition.ends_with(LAYOUT_FILE) {
+            self.define_machine(lease, new).await
+        } else {
+            self.import_vm(lease, new).await
         }
     }
 

@@ -51,7 +51,8 @@ impl Host {
         if new.name.contains(['/', '\n']) {
             return Err(LibvirtError::InvalidName { name: new.name.clone() });
         }
-        let (host, new) = (self.target_host().await?, new.clone());
+        let host = self.target_host().await?;
+        let new = new.clone();
         if !new.definition.ends_with(DOMAIN_XML) {
             return blocking(move || hyperv::convert(&new, vm, &host)).await;
         }
@@ -116,9 +117,10 @@ impl Host {
 
     async fn undefine(&self, vm: VmGuid) -> Result<(), LibvirtError> {
         let domain = self.read_domain(vm).await?;
-        match self.own_nvram(&domain).await? == domain.nvram {
-            true => self.client.undefine(vm).await,
-            false => self.client.undefine_keeping_nvram(vm).await,
+        if self.own_nvram(&domain).await? == domain.nvram {
+            self.client.undefine(vm).await
+        } else {
+            self.client.undefine_keeping_nvram(vm).await
         }
     }
 
@@ -228,7 +230,8 @@ impl RestoreTarget for Libvirt {
         }
         lease.may_mutate()?;
         self.host.install_secrets(&plan.xml, &new.config).await?;
-        let (place, restored) = (folder.clone(), domain.clone());
+        let place = folder.clone();
+        let restored = domain.clone();
         if let Some(aside) = blocking(move || set_tpm_state_aside(&place, &restored)).await? {
             plan.notes.push(format!(
                 "the host had other TPM state for this VM, which was moved to {}",
@@ -248,7 +251,8 @@ impl RestoreTarget for Libvirt {
         vm: VmGuid,
         lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError> {
-        let (host, client) = (&self.host, &self.host.client);
+        let host = &self.host;
+        let client = &self.host.client;
         let was_running = client.state(vm).await? == DomainState::Running;
         lease.may_mutate()?;
         host.make_persistent(vm).await?;

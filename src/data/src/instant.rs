@@ -84,29 +84,26 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Finish { vms, timeout, connection } => {
             let operator = connection.open()?;
             let jobs = running(&operator).await?;
-            let ids = match vms.is_empty() {
-                true => jobs.into_iter().map(|job| job.job_id).collect(),
-                false => {
-                    // The shutdown that it asks for may have ended the job already.
-                    let request = rpc::ListJobsRequest {
-                        job_type: "instant_recovery".into(),
-                        limit: MAX_ENDED_JOBS,
-                        ..Default::default()
-                    };
-                    let newest_first = operator.jobs(request).await?;
-                    let find = |vm: &String| {
-                        chosen(&jobs, vm).or_else(|error| {
-                            let mut own = newest_first.iter().filter(|job| job.instant);
-                            let names = own.clone().map(|job| &job.target_name);
-                            let name = outrider_cli_manage::show::spelling(vm, names)?;
-                            let last = own.find(|job| job.target_name == name || job.job_id == *vm);
-                            last.filter(|job| has_ended(job))
-                                .map(|job| job.job_id.clone())
-                                .ok_or(error)
-                        })
-                    };
-                    vms.iter().map(find).collect::<Result<Vec<_>, _>>()?
-                }
+            let ids = if vms.is_empty() {
+                jobs.into_iter().map(|job| job.job_id).collect()
+            } else {
+                // The shutdown that it asks for may have ended the job already.
+                let request = rpc::ListJobsRequest {
+                    job_type: "instant_recovery".into(),
+                    limit: MAX_ENDED_JOBS,
+                    ..Default::default()
+                };
+                let newest_first = operator.jobs(request).await?;
+                let find = |vm: &String| {
+                    chosen(&jobs, vm).or_else(|error| {
+                        let mut own = newest_first.iter().filter(|job| job.instant);
+                        let names = own.clone().map(|job| &job.target_name);
+                        let name = outrider_cli_manage::show::spelling(vm, names)?;
+                        let last = own.find(|job| job.target_name == name || job.job_id == *vm);
+                        last.filter(|job| has_ended(job)).map(|job| job.job_id.clone()).ok_or(error)
+                    })
+                };
+                vms.iter().map(find).collect::<Result<Vec<_>, _>>()?
             };
             if ids.is_empty() {
                 if json {

@@ -227,13 +227,14 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
         )
         .hint("Leave out all but --point or --vm, --checkpoint, --with-checkpoints and --to."));
     }
-    let what = match args.with_checkpoints {
-        true => ExportScope::Tree,
-        false => ExportScope::Flat {
+    let what = if args.with_checkpoints {
+        ExportScope::Tree
+    } else {
+        ExportScope::Flat {
             checkpoint: args.checkpoint.as_deref(),
             disk: None,
             kind: ImageKind::Original,
-        },
+        }
     };
     let (point, vm) = args.which.first();
     let Some(fabric) = args.offline.open_for(CopyScope::of(&point, &vm)).await? else {
@@ -258,10 +259,8 @@ async fn to_standard_output(args: Args, json: bool) -> CommandResult {
     }
     let request =
         rpc::ReadAccessRequest { point_id, vm, before_unix_ms: args.before, ..Default::default() };
-    let (place, scope) = (
-        (&args.through, &args.offline, &args.connection),
-        CopyScope::of(&request.point_id, &request.vm),
-    );
+    let place = (&args.through, &args.offline, &args.connection);
+    let scope = CopyScope::of(&request.point_id, &request.vm);
     let mut source = stream::StreamSource::open(place, scope, &request.vm).await?;
     let read = source.read(request.clone(), &mut tokio::io::stdout()).await;
     source.close().await;
@@ -289,7 +288,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         return Box::pin(to_dir(args, json)).await;
     }
     let operator = args.connection.open()?;
-    let (dry_run, wait) = (args.dry_run, args.wait);
+    let dry_run = args.dry_run;
+    let wait = args.wait;
     let request = args.request();
     if dry_run {
         show(&operator.plan_restore(request).await?, json);

@@ -37,7 +37,8 @@ pub fn alarms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
 }
 
 fn alarm(wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
-    let (name, object) = (&wanted.vm.name, format!("vm/{}", wanted.key));
+    let name = &wanted.vm.name;
+    let object = format!("vm/{}", wanted.key);
     if wanted.last.is_some_and(|last| matches!(last.result, TestRestoreResult::Failed(_))) {
         return None;
     }

@@ -18,8 +18,10 @@ impl<'s> RestoredVms<'s> {
     pub(super) fn of(state: &'s State) -> Self {
         let ended = state.jobs.iter().filter_map(|job| Some((job.restored_vm.as_ref()?, &job.vm)));
         let running = state.jobs.running().filter_map(|(job, _)| match &job.work {
-            Work::Restore(it) if matches!(it.kind, RestoreKind::Vm | RestoreKind::Instant) => {
-                Some(((it.host.as_str(), it.name.as_str()), &job.vm))
+            Work::Restore(restore)
+                if matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant) =>
+            {
+                Some(((restore.host.as_str(), restore.name.as_str()), &job.vm))
             }
             _ => None,
         });

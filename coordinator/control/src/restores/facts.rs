@@ -84,13 +84,13 @@ pub fn room_questions(
         if intent.purpose == RestorePurpose::Recover {
             // Any node of its cluster may own a role that has outlived the VM.
             hosts.extend(hosts::of_realm(state, live, &intent.instance.realm));
-            hosts.retain(|host| intent.wishes.allows_host(host));
+            hosts.retain(|host| intent.spec.allows_host(host));
         }
 
         for host in hosts {
             let question = questions.entry(host.clone()).or_default();
-            if !intent.wishes.folder.is_empty() {
-                question.folders.push(intent.wishes.folder.clone());
+            if !intent.spec.folder.is_empty() {
+                question.folders.push(intent.spec.folder.clone());
             }
             if presence == Presence::On(&host) {
                 question.vms.push(existing_vm.guid.to_string());

@@ -45,7 +45,7 @@ impl Planner<'_> {
         let owner = NodeName::from(self.inputs.facts.role_owner(state, &intent.instance)?);
         of_realm(state, self.inputs.live, &intent.instance.realm).into_iter().find(|name| {
             let node = state.hosts.get(name).and_then(|host| host.cluster_node.as_ref());
-            owner.is(node.unwrap_or(name)) && intent.wishes.allows_host(name)
+            owner.is(node.unwrap_or(name)) && intent.spec.allows_host(name)
         })
     }
 }
@@ -53,19 +53,19 @@ impl Planner<'_> {
 /// The hosts that a VM may go to. If the operator's choice or the VM's own host does not answer, it
 /// is returned all the same, so that the plan says what is wrong with it.
 pub(super) fn candidates(state: &State, live: &LeaderFacts, intent: &RestoreIntent) -> Vec<String> {
-    let wishes = &intent.wishes;
+    let spec = &intent.spec;
 
     if let RestorePurpose::Replace(vm) = &intent.purpose
         && let Some(host) = state.vms.get(vm).and_then(|vm| vm.host.clone())
-        && wishes.allows_host(&host)
+        && spec.allows_host(&host)
     {
         return vec![host];
     }
 
-    if !wishes.hosts.is_empty() {
-        let mut usable = wishes.hosts.clone();
+    if !spec.hosts.is_empty() {
+        let mut usable = spec.hosts.clone();
         usable.retain(|host| is_usable(state, live, host));
-        return if usable.is_empty() { wishes.hosts.clone() } else { usable };
+        return if usable.is_empty() { spec.hosts.clone() } else { usable };
     }
 
     // No host is known for the VM that is to be replaced, and a guess would create a second one.
@@ -85,7 +85,7 @@ pub(super) fn candidates(state: &State, live: &LeaderFacts, intent: &RestoreInte
 fn last_host<'a>(state: &'a State, live: &LeaderFacts, intent: &RestoreIntent) -> Option<&'a str> {
     let name = state.vms.get(&intent.instance)?.host.as_deref()?;
     let is_test = intent.purpose == RestorePurpose::Test;
-    let is_alone = intent.wishes.selection == Selection::Only;
+    let is_alone = intent.spec.selection == Selection::Only;
 
     if is_usable(state, live, name) {
         return (is_alone || is_test).then_some(name);

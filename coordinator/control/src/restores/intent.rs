@@ -28,12 +28,12 @@ pub struct RestoreIntent {
     pub recovers_unreachable: bool,
     /// The name of the restored VM.
     pub name: String,
-    pub wishes: RestoreWishes,
+    pub spec: RestoreSpec,
 }
 
 /// What an operator has asked for one VM. The planner decides what is left open.
 #[derive(Debug, Clone)]
-pub struct RestoreWishes {
+pub struct RestoreSpec {
     pub selection: Selection,
     /// [`RestoreKind::Vm`], [`RestoreKind::Instant`] or [`RestoreKind::Test`].
     pub kind: RestoreKind,
@@ -86,7 +86,7 @@ impl<'a> Presence<'a> {
     }
 }
 
-impl RestoreWishes {
+impl RestoreSpec {
     /// A restore of one VM with the default options.
     pub fn plain() -> Self {
         Self {
@@ -121,9 +121,9 @@ impl RestoreWishes {
 }
 
 impl RestoreIntent {
-    pub fn new(state: &State, live: &LeaderFacts, point: &Point, wishes: RestoreWishes) -> Self {
-        let instance = instance_for(state, point, &wishes);
-        let name = match (&wishes.kind, &wishes.name) {
+    pub fn new(state: &State, live: &LeaderFacts, point: &Point, spec: RestoreSpec) -> Self {
+        let instance = instance_for(state, point, &spec);
+        let name = match (&spec.kind, &spec.name) {
             (RestoreKind::Test(_), _) => TEST_VM_NAME.to_owned(),
             (_, Some(name)) => name.clone(),
             (_, None) if is_vm(point) => present_name(state, instance, point),
@@ -134,13 +134,13 @@ impl RestoreIntent {
             }
         };
 
-        let replaces_reachable_vm = wishes
+        let replaces_reachable_vm = spec
             .replace
             .as_ref()
             .is_some_and(|other| matches!(Presence::of(state, live, other), Presence::On(_)));
         let is_unreachable = matches!(
             Presence::of(state, live, instance),
-            Presence::Unreachable(host) if !is_drill(state, &wishes, host)
+            Presence::Unreachable(host) if !is_drill(state, &spec, host)
         );
         let keeps_name = name == present_name(state, instance, point);
 
@@ -149,9 +149,9 @@ impl RestoreIntent {
             workload: state.workload_id(instance),
             instance: instance.clone(),
             point: point.clone(),
-            purpose: purpose_of(state, live, instance, point, &wishes),
+            purpose: purpose_of(state, live, instance, point, &spec),
             name,
-            wishes,
+            spec,
         }
     }
 
@@ -164,7 +164,7 @@ impl RestoreIntent {
     }
 
     pub(super) fn order(&self) -> u32 {
-        self.wishes.order.unwrap_or(u32::MAX)
+        self.spec.order.unwrap_or(u32::MAX)
     }
 }
 
@@ -178,14 +178,14 @@ pub fn present_name(state: &State, instance: &VmKey, point: &Point) -> String {
 }
 
 /// A point of a branch replaces the current instance only if the operator gives that one's name.
-fn instance_for<'a>(state: &'a State, point: &'a Point, wishes: &RestoreWishes) -> &'a VmKey {
-    if !wishes.asks_to_replace() || state.vms.contains_key(&point.vm) {
+fn instance_for<'a>(state: &'a State, point: &'a Point, spec: &RestoreSpec) -> &'a VmKey {
+    if !spec.asks_to_replace() || state.vms.contains_key(&point.vm) {
         return &point.vm;
     }
 
     let current = state.workloads.current(point.origin());
     let has_its_name =
-        state.vms.get(current).is_some_and(|vm| wishes.name.as_ref() == Some(&vm.name));
+        state.vms.get(current).is_some_and(|vm| spec.name.as_ref() == Some(&vm.name));
     if has_its_name && state.workloads.lineage(current).is_some() { current } else { &point.vm }
 }
 
@@ -194,48 +194,44 @@ fn purpose_of(
     live: &LeaderFacts,
     instance: &VmKey,
     point: &Point,
-    wishes: &RestoreWishes,
+    spec: &RestoreSpec,
 ) -> RestorePurpose {
-    if matches!(wishes.kind, RestoreKind::Test(_)) {
+    if matches!(spec.kind, RestoreKind::Test(_)) {
         return RestorePurpose::Test;
     }
-    if let Some(other) = &wishes.replace {
+    if let Some(other) = &spec.replace {
         return RestorePurpose::Replace(other.clone());
     }
 
     let own_name = present_name(state, instance, point);
-    let keeps_name = wishes.name.as_ref().is_none_or(|name| *name == own_name);
-    if !is_vm(point) || !(keeps_name || wishes.options.keep_guid) {
+    let keeps_name = spec.name.as_ref().is_none_or(|name| *name == own_name);
+    if !is_vm(point) || !(keeps_name || spec.options.keep_guid) {
         return RestorePurpose::Copy;
     }
 
-    let overwrite = wishes.options.overwrite;
+    let overwrite = spec.options.overwrite;
     match Presence::of(state, live, instance) {
-        Presence::On(host) if overwrite && wishes.allows_host(host) => {
+        Presence::On(host) if overwrite && spec.allows_host(host) => {
             RestorePurpose::Replace(instance.clone())
         }
         Presence::On(_) => RestorePurpose::Copy,
-        Presence::Unreachable(host) if overwrite && waits_for_host(wishes, host) => {
+        Presence::Unreachable(host) if overwrite && waits_for_host(spec, host) => {
             RestorePurpose::Replace(instance.clone())
         }
-        Presence::Unreachable(host) if is_drill(state, wishes, host) => RestorePurpose::Copy,
+        Presence::Unreachable(host) if is_drill(state, spec, host) => RestorePurpose::Copy,
         Presence::Lost if state.workloads.is_branch(instance) => RestorePurpose::Copy,
         Presence::Unreachable(_) | Presence::Lost => RestorePurpose::Recover,
     }
 }
 
 /// A request for many VMs goes on without a host that does not answer, unless it names that host.
-fn waits_for_host(wishes: &RestoreWishes, host: &str) -> bool {
-    if wishes.hosts.is_empty() {
-        wishes.selection == Selection::Only
-    } else {
-        wishes.hosts == [host]
-    }
+fn waits_for_host(spec: &RestoreSpec, host: &str) -> bool {
+    if spec.hosts.is_empty() { spec.selection == Selection::Only } else { spec.hosts == [host] }
 }
 
 /// Nothing says that the silent host is down, and nobody recovers a VM without its network.
-fn is_drill(state: &State, wishes: &RestoreWishes, host: &str) -> bool {
-    wishes.options.disconnect && state.hosts.get(host).is_some_and(|host| host.up)
+fn is_drill(state: &State, spec: &RestoreSpec, host: &str) -> bool {
+    spec.options.disconnect && state.hosts.get(host).is_some_and(|host| host.up)
 }
 
 pub(super) fn is_vm(point: &Point) -> bool {

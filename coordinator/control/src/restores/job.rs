@@ -23,7 +23,7 @@ pub(super) fn parameters(
     namesakes: usize,
 ) -> Result<Restore, PlanRefusal> {
     let point = &intent.point;
-    let mut options = intent.wishes.options.clone();
+    let mut options = intent.spec.options.clone();
 
     let replaced_id = replaced_id(state, intent, host, namesakes)?;
     options.keep_guid = can_keep_guid(state, intent, host, replaced_id)?;
@@ -31,7 +31,7 @@ pub(super) fn parameters(
     options.replace = replaced_id.map(|vm| vm.guid.to_string()).unwrap_or_default();
 
     // An agent that cannot run the VM from the point starts it at the end.
-    options.power_on |= intent.wishes.kind == RestoreKind::Instant;
+    options.power_on |= intent.spec.kind == RestoreKind::Instant;
     // The old disks may have what the point has lost.
     options.keep_replaced |= options.zero_lost;
 
@@ -44,8 +44,8 @@ pub(super) fn parameters(
     options.purpose = Some(intent.purpose.clone());
 
     Ok(Restore {
-        kind: intent.wishes.kind.clone(),
-        folder: intent.wishes.folder.clone(),
+        kind: intent.spec.kind.clone(),
+        folder: intent.spec.folder.clone(),
         options,
         ..Restore::copy(point.id, point.manifest, host.to_owned(), intent.name.clone())
     })
@@ -66,14 +66,14 @@ fn replaced_id<'a>(
         })
     };
 
-    let Some(named) = &intent.wishes.replace else {
+    let Some(named) = &intent.spec.replace else {
         let is_later_instance =
             intent.instance != *intent.point.origin() && state.tracks_workloads();
-        let is_ambiguous = namesakes > 1 && !intent.wishes.options.keep_guid;
+        let is_ambiguous = namesakes > 1 && !intent.spec.options.keep_guid;
         let is_planned = matches!(intent.purpose, RestorePurpose::Replace(_))
             && state.members.level >= levels::RESTORE_PLANS;
 
-        let is_replaced = intent.wishes.options.overwrite
+        let is_replaced = intent.spec.options.overwrite
             && (is_planned || is_later_instance || is_ambiguous)
             && is_there(&intent.instance);
         return Ok(is_replaced.then_some(&intent.instance));
@@ -100,7 +100,7 @@ fn can_keep_guid(
     host: &str,
     replaced_id: Option<&VmKey>,
 ) -> Result<bool, PlanRefusal> {
-    if !intent.wishes.options.keep_guid {
+    if !intent.spec.options.keep_guid {
         return Ok(false);
     }
 
@@ -171,11 +171,11 @@ impl PlannedVm {
         Some(ids.new_job(intent.instance.clone(), None, |id| {
             if intent.purpose == RestorePurpose::Test {
                 restore.name = test_vm_name(id);
-            } else if intent.wishes.selection != Selection::Only {
+            } else if intent.spec.selection != Selection::Only {
                 restore.turn = Some(RestoreOrder {
                     run: run.unwrap_or(id),
                     order: intent.order(),
-                    delay_ms: intent.wishes.delay_ms,
+                    delay_ms: intent.spec.delay_ms,
                 });
             }
             Work::Restore(Box::new(restore))

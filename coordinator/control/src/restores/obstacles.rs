@@ -93,7 +93,7 @@ pub fn require_feature(
 pub(super) type NameClaim<'a> = (&'a str, &'a [String], &'a str);
 
 fn name_claim(intent: &RestoreIntent) -> Option<NameClaim<'_>> {
-    let hosts = intent.wishes.hosts.as_slice();
+    let hosts = intent.spec.hosts.as_slice();
     let realm = if hosts.is_empty() { intent.instance.realm.as_str() } else { "" };
 
     let makes_new_vm = matches!(intent.purpose, RestorePurpose::Recover | RestorePurpose::Copy);
@@ -149,7 +149,7 @@ impl<'a> Planner<'a> {
 
         if let Some(obstacle) = self.moved_obstacle(intent) {
             // A request for one VM goes on, because the other VM may only be a clone.
-            if intent.wishes.selection == Selection::Only {
+            if intent.spec.selection == Selection::Only {
                 findings.warnings.push(obstacle.clone());
             }
             findings.obstacles.push(obstacle);
@@ -439,7 +439,7 @@ pub(super) fn of_reading(
         obstacles.push(format!("upgrade host {host} and all coordinators first"));
     }
 
-    let has_to_boot = intent.wishes.options.boot_check.is_some();
+    let has_to_boot = intent.spec.options.boot_check.is_some();
     if has_to_boot && !point.vm.profile().has_disks && recovery_plan(state, point).is_none() {
         let reason = "a stream does not boot: `outrider verify restore` reads every byte of it";
         obstacles.push(reason.to_owned());

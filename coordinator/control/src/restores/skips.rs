@@ -135,7 +135,7 @@ impl<'a> EarlierJobs<'a> {
         // Skipping it may leave damaged data in place, and replacing it may destroy new data.
         let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
         let may_be_repeated = self.unfinished_run.is_some() && self.is_recent(job);
-        if intent.wishes.options.overwrite && is_of_other_run && may_be_repeated {
+        if intent.spec.options.overwrite && is_of_other_run && may_be_repeated {
             let reason = format!(
                 "job {} has restored it recently, for a command with other VMs: leave it out to \
                  keep what it has written since, or restore it alone to replace it again",
@@ -145,7 +145,7 @@ impl<'a> EarlierJobs<'a> {
         }
 
         let is_resumed = self.run().is_some() && run_of(restore) == self.run();
-        if intent.wishes.options.overwrite && !is_resumed {
+        if intent.spec.options.overwrite && !is_resumed {
             return None;
         }
 
@@ -158,7 +158,7 @@ impl<'a> EarlierJobs<'a> {
             return Some(Skip { step: Step::There(None), host: restore.host.clone(), reason });
         }
 
-        if let Some(difference) = unmet_wish(intent, job, restore) {
+        if let Some(difference) = unmet_option(intent, job, restore) {
             let reason = format!(
                 "job {} has restored it from this point, but {difference}: change that in the \
                  hypervisor, or restore this VM alone with --overwrite",
@@ -174,18 +174,18 @@ impl<'a> EarlierJobs<'a> {
 
     /// The latest job that has made a VM of this name or is making one, if it did what is wanted now.
     fn same_restore(&self, intent: &RestoreIntent) -> Option<(&'a Job, &'a Restore)> {
-        if intent.wishes.selection == Selection::Only {
+        if intent.spec.selection == Selection::Only {
             return None;
         }
 
         let (job, restore) = *self.jobs_of(intent).iter().find(|(job, restore)| {
             // A VM that is replaced under its present name may have been renamed since.
             let is_same_vm = is_in_place(intent)
-                && intent.wishes.name.is_none()
+                && intent.spec.name.is_none()
                 && job.restored_vm.as_ref() == Some(&intent.instance);
 
             (restore.name == intent.name || is_same_vm)
-                && intent.wishes.allows_host(&restore.host)
+                && intent.spec.allows_host(&restore.host)
                 && (has_completed(job) || !job.has_ended())
         })?;
 
@@ -235,8 +235,8 @@ impl<'a> EarlierJobs<'a> {
 
     /// A stream or a machine has its line in a plan for many, or its group would seem to be complete.
     fn not_a_vm(&self, intent: &RestoreIntent) -> Option<Skip> {
-        let wishes = &intent.wishes;
-        if has_definition(intent) || wishes.selection == Selection::Only {
+        let spec = &intent.spec;
+        if has_definition(intent) || spec.selection == Selection::Only {
             return None;
         }
         let reason = format!("it is not a VM, and is not restored: {}", way_back(&intent.point));
@@ -244,15 +244,15 @@ impl<'a> EarlierJobs<'a> {
         // The copy of a running machine would have the identity of its agent.
         let presence = Presence::of(self.inputs.state, self.inputs.live, &intent.instance);
         let running_on = match presence {
-            Presence::On(host) if wishes.selection == Selection::GroupMember => Some(host),
+            Presence::On(host) if spec.selection == Selection::GroupMember => Some(host),
             Presence::On(_) | Presence::Unreachable(_) | Presence::Lost => None,
         };
 
-        if let Some(host) = running_on.filter(|host| wishes.leaves_vm_alone(host)) {
+        if let Some(host) = running_on.filter(|host| spec.leaves_vm_alone(host)) {
             return Some(Skip { step: Step::There(None), host: host.to_owned(), reason });
         }
         let is_blocked = running_on.is_some()
-            || wishes.options.overwrite && wishes.hosts.is_empty()
+            || spec.options.overwrite && spec.hosts.is_empty()
             || intent.point.vm_obstacle().is_some();
         is_blocked.then(|| Skip { step: Step::Blocked, host: String::new(), reason })
     }
@@ -263,7 +263,7 @@ impl<'a> EarlierJobs<'a> {
             return None;
         };
 
-        intent.wishes.leaves_vm_alone(host).then(|| Skip {
+        intent.spec.leaves_vm_alone(host).then(|| Skip {
             step: Step::There(None),
             host: host.to_owned(),
             reason: LEFT_ALONE.to_owned(),
@@ -272,28 +272,28 @@ impl<'a> EarlierJobs<'a> {
 }
 
 fn is_in_place(intent: &RestoreIntent) -> bool {
-    intent.wishes.options.overwrite
+    intent.spec.options.overwrite
         && matches!(&intent.purpose, RestorePurpose::Replace(vm) if *vm == intent.instance)
 }
 
 /// Whether the request means another point now only because the restored VM was backed up.
 fn is_backed_up_since(intent: &RestoreIntent, job: &Job) -> bool {
     is_in_place(intent)
-        && intent.wishes.selection != Selection::ListedWithPoint
+        && intent.spec.selection != Selection::ListedWithPoint
         && has_completed(job)
         && intent.point.committed_ms > job.created_ms
 }
 
 /// How the VM of an earlier job differs from the one that is wanted now.
-fn unmet_wish(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
-    let wanted = &intent.wishes.options;
+fn unmet_option(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
+    let wanted = &intent.spec.options;
     let done = &restore.options;
     let could_keep_guid = job.vm.guid == intent.point.origin().guid;
 
     // A request that only asks for lost VMs says nothing about the network of those that exist.
     let wants_its_network = wanted.power_on || wanted.overwrite || !wanted.switches.is_empty();
 
-    let folder = &intent.wishes.folder;
+    let folder = &intent.spec.folder;
     let differences = [
         (!folder.is_empty() && *folder != restore.folder, "into another folder"),
         (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),

@@ -182,7 +182,7 @@ impl<'a> Volumes<'a> {
 
             // An estimate can be far too high. It stops a restore only if the agent would not
             // protect the volume itself, and the operator has not chosen the place.
-            let is_chosen = !restore.folder.is_empty() || !intent.wishes.hosts.is_empty();
+            let is_chosen = !restore.folder.is_empty() || !intent.spec.hosts.is_empty();
             if is_measured || !(self.agent_guards_space(&host) || is_chosen) {
                 findings.refuse(PlanRefusal::NoSpace { host: host.clone(), shortage, ways_out });
             } else {
@@ -249,7 +249,7 @@ impl<'a> Volumes<'a> {
         }
         let present_disks = self.present_disks(intent, &listed);
 
-        let folder = intent.wishes.folder.as_str();
+        let folder = intent.spec.folder.as_str();
         let destination = match &intent.purpose {
             _ if !folder.is_empty() => match self.volume_of_folder(host, folder) {
                 Some(volume) => Destination::Folder { folder, volume },

@@ -41,7 +41,7 @@ impl Planner<'_> {
             let succession = state.preview_succession(workload, intent.point.id, replaces_vm);
 
             // The outline says enough about a replacement, and about each of many VMs.
-            let is_news = !replaces_vm && intent.wishes.selection == Selection::Only;
+            let is_news = !replaces_vm && intent.spec.selection == Selection::Only;
             if is_news || succession.held_point.is_some() {
                 remarks.push(succession.to_string());
             }
@@ -220,7 +220,7 @@ fn role_of_copy(state: &State, restore: &Restore) -> Option<String> {
 }
 
 fn changed_guid(intent: &RestoreIntent, restore: &Restore) -> Option<String> {
-    (intent.wishes.options.keep_guid && !restore.options.keep_guid).then(|| {
+    (intent.spec.options.keep_guid && !restore.options.keep_guid).then(|| {
         "The VM had another GUID when this point was taken, so it is replaced under a new one. It \
          keeps its history and its policy."
             .to_owned()

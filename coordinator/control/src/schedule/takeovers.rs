@@ -41,7 +41,7 @@ fn candidates<'s>(
         return Vec::new();
     };
     let works = |host: &&String| {
-        state.hosts.get(*host).is_some_and(|it| it.up && it.realm == *realm)
+        state.hosts.get(*host).is_some_and(|known| known.up && known.realm == *realm)
             && !state.is_draining(host)
     };
     if let Some(guid) = replaces {

@@ -58,7 +58,8 @@ impl TestCandidate<'_> {
         let Some(last) = self.last else { return true };
         let is_new = |point: &Point| point.id != last.point;
         // A failover makes backups, and should not share its hosts with their tests.
-        let is_busy = || state.standbys.of(self.key).is_some_and(|(_, it)| it.operation.is_some());
+        let is_busy =
+            || state.standbys.of(self.key).is_some_and(|(_, standby)| standby.operation.is_some());
         if self.rule.after_backup && state.latest(self.key).is_some_and(is_new) && !is_busy() {
             return true;
         }
@@ -138,7 +139,7 @@ pub fn due(
         let recovers = plan.is_some();
         // The base backup of a replica opens only with the primary's next WAL file.
         let awaits_wal =
-            plan.is_some_and(|it| !it.is_base_complete && it.to_ms <= point.committed_ms);
+            plan.is_some_and(|plan| !plan.is_base_complete && plan.to_ms <= point.committed_ms);
         if awaits_wal && now_ms.abs_diff(point.committed_ms) < HOUR_MS {
             continue;
         }
@@ -291,7 +292,8 @@ mod tests {
     #[test]
     fn each_new_point_is_tested_once_if_the_group_asks_for_that() {
         for after_backup in [false, true] {
-            let (mut w, all) = (World::new(), live(&["hv1", "hv2", "hv3"]));
+            let mut w = World::new();
+            let all = live(&["hv1", "hv2", "hv3"]);
             let vm = backed_up(&mut w, 1, "hv1");
             group(&mut w, TestRestorePolicy { after_backup, ..rule("") });
             tested(&mut w, &vm, DAY, "");

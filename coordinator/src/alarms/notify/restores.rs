@@ -29,8 +29,8 @@ impl Notifier {
         }
         let record = format!("restores for {}", receiver.name);
         let since = self.sent_until(&record).unwrap_or(line.since_ms);
-        let (outlook, state) =
-            (self.leader.outlook(), self.leader.member().replica().read(State::clone));
+        let outlook = self.leader.outlook();
+        let state = self.leader.member().replica().read(State::clone);
         let mut jobs = state.jobs.ended_since(&line.jobs);
         jobs.retain(|job| {
             reported_as(&job.work)

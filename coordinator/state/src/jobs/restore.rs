@@ -220,11 +220,14 @@ impl Restore {
 
     /// Which files go where.
     pub fn describe_files(&self, files: &FileSelection) -> String {
-        let place = match files.into_vm {
-            true if files.in_place => format!("on {:?}, replacing what is there", self.name),
-            true => format!("in VM {:?}", self.name),
-            false => format!("on host {}", self.host),
+        let place = if !files.into_vm {
+            format!("on host {}", self.host)
+        } else if files.in_place {
+            format!("on {:?}, replacing what is there", self.name)
+        } else {
+            format!("in VM {:?}", self.name)
         };
+
         let agent = if files.relayed { format!(", through {}", self.host) } else { String::new() };
         format!("{} to {} {place}{agent}", files.paths.join(", "), self.folder)
     }

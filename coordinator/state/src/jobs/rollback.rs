@@ -39,9 +39,10 @@ impl State {
         let job = self.jobs.get_mut(id)?;
         let ends = job.undone_as()?;
         if let Work::Restore(restore) = &job.work {
-            let replaced = match restore.options.overwrite {
-                true => "; look whether the VM that it was to replace runs",
-                false => "",
+            let replaced = if restore.options.overwrite {
+                "; look whether the VM that it was to replace runs"
+            } else {
+                ""
             };
             job.warnings.push(match &restore.kind {
                 RestoreKind::Files(files) => format!("the restore of {} may be incomplete; look into that folder", restore.describe_files(files)),

@@ -152,8 +152,8 @@ impl State {
                     } else {
                         VerificationLevel::Restore
                     };
-                    let (point, failure) =
-                        (restore.point, format!("the test restore failed: {why}"));
+                    let point = restore.point;
+                    let failure = format!("the test restore failed: {why}");
                     self.note_job_check(id, point, level, failure, now);
                 }
                 let result =
@@ -178,7 +178,8 @@ impl State {
     /// test VM is removed. Cancelled a second time, it ends at once.
     pub(crate) fn cancel_test_restore(&mut self, id: JobId, by: &str, now: u64) -> Outcome {
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
-        let (begun, known) = (!job.attempts.is_empty(), job.ends_as());
+        let begun = !job.attempts.is_empty();
+        let known = job.ends_as();
         job.host_clean = !begun;
         if let Some(end) = known {
             self.jobs.end(id, end, "cancelled", now);

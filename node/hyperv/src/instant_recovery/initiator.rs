@@ -51,7 +51,8 @@ impl Initiator<'_> {
         secret: &str,
         disks: usize,
     ) -> Result<Vec<String>, HypervisorError> {
-        let (job, service) = (self.lease.job().0, self.service().await?);
+        let job = self.lease.job().0;
+        let service = self.service().await?;
         if !is_running(&service) {
             let call = Call::on("start the iSCSI initiator", NS_CIM, &service.path, "StartService");
             self.change(call, "it is not running", || async {

@@ -72,7 +72,7 @@ pub(super) fn start_plan(
     networks: &NetworkMapping,
 ) -> StartPlan {
     let mut plan = StartPlan::default();
-    for asked in nics.iter().filter_map(|it| it.switch.as_ref()) {
+    for asked in nics.iter().filter_map(|nic| nic.switch.as_ref()) {
         match connection_for(asked, switches, networks) {
             Ok(Connection::Same) => plan.networks.push(asked.name.clone()),
             Ok(Connection::To(switch)) => plan.networks.push(switch.name.clone()),

@@ -54,7 +54,7 @@ impl HyperV {
         let cluster = self.cluster.view().await?;
         let ran_in_cluster = new.machine.group.is_some()
             && cluster.members.contains(&cluster.this)
-            && self.realm.as_ref().is_some_and(|it| it.is(&new.original_realm));
+            && self.realm.as_ref().is_some_and(|realm| realm.is(&new.original_realm));
         Ok(!(original.ran_here || ran_in_cluster)
             || cluster.owners.contains_key(&original.guid)
             || self.system(original.guid).await?.is_some())
@@ -231,8 +231,8 @@ async fn release_addresses(
         };
     }
     let note = |port: &Object| {
-        let (name, mac) =
-            (port.str("ElementName").unwrap_or_default(), adapters::dynamic_address(port)?);
+        let name = port.str("ElementName").unwrap_or_default();
+        let mac = adapters::dynamic_address(port)?;
         Some(format!("the adapter {name:?} had the dynamic address {mac}: {outcome}"))
     };
     Ok(parts.iter().filter_map(note).collect())

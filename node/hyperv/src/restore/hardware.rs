@@ -52,11 +52,12 @@ impl HyperV {
 
     /// Takes one thing away that this host may lack.
     async fn reduce(&self, planned: &PlannedVm<'_>) -> Result<Option<String>, HypervisorError> {
-        let (doing, parts) = ("adapt the planned VM", planned.devices().await?);
-        let find = |class| parts.iter().find(|it| it.class == class);
+        let doing = "adapt the planned VM";
+        let parts = planned.devices().await?;
+        let find = |class| parts.iter().find(|part| part.class == class);
         if let Some(processors) = find("Msvm_ProcessorSettingData")
             && let Some(limit) = self.logical_processors().await
-            && let Some(wanted) = processors.u64("VirtualQuantity").filter(|it| *it > limit)
+            && let Some(wanted) = processors.u64("VirtualQuantity").filter(|count| *count > limit)
         {
             let fewer = [processors.clone().with("VirtualQuantity", limit)];
             self.provider
@@ -76,10 +77,12 @@ impl HyperV {
         &self,
         planned: &PlannedVm<'_>,
     ) -> Result<Vec<String>, HypervisorError> {
-        let (doing, mut changes) = ("change a resource pool of the planned VM", Vec::new());
+        let doing = "change a resource pool of the planned VM";
+        let mut changes = Vec::new();
         for mut device in planned.devices().await? {
-            let Some(pool) = device.str("PoolID").filter(|it| !it.is_empty()) else { continue };
-            let (pool, wql) = (ResourceName::from(pool), "SELECT * FROM CIM_ResourcePool");
+            let Some(pool) = device.str("PoolID").filter(|pool| !pool.is_empty()) else { continue };
+            let pool = ResourceName::from(pool);
+            let wql = "SELECT * FROM CIM_ResourcePool";
             let pools = self.provider.query_optional(NS_VIRTUALIZATION, doing, wql).await?;
             let is_it = |it: &Object| {
                 it.str("PoolID").is_some_and(|id| pool.is(id))

@@ -234,7 +234,8 @@ impl HyperV {
         lease: &Lease,
         vm: VmGuid,
     ) -> Result<(), HypervisorError> {
-        let (doing, path) = (format!("remove the definition of VM {vm}"), wql::vm_path(vm));
+        let doing = format!("remove the definition of VM {vm}");
+        let path = wql::vm_path(vm);
         if self.provider.get(&doing, &path).await?.is_none() {
             return Ok(());
         }

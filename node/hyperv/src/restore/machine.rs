@@ -36,7 +36,8 @@ impl HyperV {
         hardware: &Hardware,
         folder: &Path,
     ) -> Result<VmGuid, HypervisorError> {
-        let (provider, root) = (&self.provider, folder.display().to_string());
+        let provider = &self.provider;
+        let root = folder.display().to_string();
         let mut settings = Object::new(SETTINGS, "")
             .with("ElementName", name)
             .with("VirtualSystemSubType", format!("Microsoft:Hyper-V:SubType:{generation}"))
@@ -118,21 +119,23 @@ impl HyperV {
     ) -> Result<(), HypervisorError> {
         let settings = self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
         let devices = self.components(&settings).await?;
-        let existing =
-            devices.iter().filter(|it| it.str("ResourceSubType") == Some(ADAPTER.1)).count();
-        let scsi = match devices.iter().find(|it| it.str("ResourceSubType") == Some(SCSI)) {
+        let existing = devices
+            .iter()
+            .filter(|device| device.str("ResourceSubType") == Some(ADAPTER.1))
+            .count();
+        let scsi = match devices.iter().find(|device| device.str("ResourceSubType") == Some(SCSI)) {
             Some(found) => found.clone(),
             None => self.provider.add_device(lease, &settings.path, (RESOURCE, SCSI), &[]).await?,
         };
         for (number, (_, file)) in new.disks.iter().enumerate() {
             let boots_from_ide = number == 0 && new.machine.generation == 1;
             let controller = if boots_from_ide {
-                devices.iter().find(|it| is_first_ide(it))
+                devices.iter().find(|device| is_first_ide(device))
             } else {
                 Some(&scsi)
             };
             let controller = controller
-                .and_then(|it| it.str("InstanceID"))
+                .and_then(|device| device.str("InstanceID"))
                 .ok_or_else(|| unexpected("attach a disk", "the VM lacks its controller"))?;
             let place =
                 DriveLocation { controller: controller.into(), location: number.to_string() };
@@ -142,7 +145,8 @@ impl HyperV {
         for number in existing..new.machine.nics.len() {
             let choice = new.networks.choices.get(number).filter(|_| !new.networks.disconnect);
             let switch = choice.and_then(|(_, to)| adapters::find(&switches, to));
-            self.add_adapter(lease, &settings, &[], switch.map(|it| switch_path(&it.id))).await?;
+            self.add_adapter(lease, &settings, &[], switch.map(|switch| switch_path(&switch.id)))
+                .await?;
         }
         Ok(())
     }

@@ -77,7 +77,8 @@ impl HyperV {
 
 /// An empty disk for each slot.
 async fn placeholders(new: &NewVm) -> Result<Vec<(String, PathBuf)>, HypervisorError> {
-    let (disks, folder) = (new.disks.clone(), new.folder.clone());
+    let disks = new.disks.clone();
+    let folder = new.folder.clone();
     let failed = |why: String| unexpected("create a placeholder disk", why);
     let create = move |(number, (slot, _)): (usize, (String, PathBuf))| {
         let path = folder.join(format!("{PLACEHOLDER}-{number}.vhdx"));

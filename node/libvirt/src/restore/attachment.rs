@@ -27,7 +27,8 @@ impl DiskAttachment for Libvirt {
         file: &Path,
         sector_bytes: Option<u32>,
     ) -> Result<(), HypervisorError> {
-        let (client, disks) = (&self.host.client, self.host.all_disks(vm).await?);
+        let client = &self.host.client;
+        let disks = self.host.all_disks(vm).await?;
         if disks.iter().flat_map(Disk::images).any(|image| Path::new(&image.path) == file) {
             return Ok(());
         }
@@ -44,7 +45,8 @@ impl DiskAttachment for Libvirt {
         );
         let folder = folder_of(file).to_owned();
         blocking(move || allow_traversal(&folder)).await?;
-        let (live, stored) = (client.state(vm).await?.is_active(), client.is_persistent(vm).await?);
+        let live = client.state(vm).await?.is_active();
+        let stored = client.is_persistent(vm).await?;
         lease.may_mutate()?;
         client.attach_device(vm, &xml, live, stored).await?;
         Ok(self.host.refresh(vm).await.map(drop)?)

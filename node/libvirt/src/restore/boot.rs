@@ -70,11 +70,13 @@ impl BootTest for Libvirt {
         vm: VmGuid,
         check: &BootCheck,
     ) -> Result<BootReport, HypervisorError> {
-        let (host, began) = (&self.host, Instant::now());
+        let host = &self.host;
+        let began = Instant::now();
         let mut console = host.start_with_console(lease, vm).await?;
-        let (mut transcript, mut screen) =
-            (ConsoleTranscript::default(), SettleDetector::default());
-        let (mut report, text) = (BootReport::default(), check.text.as_deref());
+        let mut transcript = ConsoleTranscript::default();
+        let mut screen = SettleDetector::default();
+        let mut report = BootReport::default();
+        let text = check.text.as_deref();
         while report.evidence.is_none() && report.ended.is_none() && began.elapsed() < check.timeout
         {
             lease.check()?;

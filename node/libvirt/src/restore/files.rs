@@ -41,7 +41,8 @@ impl Host {
         }
         let nvram = self.own_nvram(&domain).await?;
         blocking(move || {
-            let (name, state) = (&domain.name, Path::new(STATE_DIR).join("qemu"));
+            let name = &domain.name;
+            let state = Path::new(STATE_DIR).join("qemu");
             files
                 .state
                 .push((format!("/etc/libvirt/qemu/{name}.xml").into(), StateKind::Definition));
@@ -84,8 +85,8 @@ impl Host {
         files: &[PathBuf],
         except: Option<VmGuid>,
     ) -> Result<Vec<PathBuf>, LibvirtError> {
-        let (users, except) =
-            (self.image_users().await?, except.unwrap_or(VmGuid(uuid::Uuid::nil())));
+        let users = self.image_users().await?;
+        let except = except.unwrap_or(VmGuid(uuid::Uuid::nil()));
         let mut used = Vec::new();
         for file in files {
             let path = file.display().to_string();

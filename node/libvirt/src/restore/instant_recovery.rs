@@ -138,7 +138,8 @@ impl Host {
             _ => {}
         }
         let domain = self.read_domain(vm).await?;
-        let (mut remaining, mut is_detached) = (0, true);
+        let mut remaining = 0;
+        let mut is_detached = true;
         for disk in domain.captured_disks() {
             let stage = stages.entry((disk.target.clone(), domain.run_id)).or_default();
             if *stage != DiskStage::Detached {
@@ -158,7 +159,8 @@ impl Host {
         images: &ExportedImages,
         stage: &mut DiskStage,
     ) -> Result<u64, HypervisorError> {
-        let (client, target) = (&self.client, &disk.target);
+        let client = &self.client;
+        let target = &disk.target;
         // Only a domain that is off has none.
         let Some(index) = disk.top.index else { return Ok(0) };
         if let Some(bytes) = client.block_job_remaining(vm, target).await? {

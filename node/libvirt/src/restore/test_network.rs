@@ -20,16 +20,20 @@ pub(super) fn name(test: &str) -> Option<String> {
 
 fn id_of(network: &str) -> Option<String> {
     let id = network.strip_prefix(PREFIX)?;
-    (id.len() == ID_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit())).then(|| id.to_owned())
+    (id.len() == ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        .then(|| id.to_owned())
 }
 
 impl Host {
     pub(super) async fn sync_test_networks(&self) -> Result<(), LibvirtError> {
-        let (_only_one, mut wanted) = (CHANGING.lock().await, BTreeSet::new());
+        let _only_one = CHANGING.lock().await;
+        let mut wanted = BTreeSet::new();
         for vm in self.client.domains().await? {
             match self.client.inactive_xml(vm).await {
                 Err(error) if error.is_absent() => {}
-                xml => wanted.extend(networks_of(&xml?)?.iter().filter_map(|it| id_of(it))),
+                xml => {
+                    wanted.extend(networks_of(&xml?)?.iter().filter_map(|network| id_of(network)))
+                }
             }
         }
         for network in self.target_host().await?.networks {
@@ -48,7 +52,7 @@ impl Host {
             // Otherwise Linux answers a guest at the addresses of its other links.
             let arguments = ["link", "set", &format!("ortest{id}"), "arp", "off"];
             let result = tokio::process::Command::new("ip").args(arguments).output().await;
-            if !result.as_ref().is_ok_and(|it| it.status.success()) {
+            if !result.as_ref().is_ok_and(|output| output.status.success()) {
                 tracing::warn!(?result, "the VMs of a test may reach their host");
             }
         }

@@ -64,8 +64,9 @@ impl RestoreTarget for Qemu {
     }
 
     async fn restore_effects(&self, new: &NewVm) -> Result<RestoreEffects, HypervisorError> {
-        let (path, new, sockets) =
-            (new.definition.clone(), new.clone(), self.fleet.folder().to_owned());
+        let path = new.definition.clone();
+        let new = new.clone();
+        let sockets = self.fleet.folder().to_owned();
         let effects = blocking::spawn(move || requirements::effects(&new, &sockets)).await;
         Ok(effects.map_err(|error| HypervisorError::FileInaccessible {
             path,

@@ -209,7 +209,8 @@ impl Qemu {
         let Some(machine) = self.fleet.find(vm) else {
             let known = known.ok_or(HypervisorError::NoSuchVm { vm })?;
             let disks = known.disks.iter().map(|d| aside(vm, &d.slot, Path::new(&d.path)));
-            let (disks, name) = (disks.collect(), known.name.clone());
+            let disks = disks.collect();
+            let name = known.name.clone();
             let kept = VmDefinition { aside: true, ..known };
             let config = vec![self.save_definition(vm, &kept)?];
             return Ok(VmToReplace { config, disks, name, ..VmToReplace::default() });
@@ -246,9 +247,10 @@ impl Qemu {
             let is_starting = tokio::net::UnixStream::connect(&definition.qmp)
                 .await
                 .map_or_else(|error| error.kind() == std::io::ErrorKind::WouldBlock, |_| true);
-            let ended = match is_starting {
-                true => std::sync::Arc::default(),
-                false => process::start(&definition, self.fleet.tasks()).await?,
+            let ended = if is_starting {
+                std::sync::Arc::default()
+            } else {
+                process::start(&definition, self.fleet.tasks()).await?
             };
             // The VM may end before the agent has connected to its monitor.
             let started = || match self.fleet.find(vm) {

@@ -22,7 +22,8 @@ impl Qemu {
         };
         let mut add = |slot: String, chain: Vec<PathBuf>, shared| {
             let mut chain = chain.into_iter();
-            let (id, image) = (Some(disk_id(vm, &slot)), chain.next().unwrap_or_default());
+            let id = Some(disk_id(vm, &slot));
+            let image = chain.next().unwrap_or_default();
             let backing = chain.collect();
             files.disks.push(DiskFiles { slot, id, image, children: Vec::new(), backing, shared });
         };
@@ -67,12 +68,14 @@ impl Qemu {
                 }
             }
         }
-        let (files, own) = (files.to_vec(), except.and_then(|vm| self.fleet.find(vm)?.qmp.peer()));
+        let files = files.to_vec();
+        let own = except.and_then(|vm| self.fleet.find(vm)?.qmp.peer());
         let found = blocking(move || {
             used.extend(open_in_qemu(own));
             files_among(&files, &used)
         });
-        let (path, reason) = ("the images of other VMs".into(), "a volume does not answer".into());
+        let path = "the images of other VMs".into();
+        let reason = "a volume does not answer".into();
         found.await.ok_or(HypervisorError::FileInaccessible { path, reason })
     }
 }

@@ -97,7 +97,8 @@ async fn hydrate_online(
     left: &(dyn Fn(u64) + Sync),
 ) -> Result<bool, QemuError> {
     let _one = machine.graph.lock().await;
-    let (disks, qmp) = (machine.disks().await?, &machine.qmp);
+    let disks = machine.disks().await?;
+    let qmp = &machine.qmp;
     if disks.iter().all(|disk| !disk.lent) {
         for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.is_own()) {
             qmp.execute(StreamJob::new(at, &disk.base).flush()).await?;
@@ -121,7 +122,8 @@ async fn hydrate_online(
             }
             StreamStatus::Stopped(reason) => {
                 qmp.execute(commands::job_resume(job.id())).await?;
-                let (disk, reason) = (disk.slot.clone(), reason.to_owned());
+                let disk = disk.slot.clone();
+                let reason = reason.to_owned();
                 return Err(QemuError::HydrationFailed { disk, reason });
             }
         }

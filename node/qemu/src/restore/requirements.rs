@@ -15,8 +15,8 @@ pub(crate) fn of_backup(definition: &VmDefinition) -> StartRequirements {
     for (file, _) in definition.boot_files() {
         needs.add_boot_file(&file);
     }
-    let paths = definition.required_paths().into_iter().filter(|it| it.kind != "emulator");
-    needs.external.extend(paths.map(|it| format!("{} {}", it.kind, it.path.display())));
+    let paths = definition.required_paths().into_iter().filter(|file| file.kind != "emulator");
+    needs.external.extend(paths.map(|file| format!("{} {}", file.kind, file.path.display())));
     if definition.has_emulated_tpm() {
         needs.warnings.push(
             "the recovery point lacks the state of the VM's TPM, and so the keys that are sealed in it: back up the folder of its \
@@ -44,7 +44,7 @@ pub(crate) fn adapt(original: &mut VmDefinition, new: &NewVm) -> Vec<MissingReso
         }
     }
     for medium in
-        original.required_paths().iter().filter(|it| it.kind == "medium" && !it.path.exists())
+        original.required_paths().iter().filter(|file| file.kind == "medium" && !file.path.exists())
     {
         original.eject(medium);
         missing.push(adapted(medium.kind, medium.path.display(), "its drive is left empty"));

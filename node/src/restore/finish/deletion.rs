@@ -137,9 +137,10 @@ impl DeletionPlan {
         for (_, child) in &self.children {
             add(Path::new(&child.path), "delete", CHECKPOINTS_END);
         }
-        let replaced = match self.deletes_definition {
-            true => "the VM gets the settings and state of the recovery point".to_owned(),
-            false => format!("a copy stays in {REPLACED_FOLDER:?}, in the restored VM's folder"),
+        let replaced = if self.deletes_definition {
+            "the VM gets the settings and state of the recovery point".to_owned()
+        } else {
+            format!("a copy stays in {REPLACED_FOLDER:?}, in the restored VM's folder")
         };
         for (file, kind) in state.iter().filter(|(file, _)| file.exists()) {
             match kind {

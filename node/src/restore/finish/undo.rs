@@ -56,10 +56,12 @@ async fn undo(
     request: &RestoreRequest,
     notes: &mut Vec<String>,
 ) -> Result<Option<VmGuid>, JobError> {
-    let (hypervisor, lease) = (&context.hypervisor, &context.lease);
+    let hypervisor = &context.hypervisor;
+    let lease = &context.lease;
     lease.wait_to_mutate().await?;
     let roots = hypervisor.storage_roots().await?;
-    let (wanted, job) = (request.clone(), lease.job());
+    let wanted = request.clone();
+    let job = lease.job();
     let begun = move || {
         reachable(wanted.destination.named_folder(), &roots)?;
         location::begun(&wanted, &wanted.name, &roots, job)

@@ -72,7 +72,8 @@ mod tests {
         std::fs::write(folder.join(format!("{GUID}.bmp")), "BM").expect("written");
         std::fs::write(folder.join(format!("{GUID}.job")), "first").expect("written");
         let image = async |vm_guid: &str, job_id: &str| {
-            let (vm_guid, job_id) = (vm_guid.into(), job_id.into());
+            let vm_guid = vm_guid.into();
+            let job_id = job_id.into();
             read(scratch.path(), &rpc::ScreenshotRequest { number: 1, vm_guid, job_id }).await
         };
         assert_eq!(image(GUID, "first").await, Some(b"BM".to_vec()));

@@ -99,7 +99,8 @@ impl TargetDevice {
         machine: Option<&MachinePoint>,
         chunk_size: u32,
     ) -> Result<(), RestoreError> {
-        let (disk, path) = (self.disk.clone(), self.path.clone());
+        let disk = self.disk.clone();
+        let path = self.path.clone();
         let (written, device) = oneshot::channel();
         self.written = Some(written);
         let begin = move || self.write_head().map(|()| (Box::new(self) as Box<dyn NewDisk>, 0));

@@ -170,7 +170,8 @@ async fn write_disks(
         };
         match machine.filter(|_| disk.layers.is_empty()) {
             Some(machine) => {
-                let (file, like) = (path.clone(), disk.clone());
+                let file = path.clone();
+                let like = disk.clone();
                 let create = move || Ok((create(&file, &like)?, 0));
                 Box::pin(machine.assemble(reader, &disk.slot, &path, create)).await?
             }
@@ -210,10 +211,10 @@ pub(crate) async fn read_config(
 ) -> Result<Vec<u8>, RestoreError> {
     let mut content = Vec::new();
     for id in &file.chunks {
-        match id.is_hole() {
-            true => content
-                .resize(file.size.min(content.len() as u64 + u64::from(chunk_size)) as usize, 0),
-            false => content.extend_from_slice(&disk::open_chunk(reader, *id).await?),
+        if id.is_hole() {
+            content.resize(file.size.min(content.len() as u64 + u64::from(chunk_size)) as usize, 0);
+        } else {
+            content.extend_from_slice(&disk::open_chunk(reader, *id).await?);
         }
     }
     if content.len() as u64 != file.size {
@@ -264,7 +265,8 @@ pub async fn export_tree(
         let parent = file.over.map(|over| paths[over].clone());
         let below = disk_files::parent_root(&files, file);
         let create = {
-            let (path, like) = (path.clone(), file.disk.clone());
+            let path = path.clone();
+            let like = file.disk.clone();
             move || {
                 let disk = match parent {
                     Some(parent) => new_child(&path, &parent),
@@ -313,7 +315,8 @@ async fn write(
     create: impl FnOnce(&Path, &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> + Send + 'static,
     path: &Path,
 ) -> Result<u64, RestoreError> {
-    let (file, like) = (path.to_owned(), disk.clone());
+    let file = path.to_owned();
+    let like = disk.clone();
     let create = move || create(&file, &like);
     disk::write(reader, disk, None, chunk_size, path, create).await
 }

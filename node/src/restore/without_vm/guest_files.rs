@@ -249,10 +249,12 @@ impl FileRestore {
             _ => None,
         };
         // An allowed folder is restored without access to its parent.
-        let itself = itself.filter(|it| self.context.source.in_place_folders().contains(it));
+        let itself =
+            itself.filter(|folder| self.context.source.in_place_folders().contains(folder));
         let folder = itself.as_deref().unwrap_or(parent);
         let mut allowed = self.context.source.in_place_folders().iter();
-        let (host, name) = (&self.context.host, folder.display());
+        let host = &self.context.host;
+        let name = folder.display();
         let found = allowed.find_map(|root| Some((root, folder.strip_prefix(root).ok()?)));
         let (root, below) = found.ok_or_else(|| {
             JobError::Files(format!(

@@ -10,7 +10,8 @@ pub(crate) fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()
     if !folder.has_root() {
         return Err(ErrorKind::InvalidFilename.into());
     }
-    if let Some(there) = folder.symlink_metadata().ok().filter(|it| may_exist && it.is_dir()) {
+    if let Some(there) = folder.symlink_metadata().ok().filter(|entry| may_exist && entry.is_dir())
+    {
         let foreign =
             || Error::new(ErrorKind::AlreadyExists, "it belongs to another user; remove it");
         return is_own(&there).then_some(()).ok_or_else(foreign);
@@ -45,7 +46,8 @@ mod tests {
     #[test]
     fn only_a_folder_of_the_agent_itself_is_used_again() {
         let parent = tempfile::tempdir().expect("a folder");
-        let (folder, link) = (parent.path().join("job"), parent.path().join("link"));
+        let folder = parent.path().join("job");
+        let link = parent.path().join("link");
         make_private(&folder, false).expect("new");
         make_private(&folder, false).expect_err("a first attempt needs a new folder");
         make_private(&folder, true).expect("a later attempt continues");

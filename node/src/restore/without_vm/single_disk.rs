@@ -34,9 +34,10 @@ pub(crate) async fn run(
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
     let mut warnings = Vec::new();
-    let result = match work.undo {
-        true => Ok(String::new()),
-        false => restore(context, work, message.attempt > 1, stats, &mut warnings).await,
+    let result = if work.undo {
+        Ok(String::new())
+    } else {
+        restore(context, work, message.attempt > 1, stats, &mut warnings).await
     };
     // Another attempt may be using the folder.
     let is_superseded = result.as_ref().is_err_and(JobError::is_superseded);
@@ -93,7 +94,8 @@ async fn restore(
         warnings.extend(unshared_folder_warning(hypervisor.as_ref(), &folder, &roots));
     }
     context.lease.wait_to_mutate().await?;
-    let (place, complete) = (folder.clone(), file.clone());
+    let place = folder.clone();
+    let complete = file.clone();
     let prepare = move || {
         if let Some(parent) = place.parent().filter(|_| place.has_root()) {
             std::fs::create_dir_all(parent)?;
@@ -169,7 +171,8 @@ async fn write(
 
     context.metrics.restored_bytes.inc_by(written);
     context.lease.check()?;
-    let (complete, folder) = (file.to_owned(), folder.to_owned());
+    let complete = file.to_owned();
+    let folder = folder.to_owned();
     let publish = move || {
         std::fs::rename(partial, complete)?;
         sync_dir(&folder).map_err(std::io::Error::other)
@@ -179,7 +182,9 @@ async fn write(
 
 /// Waits while the VM is busy or has the checkpoint of a backup, whose disks must not change.
 async fn until_idle(context: &RestoreContext, vm: VmGuid) -> Result<(), JobError> {
-    let (hypervisor, times, started) = (&context.hypervisor, &context.times, Instant::now());
+    let hypervisor = &context.hypervisor;
+    let times = &context.times;
+    let started = Instant::now();
     let mut backoff = Backoff::new(times.busy_first, times.busy_ceiling, Backoff::any_seed());
     while hypervisor.vm(vm).await?.busy || !hypervisor.checkpoints(vm).await?.is_empty() {
         if started.elapsed() >= times.busy_patience {

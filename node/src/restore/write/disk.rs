@@ -364,7 +364,8 @@ mod tests {
     #[tokio::test]
     async fn each_record_is_read_once_and_each_part_is_one_write() {
         let (store, reader, disk) = backed_up(&noise(7, 128 * CHUNK as usize)).await;
-        let ((sender, writes), before) = (std::sync::mpsc::sync_channel(128), store.reads());
+        let (sender, writes) = std::sync::mpsc::sync_channel(128);
+        let before = store.reads();
         let create = || Ok(Box::new(CountingDisk(sender)) as Box<dyn NewDisk>);
         write(&reader, &disk, None, CHUNK, Path::new(""), create).await.expect("written");
         assert_eq!(Vec::from_iter(writes), [32 * CHUNK as usize; 4]);
@@ -377,11 +378,13 @@ mod tests {
         let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
         let (store, reader, disk) = backed_up(&bytes).await;
         let dir = tempfile::tempdir().expect("a folder");
-        let (path, crashed) = (dir.path().join("os.vhdx"), dir.path().join("crashed.vhdx"));
+        let path = dir.path().join("os.vhdx");
+        let crashed = dir.path().join("crashed.vhdx");
 
         let (durable, seen) = watch::channel(0);
         let begin = {
-            let (path, crashed) = (path.clone(), crashed.clone());
+            let path = path.clone();
+            let crashed = crashed.clone();
             let new = Options::of(DiskFormat::Vhdx, DiskKind::Dynamic, disk.size);
             move || {
                 let disk = DiskWriter::create(&path, &new)?;

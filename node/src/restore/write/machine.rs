@@ -66,13 +66,13 @@ impl MachinePoint {
         reader: &RestoreReader,
         manifest: &Manifest,
     ) -> Result<Option<Self>, RestoreError> {
-        let file = config_file(manifest, LAYOUT_FILE).filter(|it| {
-            it.size <= MAX_LAYOUT_BYTES
-                && it.chunks.len() as u64 == it.size.div_ceil(manifest.chunk_size.into())
+        let file = config_file(manifest, LAYOUT_FILE).filter(|file| {
+            file.size <= MAX_LAYOUT_BYTES
+                && file.chunks.len() as u64 == file.size.div_ceil(manifest.chunk_size.into())
         });
         let Some(file) = file else { return Ok(None) };
         let size_of = |source: Option<&str>| match source {
-            Some(slot) => Some(manifest.disks.iter().find(|it| it.slot == slot)?.size),
+            Some(slot) => Some(manifest.disks.iter().find(|volume| volume.slot == slot)?.size),
             None => Some(config_file(manifest, METADATA_FILE)?.size),
         };
         let layout =
@@ -89,20 +89,20 @@ impl MachinePoint {
             file_name: disk.name.rsplit(['/', '\\']).next().unwrap_or_default().to_owned(),
             ..whole_disk(disk)
         };
-        let separate = self.manifest.disks.iter().filter(|it| !self.is_placed(it));
+        let separate = self.manifest.disks.iter().filter(|volume| !self.is_placed(volume));
         self.layout.disks.iter().map(named).chain(separate.cloned()).collect()
     }
 
     /// How these disks differ from those that the machine had.
     #[must_use]
     pub fn differences(&self) -> Vec<String> {
-        let separate = self.manifest.disks.iter().filter(|it| !self.is_placed(it));
+        let separate = self.manifest.disks.iter().filter(|volume| !self.is_placed(volume));
         let mut all: Vec<String> = separate
-            .map(|it| {
+            .map(|volume| {
                 format!(
                     "volume {:?} is a disk of its own: mount it by its UUID; on bare metal, \
                      write it to its device with `outrider disk write` before the first boot",
-                    it.slot
+                    volume.slot
                 )
             })
             .collect();
@@ -110,7 +110,7 @@ impl MachinePoint {
             all.push(format!(
                 "of the disks {:?}, restore all that share a volume group, also one that has \
                  survived: copy its newer files off it first",
-                Vec::from_iter(self.layout.disks.iter().map(|it| &it.name))
+                Vec::from_iter(self.layout.disks.iter().map(|disk| &disk.name))
             ));
         }
         if !self.layout.empty.is_empty() {
@@ -136,15 +136,16 @@ impl MachinePoint {
             ));
         }
         for array in &self.layout.arrays {
-            let (name, members) = (&array.device.name, &array.geometry.members);
-            let disks = Vec::from_iter(members.iter().map(|it| &it.disk));
-            let has_parity = members.iter().any(|it| it.chunks.contains(&None));
+            let name = &array.device.name;
+            let members = &array.geometry.members;
+            let disks = Vec::from_iter(members.iter().map(|member| &member.disk));
+            let has_parity = members.iter().any(|member| member.chunks.contains(&None));
             all.push(format!(
                 "RAID {name:?} lies on {disks:?}: restore all, and attach none of its old disks{}",
                 if has_parity { "; it rebuilds its parity at the first start" } else { "" }
             ));
         }
-        if self.placed_volumes().any(|it| it.slot.ends_with(CIPHERTEXT_SUFFIX)) {
+        if self.placed_volumes().any(|volume| volume.slot.ends_with(CIPHERTEXT_SUFFIX)) {
             all.push("encrypted volumes need a passphrase from the time of the backup".into());
         }
         if self.layout.is_uefi {
@@ -161,10 +162,11 @@ impl MachinePoint {
     ) -> Vec<(DiskManifest, Option<ChunkId>)> {
         let mut all = disks.to_vec();
         if let Some(Self { manifest, layout }) = machine {
-            for disk in layout.disks.iter().filter(|own| disks.iter().any(|it| it.slot == own.name))
+            for disk in
+                layout.disks.iter().filter(|own| disks.iter().any(|disk| disk.slot == own.name))
             {
                 let has = |slot: &str| !layout.part_on(&disk.name, Some(slot)).is_empty();
-                all.extend(manifest.disks.iter().filter(|it| has(&it.slot)).cloned());
+                all.extend(manifest.disks.iter().filter(|volume| has(&volume.slot)).cloned());
             }
         }
         all.into_iter().map(|disk| (disk, None)).collect()
@@ -180,7 +182,7 @@ impl MachinePoint {
     }
 
     pub(crate) fn placed_volumes(&self) -> impl Iterator<Item = &DiskManifest> {
-        self.manifest.disks.iter().filter(|it| self.has_extents(&it.slot))
+        self.manifest.disks.iter().filter(|volume| self.has_extents(&volume.slot))
     }
 
     /// The manifest of the new VM. Its disks without layers are those to [assemble](Self::assemble), and
@@ -192,7 +194,7 @@ impl MachinePoint {
             ));
         }
         let Self { manifest, layout } = self;
-        let separate = manifest.disks.iter().filter(|it| !self.is_placed(it));
+        let separate = manifest.disks.iter().filter(|volume| !self.is_placed(volume));
         let mut reasons = self.differences();
         reasons.extend(layout.is_uefi.then(|| "Secure Boot is off".to_owned()));
         let adapter = |name: String| Nic {
@@ -259,15 +261,18 @@ impl MachinePoint {
         let layout = self.layout.disks.iter().find(|disk| disk.name == slot);
         let layout = layout.ok_or_else(|| RestoreError::NoLayers { slot: slot.to_owned() })?;
         let disk = Arc::new(Mutex::new(disk));
-        let (chunk_size, mut fetched) = (self.manifest.chunk_size, 0);
+        let chunk_size = self.manifest.chunk_size;
+        let mut fetched = 0;
         let writer_of = |source: Option<&str>| ExtentWriter {
             disk: disk.clone(),
             extents: self.layout.part_on(&layout.name, source),
         };
-        let metadata = config_file(&self.manifest, METADATA_FILE).map_or(&[][..], |it| &it.chunks);
+        let metadata =
+            config_file(&self.manifest, METADATA_FILE).map_or(&[][..], |file| &file.chunks);
         for (number, id) in (0..).zip(metadata) {
             if !id.is_hole() {
-                let (bytes, mut writer) = (disk::open_chunk(reader, *id).await?, writer_of(None));
+                let bytes = disk::open_chunk(reader, *id).await?;
+                let mut writer = writer_of(None);
                 reader
                     .pool
                     .run(move || writer.write_at(number * u64::from(chunk_size), &bytes))

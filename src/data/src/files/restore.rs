@@ -255,7 +255,8 @@ mod tests {
     #[test]
     fn an_archive_touches_no_file_beside_it() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (file, mine) = (dir.path().join("a.zip"), dir.path().join("a.zip.part"));
+        let file = dir.path().join("a.zip");
+        let mine = dir.path().join("a.zip.part");
         std::fs::write(&mine, "mine").expect("written");
         let count = || std::fs::read_dir(dir.path()).expect("there").count();
         assert!(archive(&file, false, |_| Err(CommandError::new("storage is offline"))).is_err());

@@ -27,7 +27,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         }
         vms = map.vms;
     }
-    let (dry_run, WaitArgs { wait, timeout }) = (args.dry_run, args.wait);
+    let dry_run = args.dry_run;
+    let WaitArgs { wait, timeout } = args.wait;
     let operator = args.connection.open()?;
     let request = rpc::RestoresRequest {
         group,
@@ -212,9 +213,10 @@ async fn follow(
     let jobs = plan.restores.iter().filter_map(|restore| restore.job.as_ref());
     let ids: Vec<String> = jobs.map(|job| job.job_id.clone()).collect();
     // Without ids, all jobs of the fabric would be followed.
-    let watched = match ids.is_empty() {
-        true => job::Watched::default(),
-        false => job::watch_started(operator, &ids, timeout, json).await?,
+    let watched = if ids.is_empty() {
+        job::Watched::default()
+    } else {
+        job::watch_started(operator, &ids, timeout, json).await?
     };
     for restore in &mut plan.restores {
         let Some(job) = &mut restore.job else { continue };

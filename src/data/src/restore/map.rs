@@ -176,8 +176,12 @@ fn with_best_separator(text: &str) -> Result<(Header, Vec<Record>), Reason> {
 /// The records of a file with this separator. Cells in quotes may hold separators, line ends and
 /// doubled quotes.
 fn records(text: &str, separator: char) -> Result<Vec<Record>, Reason> {
-    let (mut records, mut cells, mut cell) = (Vec::new(), Vec::new(), String::new());
-    let (mut line, mut begun, mut quoted) = (1, 1, None);
+    let mut records = Vec::new();
+    let mut cells = Vec::new();
+    let mut cell = String::new();
+    let mut line = 1;
+    let mut begun = 1;
+    let mut quoted = None;
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
         let ends_line = letter == '\n' || letter == '\r' && letters.peek() != Some(&'\n');
@@ -217,7 +221,8 @@ fn from_toml(text: &str) -> Result<Map, Reason> {
     let tables = file.get(TABLES).and_then(toml::Value::as_array);
     let tables = tables.ok_or_else(|| format!("it has no tables [[{TABLES}]]"))?;
     // TOML values have no lines: the tables are counted instead.
-    let (mut vms, mut unused) = (Vec::new(), BTreeSet::new());
+    let mut vms = Vec::new();
+    let mut unused = BTreeSet::new();
     for (place, table) in (1..).zip(tables.iter().filter_map(toml::Value::as_table)) {
         let mut cells = Vec::new();
         for (key, value) in table {
@@ -280,7 +285,8 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
 /// `OLD=NEW`, or `NEW` for all adapters.
 fn choice(text: &str) -> Option<rpc::SwitchChoice> {
     let (from, to) = text.split_once('=').unwrap_or(("*", text));
-    let (from, to) = (from.trim().to_owned(), to.trim().to_owned());
+    let from = from.trim().to_owned();
+    let to = to.trim().to_owned();
     (!to.is_empty()).then_some(rpc::SwitchChoice { from, to })
 }
 

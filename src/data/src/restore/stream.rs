@@ -66,8 +66,10 @@ impl StreamSource {
     ) -> Result<Option<String>, CommandError> {
         let vm = if request.point_id.is_empty() { self.name.clone() } else { String::new() };
         let request = ReadAccessRequest { vm, ..request };
-        let (file, is_query) = (request.wal_file.clone(), !request.log_query.is_empty());
-        let is_open = self.open.as_ref().is_some_and(|it| it.0.id.to_string() == request.point_id);
+        let file = request.wal_file.clone();
+        let is_query = !request.log_query.is_empty();
+        let is_open =
+            self.open.as_ref().is_some_and(|open| open.0.id.to_string() == request.point_id);
         let (text, point) = match &self.place {
             Place::Agent(socket) => {
                 return Ok(AgentStream { socket, name: &self.name }
@@ -130,7 +132,8 @@ impl StreamSource {
         &mut self,
         query: LogQuery,
     ) -> Result<T, CommandError> {
-        let (log_query, mut answer) = (serde_json::to_string(&query)?, Vec::new());
+        let log_query = serde_json::to_string(&query)?;
+        let mut answer = Vec::new();
         self.read(ReadAccessRequest { log_query, ..Default::default() }, &mut answer).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
@@ -151,14 +154,14 @@ impl PointReader for StreamSource {
         file: &str,
         output: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> Result<(), CommandError> {
-        let (point_id, wal_file) = (point.to_string(), file.to_owned());
+        let point_id = point.to_string();
+        let wal_file = file.to_owned();
         let request = ReadAccessRequest { point_id, wal_file, ..Default::default() };
-        match Self::read(self, request, output).await? == Some(point.to_string()) {
-            true => Ok(()),
-            false => {
-                Err(CommandError::new(format!("recovery point {point} was deleted meanwhile"))
-                    .hint("Repeat the command."))
-            }
+        if Self::read(self, request, output).await? == Some(point.to_string()) {
+            Ok(())
+        } else {
+            Err(CommandError::new(format!("recovery point {point} was deleted meanwhile"))
+                .hint("Repeat the command."))
         }
     }
 }

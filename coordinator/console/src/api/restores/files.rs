@@ -56,12 +56,14 @@ async fn versions(
     if path.is_empty() || vm.is_empty() {
         return Err(ApiError::bad_request("name the VM and the file: `vm`, `path`"));
     }
-    let (visible, began) = (call.visible(), Instant::now());
+    let visible = call.visible();
+    let began = Instant::now();
     let first =
         (!point.is_empty()).then(|| visible.point(&point, "")).transpose()?.map(|point| point.id);
     let mut left = visible.state.history(&visible.vm(&vm)?);
     while left.pop_if(|point| first.is_some_and(|first| point.id != first)).is_some() {}
-    let (_permit, mut points) = (call.console.files.permit()?, Vec::new());
+    let _permit = call.console.files.permit()?;
+    let mut points = Vec::new();
     while let Some(point) = left.pop_if(|_| points.is_empty() || began.elapsed() < VERSIONS_TIMEOUT)
     {
         let query = FileQuery {
@@ -168,7 +170,8 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
         ));
     }
     let point_id = call.visible().point(&query.point, &query.vm)?.id.to_string();
-    let (files, now) = (&call.console.files, call.console.now_ms());
+    let files = &call.console.files;
+    let now = call.console.now_ms();
     let identity = Arc::clone(&call.console.identity);
     let key = (call.caller_name(), point_id.clone());
     if let Some(reply) = files.recent_access(&key, now) {

@@ -29,11 +29,12 @@ pub(in crate::api::operator) fn may_cancel(
     match &job.work {
         Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {
             // Older members would end the job, and the VM would stay.
-            match state.members.level >= levels::ROLLBACKS {
-                true => Ok(()),
-                false => Err(Status::failed_precondition(
+            if state.members.level >= levels::ROLLBACKS {
+                Ok(())
+            } else {
+                Err(Status::failed_precondition(
                     "a VM that runs from its recovery point can be discarded when all coordinators run this release",
-                )),
+                ))
             }
         }
         Work::Restore(restore)

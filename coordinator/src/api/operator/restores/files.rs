@@ -33,7 +33,8 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         None if into_vm => host_of(state, point)?,
         None => r.host,
     };
-    let (host, relayed) = (names::host(state, &host).map_err(named)?, guest.is_some());
+    let host = names::host(state, &host).map_err(named)?;
+    let relayed = guest.is_some();
     let by_own_agent = relayed || into_vm && !is_vm;
     let cure = match state.guests_in(&point.vm).next() {
         Some(guest) => format!("start or upgrade the agent of {guest}"),
@@ -58,7 +59,8 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         paths.iter().try_for_each(|path| check_place(path, &r.folder, is_guest_path))?;
     }
     let id = JobId::random();
-    let (own, in_place) = (own_folder(&r.folder, id)?, r.in_place);
+    let own = own_folder(&r.folder, id)?;
+    let in_place = r.in_place;
     let restore = Restore {
         folder: if in_place { r.folder } else { own },
         kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm, in_place, relayed }),
@@ -72,9 +74,10 @@ fn check_place(path: &str, folder: &str, is_guest_path: bool) -> Result<(), Stat
     let names = |path: &str| {
         let is_unix = folder.starts_with('/');
         let path = if is_unix { path.to_owned() } else { path.to_lowercase().replace('\\', "/") };
-        Vec::from_iter(path.split('/').filter(|it| !["", "."].contains(it)).map(str::to_owned))
+        Vec::from_iter(path.split('/').filter(|name| !["", "."].contains(name)).map(str::to_owned))
     };
-    let (mut parent, given) = (names(path), names(folder));
+    let mut parent = names(path);
+    let given = names(folder);
     let last = parent.pop_if(|name| !name.ends_with(':'));
     let fits = if is_guest_path { given == parent } else { given.ends_with(&parent) };
     if fits && last.as_deref() != Some("..") {
@@ -135,7 +138,8 @@ mod tests {
             ("/srv/app/f", "/srv", false, false),
             ("/srv/app/..", "/srv/app", false, false),
         ] {
-            let fits = [true, false].map(|it| check_place(path, folder, it).is_ok());
+            let fits =
+                [true, false].map(|is_guest_path| check_place(path, folder, is_guest_path).is_ok());
             assert_eq!(fits, [as_guest_path, on_volume], "{path}");
         }
     }

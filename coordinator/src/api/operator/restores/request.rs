@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use outrider_control::restores::{
-    LEFT_ALONE, Presence, RestoreIntent, RestoreWishes, present_name,
-};
+use outrider_control::restores::{LEFT_ALONE, Presence, RestoreIntent, RestoreSpec, present_name};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::test_restores::test_options;
 use outrider_proto::ids::{PointId, VmKey};
@@ -73,20 +71,20 @@ fn resolve_one(
     live: &LeaderFacts,
     request: &rpc::RestoreRequest,
 ) -> Result<ResolvedRequest, Status> {
-    let mut wishes = common_wishes(request)?;
+    let mut spec = common_spec(request)?;
     let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
     if request.overwrite && request.replace.is_empty() {
         check_one_instance_runs(state, point, &request.vm)?;
     }
 
-    wishes.name = checked_name(request.new_name.clone())?;
-    wishes.folder = names::host_folder(request.target_folder.clone())?;
+    spec.name = checked_name(request.new_name.clone())?;
+    spec.folder = names::host_folder(request.target_folder.clone())?;
     if !request.to_host.is_empty() {
-        wishes.hosts = vec![names::host(state, &request.to_host).map_err(named)?];
+        spec.hosts = vec![names::host(state, &request.to_host).map_err(named)?];
     }
-    wishes.replace = vm_to_replace(state, &request.replace, point, &wishes)?;
+    spec.replace = vm_to_replace(state, &request.replace, point, &spec)?;
 
-    let intents = vec![RestoreIntent::new(state, live, point, wishes)];
+    let intents = vec![RestoreIntent::new(state, live, point, spec)];
     Ok(ResolvedRequest { intents, ..ResolvedRequest::default() })
 }
 
@@ -159,11 +157,11 @@ fn intent_of(
     let common = request.options.clone().unwrap_or_default();
     let own = &selected.wanted;
 
-    let mut wishes = common_wishes(&common)?;
-    wishes.selection = selected.selection;
-    wishes.order = own.order;
-    wishes.delay_ms = own.delay_ms;
-    wishes.hosts = if own.host.is_empty() {
+    let mut spec = common_spec(&common)?;
+    spec.selection = selected.selection;
+    spec.order = own.order;
+    spec.delay_ms = own.delay_ms;
+    spec.hosts = if own.host.is_empty() {
         known_hosts(state, &request.hosts)?
     } else {
         known_hosts(state, std::slice::from_ref(&own.host))?
@@ -171,27 +169,27 @@ fn intent_of(
 
     let common_folder = names::host_folder(common.target_folder)?;
     if request.test {
-        wishes.kind = RestoreKind::Test(TestRestore::default());
-        wishes.options = test_options(!request.disks_only);
-        wishes.folder = common_folder;
-        return Ok(RestoreIntent::new(state, live, point, wishes));
+        spec.kind = RestoreKind::Test(TestRestore::default());
+        spec.options = test_options(!request.disks_only);
+        spec.folder = common_folder;
+        return Ok(RestoreIntent::new(state, live, point, spec));
     }
 
     let own_switches = own.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
-    wishes.options.switches = own_switches.chain(wishes.options.switches).collect();
-    wishes.options.disconnect |= own.disconnect;
+    spec.options.switches = own_switches.chain(spec.options.switches).collect();
+    spec.options.disconnect |= own.disconnect;
 
-    wishes.name = checked_name(if own.name.is_empty() {
+    spec.name = checked_name(if own.name.is_empty() {
         common.new_name.replace(OWN_NAME, &present_name(state, &point.vm, point))
     } else {
         own.name.clone()
     })?;
-    wishes.folder = names::host_folder(own.folder.clone())?;
-    wishes.replace = vm_to_replace(state, &common.replace, point, &wishes)?;
+    spec.folder = names::host_folder(own.folder.clone())?;
+    spec.replace = vm_to_replace(state, &common.replace, point, &spec)?;
 
-    let mut intent = RestoreIntent::new(state, live, point, wishes);
+    let mut intent = RestoreIntent::new(state, live, point, spec);
     if own.folder.is_empty() && !common_folder.is_empty() {
-        intent.wishes.folder = folder_below(&common_folder, &intent.name);
+        intent.spec.folder = folder_below(&common_folder, &intent.name);
     }
     Ok(intent)
 }
@@ -218,16 +216,16 @@ fn unresolved(
     };
 
     let common = request.options.clone().unwrap_or_default();
-    let wishes = RestoreWishes {
+    let spec = RestoreSpec {
         selection: selected.selection,
         name: [wanted_name, &common.new_name].into_iter().find(|name| !name.is_empty()).cloned(),
         hosts: known_hosts(state, &request.hosts).unwrap_or_else(|_| request.hosts.clone()),
         options: RestoreOptions { overwrite: common.overwrite, ..RestoreOptions::default() },
-        ..RestoreWishes::plain()
+        ..RestoreSpec::plain()
     };
 
     match selected.vm.as_ref().map(|vm| Presence::of(state, live, vm)) {
-        Some(Presence::On(host)) if !request.test && wishes.leaves_vm_alone(host) => {
+        Some(Presence::On(host)) if !request.test && spec.leaves_vm_alone(host) => {
             answers::THERE.clone_into(&mut row.state);
             host.clone_into(&mut row.host);
             row.remarks.push(LEFT_ALONE.to_owned());
@@ -237,8 +235,8 @@ fn unresolved(
     row
 }
 
-/// The wishes that do not depend on the VM.
-fn common_wishes(request: &rpc::RestoreRequest) -> Result<RestoreWishes, Status> {
+/// The options that do not depend on the VM.
+fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
     if request.with_checkpoints && !request.checkpoint.is_empty() {
         return Err(Status::invalid_argument(
             "a VM is restored with its checkpoints, or as it was at one of them: choose one",
@@ -272,7 +270,7 @@ fn common_wishes(request: &rpc::RestoreRequest) -> Result<RestoreWishes, Status>
     };
 
     let kind = if request.instant { RestoreKind::Instant } else { RestoreKind::Vm };
-    Ok(RestoreWishes { kind, options, ..RestoreWishes::plain() })
+    Ok(RestoreSpec { kind, options, ..RestoreSpec::plain() })
 }
 
 /// `None` for the empty text, which stands for the VM's own name.
@@ -301,19 +299,19 @@ fn vm_to_replace(
     state: &State,
     id: &str,
     point: &Point,
-    wishes: &RestoreWishes,
+    spec: &RestoreSpec,
 ) -> Result<Option<VmKey>, Status> {
     if id.is_empty() {
         return Ok(None);
     }
-    let name = wishes.name.clone().unwrap_or_else(|| present_name(state, &point.vm, point));
+    let name = spec.name.clone().unwrap_or_else(|| present_name(state, &point.vm, point));
 
     let with_id = state
         .vms
         .iter()
         .filter(|(key, _)| key.to_string() == id || key.guid.to_string().eq_ignore_ascii_case(id));
     let best = with_id.max_by_key(|(key, vm)| {
-        let is_on_host = vm.host.as_ref().is_none_or(|host| wishes.allows_host(host));
+        let is_on_host = vm.host.as_ref().is_none_or(|host| spec.allows_host(host));
         (vm.name == name, is_on_host, key.realm == point.vm.realm)
     });
 

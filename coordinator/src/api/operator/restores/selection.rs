@@ -256,7 +256,8 @@ mod tests {
         let (vm, first) = backed_up(&mut w, 1, "hv1");
         let (job, epoch) = w.leased(&vm, "hv1");
         let Outcome::Committed(second) = w.commit(job, epoch) else { panic!("it commits") };
-        let (history, compare_with) = (Default::default(), Some(first));
+        let history = Default::default();
+        let compare_with = Some(first);
         let pending = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
         w.state.changes.pending.insert(vm.clone(), (second, pending));
         let [newest, clean] = [false, true].map(|before_change| {

@@ -138,13 +138,15 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     w.apply(Change::VmGone { vm: lost.clone() });
     group(&mut w);
     let answering = ["hv1", "hv2"];
-    let (live, rooms) = (live(&answering), rooms(&answering, 100, &[]));
+    let live = live(&answering);
+    let rooms = rooms(&answering, 100, &[]);
     let planned = |w: &World| plan(&w.state, &live, &rooms, &of_group(), w.now).expect("a plan");
     let first = planned(&w);
     let there = Step::There(None);
     let expected = [("vm1", there), ("vm2", Step::Restore), ("vm3", Step::Restore), ("vm4", there)];
     assert_eq!(steps(&first), expected);
-    let (vm2, vm3) = (&first.vms[1], &first.vms[2]);
+    let vm2 = &first.vms[1];
+    let vm3 = &first.vms[2];
     assert_eq!((vm2.shown.volume.as_str(), vm2.shown.needed_bytes), ("V1", 20 * GIB));
     assert_ne!(vm2.shown.host, vm3.shown.host, "one for each host");
     assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is unreachable")), "{vm3:?}");
@@ -175,7 +177,8 @@ fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
     let before = w.now;
     let new = back_up(&mut w, &vm, "hv2", 1);
     let answering = ["hv1", "hv2"];
-    let (live, rooms) = (live(&answering), rooms(&answering, 100, &[]));
+    let live = live(&answering);
+    let rooms = rooms(&answering, 100, &[]);
     let mut request = rpc::RestoresRequest {
         vms: vec![rpc::WantedVm { vm: "vm1".into(), ..rpc::WantedVm::default() }],
         options: Some(rpc::RestoreRequest { overwrite: true, ..rpc::RestoreRequest::default() }),
@@ -223,7 +226,8 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
     }
     let answering = ["hv1", "hv2"];
     let occupied = rpc::Room { path: "/used".into(), occupied: true, ..rpc::Room::default() };
-    let (live, rooms) = (live(&answering), rooms(&answering, 50, &[occupied]));
+    let live = live(&answering);
+    let rooms = rooms(&answering, 50, &[occupied]);
     let wanted = |vm: &str| rpc::WantedVm { vm: vm.into(), ..rpc::WantedVm::default() };
     let vms = vec![
         rpc::WantedVm { order: Some(1), delay_ms: 5, ..wanted("vm1") },
@@ -263,7 +267,8 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
     backed_up(&mut w, 1, "hv2", 1);
     group(&mut w);
     let answering = ["hv1", "hv2"];
-    let (live, rooms) = (live(&answering), rooms(&answering, 100, &[]));
+    let live = live(&answering);
+    let rooms = rooms(&answering, 100, &[]);
     let request = rpc::RestoresRequest { test: true, ..of_group() };
     let planned = |w: &World| plan(&w.state, &live, &rooms, &request, w.now).expect("a plan");
     let first = planned(&w);
@@ -286,7 +291,8 @@ fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
 
 /// The points that a request restores, and the number of VMs that are blocked.
 fn outcome(w: &World, request: &rpc::RestoresRequest) -> (Vec<String>, usize) {
-    let (live, rooms) = (live(&["hv1"]), rooms(&["hv1"], 100, &[]));
+    let live = live(&["hv1"]);
+    let rooms = rooms(&["hv1"], 100, &[]);
     let plan = plan(&w.state, &live, &rooms, request, w.now).expect("a plan");
     let with = |step: Step| plan.vms.iter().filter(move |planned| planned.step == step);
     let points = with(Step::Restore).filter_map(|row| row.shown.point.as_ref());
@@ -310,7 +316,8 @@ fn after_repeated_losses_a_group_brings_back_the_last_vm_of_a_name() {
 fn of_two_vms_that_shared_a_name_the_one_with_the_later_point_gets_it_and_the_other_is_blocked() {
     let mut w = World::new();
     group(&mut w);
-    let ((large, _), (small, later)) = (erp(&mut w, 1, 20), erp(&mut w, 2, 1));
+    let (large, _) = erp(&mut w, 1, 20);
+    let (small, later) = erp(&mut w, 2, 1);
     w.now += 60_000;
     w.apply(Change::VmGone { vm: large });
     w.apply(Change::VmGone { vm: small });
@@ -424,7 +431,8 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
     let refusal = resolve(&other_vm).expect_err("the point is of another VM");
     assert!(refusal.message().contains("is not a point of"), "{refusal}");
 
-    let (vm, point_id) = (other_vm.to_string(), point.to_string());
+    let vm = other_vm.to_string();
+    let point_id = point.to_string();
     names::point(&w.state, &point_id, &vm).expect_err("disks and files are refused, too");
     let vms = vec![rpc::WantedVm { vm, point_id, ..rpc::WantedVm::default() }];
     let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };

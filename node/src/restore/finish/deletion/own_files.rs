@@ -64,7 +64,9 @@ pub(crate) fn remove_test_folder(
         let is_written = progress.writes.iter().flatten().any(|own| folder.join(own) == file);
         is_disk && !is_written || attached.iter().any(|disk| is_same(disk, file))
     };
-    let (mut folders, mut kept, mut next) = (vec![folder.to_owned()], Vec::new(), 0);
+    let mut folders = vec![folder.to_owned()];
+    let mut kept = Vec::new();
+    let mut next = 0;
     while let Some(dir) = folders.get(next).cloned() {
         next += 1;
         for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {

@@ -163,7 +163,8 @@ mod tests {
             let found = verdict(DiskEvidence { image: Some(&now), ..plain }, &original, &work);
             assert_eq!(found, (!may_go).then_some(KeepReason::OtherFile), "{what}");
         }
-        let (overlay, shared) = (file("/c", 3, 9), DiskFiles { shared: true, ..disk.clone() });
+        let overlay = file("/c", 3, 9);
+        let shared = DiskFiles { shared: true, ..disk.clone() };
         let added = DiskFiles { slot: "1".into(), ..DiskFiles::default() };
         for (evidence, expected) in [
             (DiskEvidence { disk: &added, image: Some(&overlay), ..plain }, KeepReason::NotInPoint),

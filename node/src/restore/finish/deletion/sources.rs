@@ -102,8 +102,8 @@ async fn mostly_equals(
     then: &DiskManifest,
 ) -> Result<bool, JobError> {
     let Some(layer) = then.layers.last() else { return Ok(false) };
-    let (sealer, chunk_size) =
-        (inputs.reader.sealer.clone(), u64::from(inputs.manifest.chunk_size));
+    let sealer = inputs.reader.sealer.clone();
+    let chunk_size = u64::from(inputs.manifest.chunk_size);
     let mut tree =
         TreeReader::new(inputs.reader.store.clone(), sealer.clone(), layer.root, layer.root_level);
     let mut leaves = Vec::new();

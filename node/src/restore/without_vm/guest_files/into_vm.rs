@@ -41,7 +41,8 @@ pub(super) struct GuestTarget<'a> {
 
 impl<'a> GuestTarget<'a> {
     pub(super) fn new(attempt: &'a FileRestore) -> Result<Self, JobError> {
-        let (context, job) = (&attempt.context, staging(&attempt.context));
+        let context = &attempt.context;
+        let job = staging(&attempt.context);
         let copier = copier(context)?;
         let open = || {
             let job = in_scratch(&job)?;

@@ -33,11 +33,16 @@ pub(super) async fn sources(restore: &Arc<FileRestore>) -> Result<Vec<GuestSourc
     let max_blocks = CACHE_BYTES / BLOCK_BYTES as usize / listed.disks.len().max(1);
     let sources = listed.disks.into_iter().zip(1..).map(|(disk, number)| {
         let info = DiskInfo { logical_sector: disk.sector_bytes, ..DiskInfo::raw(disk.size_bytes) };
-        let (restore, cache) = (Arc::clone(restore), Mutex::default());
+        let restore = Arc::clone(restore);
+        let cache = Mutex::default();
         GuestSource {
             name: disk.name,
             slot: disk.slot,
-            left_out: disk.excluded.iter().map(|it| ByteRange::new(it.offset, it.length)).collect(),
+            left_out: disk
+                .excluded
+                .iter()
+                .map(|range| ByteRange::new(range.offset, range.length))
+                .collect(),
             disk: Arc::new(RelayedDisk { restore, number, info, cache, max_blocks }),
         }
     });
@@ -50,7 +55,8 @@ async fn ask(
     range: Option<DiskRange>,
 ) -> Result<RelayReply, CoordinatorError> {
     let context = &restore.context;
-    let (job_id, lease_epoch) = (context.lease.job().to_string(), context.lease.epoch().0);
+    let job_id = context.lease.job().to_string();
+    let lease_epoch = context.lease.epoch().0;
     context.coordinator.relay(RelayRequest { job_id, lease_epoch, disk, range }).await
 }
 
@@ -74,7 +80,8 @@ impl RelayedDisk {
                 io::Error::other(other)
             }
         })?;
-        let (block, mut cache) = (Arc::new(reply.data), self.cache.lock());
+        let block = Arc::new(reply.data);
+        let mut cache = self.cache.lock();
         cache.truncate(self.max_blocks);
         cache.push_front((offset, Arc::clone(&block)));
         Ok(block)
@@ -84,7 +91,7 @@ impl RelayedDisk {
         while !buf.is_empty() {
             let skipped = offset % BLOCK_BYTES;
             let block = self.block(offset - skipped)?;
-            let rest = block.get(skipped as usize..).filter(|it| !it.is_empty());
+            let rest = block.get(skipped as usize..).filter(|rest| !rest.is_empty());
             let rest = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
             let len = rest.len().min(buf.len());
             buf[..len].copy_from_slice(&rest[..len]);

@@ -21,12 +21,12 @@ pub(super) fn check(
         return Ok(());
     };
     let mounts = parse(&String::from_utf8_lossy(&table));
-    let then = volumes.volumes.iter().map(|it| Path::new(&it.label));
-    let points = Vec::from_iter(mounts.iter().map(|it| &*it.0).chain(then));
+    let then = volumes.volumes.iter().map(|volume| Path::new(&volume.label));
+    let points = Vec::from_iter(mounts.iter().map(|mount| &*mount.0).chain(then));
     for place in places {
         let target = folder.join(place.names().last().map(ToString::to_string).unwrap_or_default());
         compare(&mounts, &target, place)?;
-        for point in points.iter().filter(|it| it.starts_with(&target) && **it != target) {
+        for point in points.iter().filter(|point| point.starts_with(&target) && **point != target) {
             let path = point.as_os_str().as_encoded_bytes();
             if let Ok(below) = volumes.locate(&VolumeSelector::default(), path, false)
                 && !outrider_files::list(&below).items.is_empty()
@@ -52,7 +52,8 @@ fn compare(mounts: &[Mount], path: &Path, file: &GuestFile<'_>) -> Result<(), Jo
 
 fn parse(mountinfo: &str) -> Vec<Mount> {
     let mount = |line: &str| {
-        let mut paths = line.split(' ').skip(3).map(|it| PathBuf::from(it.replace(r"\040", " ")));
+        let mut paths =
+            line.split(' ').skip(3).map(|field| PathBuf::from(field.replace(r"\040", " ")));
         let root = paths.next()?;
         Some((paths.next()?, root))
     };

@@ -246,7 +246,8 @@ mod tests {
 
     #[tokio::test]
     async fn chunks_are_announced_first_and_a_corrupt_one_is_fetched_again() {
-        let (intact, bytes) = (MemoryStore::default(), noise(7, 3 * CHUNK as usize));
+        let intact = MemoryStore::default();
+        let bytes = noise(7, 3 * CHUNK as usize);
         let root = full(&intact, &bytes).await;
         let store = Arc::new(CorruptReplica { intact, announced: Mutex::default() });
         let pool = WorkerPool::new(1, 4 << 20);

@@ -46,7 +46,8 @@ impl NewDisk for SystemPartition {
         if has_boot_sector || !self.image.original.is_empty() {
             // Chunks are multiples of blocks, and arrive in ascending order.
             let blocks = (offset / BLOCK_BYTES..).zip(bytes.chunks(BLOCK_BYTES as usize));
-            let data = blocks.filter(|(_, it)| !is_zero(it)).map(|(at, it)| (at, it.to_vec()));
+            let data =
+                blocks.filter(|(_, block)| !is_zero(block)).map(|(at, block)| (at, block.to_vec()));
             self.image.original.extend(data);
         }
         self.disk.write_at(offset, bytes)
@@ -80,13 +81,15 @@ fn add_fallback(image: impl ReadWriteSeek) -> io::Result<()> {
             return Ok(());
         }
         let folders = efi.iter().map_while(Result::ok).filter(fatfs::DirEntry::is_dir);
-        let folders = Vec::from_iter(folders.map(|it| it.to_dir()));
+        let folders = Vec::from_iter(folders.map(|entry| entry.to_dir()));
         let (vendor, loader) = LOADERS
             .into_iter()
-            .find_map(|name| Some((folders.iter().find(|it| it.open_file(name).is_ok())?, name)))
+            .find_map(|name| {
+                Some((folders.iter().find(|folder| folder.open_file(name).is_ok())?, name))
+            })
             .ok_or_else(|| io::Error::other("no known boot loader is installed"))?;
         let boot = efi.create_dir("BOOT")?;
-        let others = COMPANIONS.into_iter().filter(|it| *it != loader).map(|it| (it, it));
+        let others = COMPANIONS.into_iter().filter(|name| *name != loader).map(|name| (name, name));
         for (from, to) in others.chain([(loader, FALLBACK)]) {
             if let (Ok(mut from), Err(_)) = (vendor.open_file(from), boot.open_file(to)) {
                 let mut to = boot.create_file(to)?;
@@ -125,7 +128,8 @@ impl SparseImage {
         if self.accesses > MAX_ACCESSES || self.position >= self.size {
             return Err(io::Error::other("the file system is corrupt"));
         }
-        let (number, start) = (self.position / BLOCK_BYTES, self.position % BLOCK_BYTES);
+        let number = self.position / BLOCK_BYTES;
+        let start = self.position % BLOCK_BYTES;
         let len = (len as u64).min(BLOCK_BYTES - start).min(self.size - self.position);
         self.position += len;
         Ok((number, start as usize..(start + len) as usize))
@@ -137,7 +141,7 @@ impl Read for SparseImage {
         let (number, range) = self.advance(buf.len())?;
         let block = self.changed.get(&number).or_else(|| self.original.get(&number));
         let buf = &mut buf[..range.len()];
-        match block.and_then(|it| it.get(range)) {
+        match block.and_then(|bytes| bytes.get(range)) {
             Some(bytes) => buf.copy_from_slice(bytes),
             None => buf.fill(0),
         }

@@ -1,0 +1,111 @@
+//! Which VMs a repeated request skips.
+
+use super::*;
+use crate::restores::skips::RESUME_WINDOW_MS;
+
+fn group_in_place() -> RestoreSpec {
+    let mut spec = RestoreSpec { selection: Selection::GroupMember, ..in_place() };
+    spec.options.keep_guid = true;
+    spec
+}
+
+#[test]
+fn a_repeated_replacement_skips_a_vm_only_until_the_request_is_finished() {
+    let mut site = Site::new([100, 100]);
+    let (first_vm, first_point) = site.vm(1, &["V1"]);
+    let (second_vm, second_point) = site.vm(2, &["V1"]);
+    let points = [first_point, second_point];
+    let mut spec = RestoreSpec { selection: Selection::GroupMember, ..in_place() };
+    spec.options.keep_guid = true;
+    let steps =
+        |site: &Site| Vec::from_iter(site.plan_all(&points, &spec).vms.iter().map(|vm| vm.step));
+
+    let interrupted = site.plan_all(&points, &spec);
+    let first_job = site.complete(&interrupted.vms[0], None, &first_vm);
+    assert_eq!(steps(&site), [Step::There(Some(first_job)), Step::Restore]);
+
+    site.world.now += RESUME_WINDOW_MS;
+    assert_eq!(steps(&site), [Step::Restore; 2], "it is too late to be the same request");
+    site.world.now -= RESUME_WINDOW_MS;
+
+    let resumed = site.plan_all(&points, &spec);
+    site.complete(&resumed.vms[1], resumed.resumed_run, &second_vm);
+    assert_eq!(steps(&site), [Step::Restore; 2], "this is a second rollback");
+}
+
+#[test]
+fn the_copy_of_another_point_never_counts_as_done() {
+    let mut site = Site::new([100, 100]);
+    let (vm, older_point) = site.vm(1, &["V1"]);
+    let newer_point = site.back_up(&vm, 1);
+    let spec = RestoreSpec { selection: Selection::ListedWithPoint, ..copy_named("vm2") };
+
+    let planned = site.plan(newer_point, &spec);
+    let copy = site.world.vm(2, &planned.host);
+    let job = site.complete(&planned, None, &copy);
+
+    assert_eq!(site.plan(newer_point, &spec).step, Step::There(Some(job)));
+    assert_eq!(site.plan(older_point, &spec).step, Step::Blocked);
+
+    let mut started = spec.clone();
+    started.options.power_on = true;
+    let obstacles = site.plan(newer_point, &started).findings.obstacles.concat();
+    assert!(obstacles.contains("but without --power-on"), "{obstacles}");
+}
+
+#[test]
+fn a_repeated_replacement_spares_a_restored_vm_that_was_backed_up_or_renamed_since() {
+    let mut site = Site::new([100, 100]);
+    let (restored_vm, old_point) = site.vm(1, &["V1"]);
+    let (missing_vm, missing_point) = site.vm(2, &["V1"]);
+    let spec = group_in_place();
+    let interrupted = site.plan_all(&[old_point, missing_point], &spec);
+    site.complete(&interrupted.vms[0], None, &restored_vm);
+
+    site.world.now += 60_000;
+    let points = [site.back_up(&restored_vm, 1), missing_point];
+    let steps =
+        |site: &Site| Vec::from_iter(site.plan_all(&points, &spec).vms.iter().map(|vm| vm.step));
+    assert_eq!(steps(&site), [Step::There(None), Step::Restore]);
+
+    site.world.apply(Change::VmSeen(Box::new(sighting(&restored_vm, "renamed"))));
+    assert_eq!(steps(&site), [Step::There(None), Step::Restore]);
+
+    let resumed = site.plan_all(&points, &spec);
+    site.complete(&resumed.vms[1], resumed.resumed_run, &missing_vm);
+    assert_eq!(steps(&site), [Step::Restore; 2], "this is a second rollback");
+}
+
+#[test]
+fn a_replacement_of_other_vms_does_not_finish_an_earlier_one() {
+    let mut site = Site::new([100, 100]);
+    let [first, second, third] = [1, 2, 3].map(|number| site.vm(number, &["V1"]));
+    let spec = group_in_place();
+    let earlier = site.plan_all(&[first.1, second.1], &spec);
+    let run = site.complete(&earlier.vms[0], None, &first.0);
+    site.start(&earlier.vms[1], Some(run));
+
+    let other = site.plan_all(&[first.1, third.1], &spec);
+    assert_eq!((other.vms[0].step, other.vms[1].step), (Step::Blocked, Step::Restore));
+    assert_eq!(other.resumed_run, None);
+
+    site.complete(&other.vms[1], None, &third.0);
+    let repeated = site.plan_all(&[first.1, third.1], &spec);
+    assert!(repeated.vms[0].findings.obstacles.concat().contains("restore it alone"));
+}
+
+#[test]
+fn a_copy_in_another_folder_or_under_another_name_does_not_count_as_done() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let spec = RestoreSpec { selection: Selection::Listed, ..copy_named("vm2") };
+    let planned = site.plan(point, &spec);
+    let copy = site.world.vm(2, &planned.host);
+    site.complete(&planned, None, &copy);
+
+    let elsewhere = RestoreSpec { folder: "V2/copy".into(), ..spec.clone() };
+    assert!(site.plan(point, &elsewhere).findings.obstacles.concat().contains("another folder"));
+
+    site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "renamed"))));
+    assert_eq!(site.plan(point, &spec).step, Step::Restore);
+}
