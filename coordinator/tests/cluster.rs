@@ -467,7 +467,10 @@ async fn watching_shows_progress_and_ends_with_the_job() {
         if job.state == "running" && !states.contains(&job.state) {
             assert_eq!(job.stats.unwrap_or_default().read_bytes, 4096);
             operator
-                .cancel_job(rpc::CancelJobRequest { job_id: job.job_id.clone(), discard: false })
+                .cancel_job(rpc::CancelJobRequest {
+                    job_id: job.job_id.clone(),
+                    ..Default::default()
+                })
                 .await
                 .expect("cancelled");
         }

@@ -180,8 +180,11 @@ async fn abandon(
 }
 
 async fn ask(context: &JobContext, message: &rpc::JobLease) -> Result<rpc::AskReply, JobError> {
-    let request =
-        rpc::AskRequest { job_id: context.lease.job().to_string(), vm: message.vm.clone() };
+    let request = rpc::AskRequest {
+        job_id: context.lease.job().to_string(),
+        vm: message.vm.clone(),
+        ..Default::default()
+    };
     Ok(context.coordinator.ask(request).await?)
 }
 

@@ -231,6 +231,7 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
         host_record::vm_defined(restore.context, &restore.target.folder).await;
     }
     restore.reattach_excluded(vm).await?;
+    restore.warn_of_twin().await?;
 
     match mode {
         RestoreMode::Full | RestoreMode::Test => restore.start(vm).await?,

@@ -32,6 +32,7 @@ pub mod state_backup;
 pub mod status;
 pub mod target;
 mod target_url;
+pub mod test_vms;
 pub mod ticket;
 pub mod time_window;
 pub mod time_zone;

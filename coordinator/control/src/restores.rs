@@ -81,6 +81,8 @@ pub struct PlannedVm {
     /// What its host should be asked about the point, to make this plan exact.
     pub question: Option<PointQuestion>,
     pub findings: Findings,
+    /// The same for all VMs of the request, and for those of its repetitions.
+    selection_digest: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +116,13 @@ impl Findings {
 }
 
 /// Plans the restores of one request. An obstacle of one VM holds up no other VM.
-pub fn plan(inputs: PlanInputs<'_>, intents: &[RestoreIntent]) -> RestorePlan {
+///
+/// `unresolved_vms` counts its VMs that have no intent, such as those without a recovery point.
+pub fn plan(
+    inputs: PlanInputs<'_>,
+    intents: &[RestoreIntent],
+    unresolved_vms: usize,
+) -> RestorePlan {
     let state = inputs.state;
 
     // Large VMs choose their places first, because small ones fit into what is left.
@@ -123,7 +131,7 @@ pub fn plan(inputs: PlanInputs<'_>, intents: &[RestoreIntent]) -> RestorePlan {
         (intent.order(), Reverse(space::estimated_bytes(state, &intent.point)))
     });
 
-    let mut planner = Planner::new(inputs, intents);
+    let mut planner = Planner::new(inputs, intents, unresolved_vms);
     let mut vms = Vec::from_iter(queue.into_iter().map(|intent| planner.plan_vm(intent)));
 
     // An estimate for one VM can take the space that another one needs, so all are measured.
@@ -150,7 +158,7 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(inputs: PlanInputs<'a>, intents: &'a [RestoreIntent]) -> Self {
+    fn new(inputs: PlanInputs<'a>, intents: &'a [RestoreIntent], unresolved_vms: usize) -> Self {
         let mut vms_by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (key, vm) in &inputs.state.vms {
             if vm.gone_since_ms.is_none() && inputs.may_mention(key) {
@@ -158,7 +166,7 @@ impl<'a> Planner<'a> {
             }
         }
 
-        let earlier = EarlierJobs::new(inputs, intents);
+        let earlier = EarlierJobs::new(inputs, intents, unresolved_vms);
         let to_restore = intents.iter().filter(|intent| earlier.skip(intent).is_none());
 
         Self {
@@ -180,6 +188,7 @@ impl<'a> Planner<'a> {
             needed_bytes: 0,
             question: None,
             findings: Findings::default(),
+            selection_digest: self.earlier.selection_digest.clone(),
         };
 
         if let Some(skip) = self.earlier.skip(intent) {
@@ -216,6 +225,11 @@ impl<'a> Planner<'a> {
             self.find_obstacles(intent, &restore, &mut vm.findings);
             self.volumes.place(intent, &mut restore, vm);
             self.find_warnings(intent, &restore, vm);
+
+            // The answer names the disks that the failed restore has kept, which decide the volume.
+            if self.earlier.has_failed(intent) {
+                vm.question = Some(PointQuestion::Sizes);
+            }
         }
 
         if vm.findings.obstacles.is_empty() {

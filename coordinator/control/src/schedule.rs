@@ -326,11 +326,12 @@ fn ready(
 /// if the job ends before they are complete.
 pub fn is_instant_recovery_active(state: &State, job: &Job) -> bool {
     let Work::Restore(restore) = &job.work else { return false };
-    let on_host = |vm: &Vm| vm.host.as_ref() == Some(&restore.host) && vm.gone_since_ms.is_none();
+    let is_its_vm = |(key, vm): (&VmKey, &Vm)| job.makes_vm(key, vm) && vm.gone_since_ms.is_none();
+
     restore.kind == RestoreKind::Instant
         && !job.has_ended()
         && !job.attempts.is_empty()
-        && state.vms.values().any(|vm| vm.name == restore.name && on_host(vm))
+        && (job.registered_vm.is_some() || state.vms.iter().any(is_its_vm))
 }
 
 /// When a failed attempt is retried, Unix milliseconds. `None` if the failure is final.

@@ -1,32 +1,49 @@
 //! Starts the test restores that show that VMs can be restored.
+//!
+//! `due` chooses the VMs and their hosts. Each host is then asked for its free space, and the planner
+//! of [`crate::restores`] makes the job, as it does for an operator.
 
 pub mod due;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_postgres::RecoveryPlan;
-use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
 use outrider_proto::model::HostFeature;
+use outrider_proto::rpc::{self, agent_down};
 use outrider_proto::workload::WorkloadAction;
-use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::jobs::{BootCheck, NewJob, RestoreKind, RestoreOptions};
 use outrider_state::points::Point;
-use outrider_state::points::test_restores::{TestRestore, test_vm_name};
+use outrider_state::points::test_restores::TestRestore;
 use outrider_state::{Change, State, levels};
 
 use self::due::DueTestRestore;
 use crate::action::Action;
 use crate::context::Context;
-use crate::ids::IdSource;
 use crate::protection::ProtectionOverview;
+use crate::restores::{self, HostFacts, PlanInputs, PlanRefusal, RestoreIntent, RestoreSpec};
 use crate::schedule::LeaderFacts;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// After this time, a test is planned without the free space of its host. The agent checks that, too.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The runner numbers the questions of operators from 1.
+const QUESTION_NUMBER: u64 = 0;
 /// How long a VM may take to boot. The result is not urgent, and the host may be busy.
 const BOOT_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Debug, Default)]
 pub(crate) struct TestRestoreController {
     last_check: Option<Duration>,
+    /// By host, for the tests that are due.
+    inquiries: BTreeMap<String, SpaceInquiry>,
+}
+
+/// A question for the free space of a host.
+#[derive(Debug)]
+struct SpaceInquiry {
+    asked: Duration,
+    answer: Option<rpc::RoomAnswer>,
 }
 
 impl TestRestoreController {
@@ -38,22 +55,102 @@ impl TestRestoreController {
         self.last_check = Some(cx.now.monotonic);
         let is_enabled = cx.state.members.level >= levels::TEST_RESTORES
             && cx.state.groups.values().any(|group| group.policy.test_restore.is_some());
-        Vec::from_iter(is_enabled.then_some(Action::JudgeProtection))
+        if is_enabled { vec![Action::JudgeProtection] } else { Vec::new() }
+    }
+
+    /// Creates the jobs of the test restores that are due, once their hosts have answered.
+    pub(crate) fn start(
+        &mut self,
+        overview: &ProtectionOverview,
+        live: &LeaderFacts,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let mut earlier_inquiries = std::mem::take(&mut self.inquiries);
+        let mut actions = Vec::new();
+
+        for test in due::due(cx.state, overview, live, cx.now.unix_ms) {
+            let Some(intent) = intent_of(&test, cx.state, live) else { continue };
+            let needs_space = !only_reads(cx.state, &intent.point, &test.host);
+
+            match earlier_inquiries.remove(&test.host) {
+                None if needs_space => actions.push(self.ask(&test, cx)),
+                Some(inquiry)
+                    if inquiry.answer.is_none() && cx.now.since(inquiry.asked) < ANSWER_TIMEOUT =>
+                {
+                    self.inquiries.insert(test.host, inquiry);
+                }
+                inquiry => {
+                    let answer = inquiry.and_then(|inquiry| inquiry.answer);
+                    actions.extend(plan_job(&test, intent, answer, live, cx).map(Action::propose));
+                }
+            }
+        }
+        actions
+    }
+
+    fn ask(&mut self, test: &DueTestRestore, cx: &Context<'_>) -> Action {
+        let mut question = rpc::RoomQuestion { number: QUESTION_NUMBER, ..Default::default() };
+        if !test.folder.is_empty() {
+            question.folders.push(test.folder.clone());
+        }
+
+        let inquiry = SpaceInquiry { asked: cx.now.monotonic, answer: None };
+        self.inquiries.insert(test.host.clone(), inquiry);
+        Action::to_agent(&test.host, agent_down::What::Room(question))
+    }
+
+    /// Takes a host's answer. The next round then starts its test.
+    pub(crate) fn answered(&mut self, host: &str, answer: rpc::RoomAnswer) -> Vec<Action> {
+        let inquiry = self.inquiries.get_mut(host).filter(|_| answer.number == QUESTION_NUMBER);
+        let Some(inquiry) = inquiry else { return Vec::new() };
+
+        inquiry.answer = Some(answer);
+        self.last_check = None;
+        vec![Action::Wake]
     }
 }
 
-/// Creates the jobs of the test restores that are due.
-pub(crate) fn start(
-    overview: &ProtectionOverview,
+fn intent_of(test: &DueTestRestore, state: &State, live: &LeaderFacts) -> Option<RestoreIntent> {
+    // The VM's own host is the planner's default, and does not count as an operator's choice.
+    let is_own_host = state.vms.get(&test.vm)?.host.as_ref() == Some(&test.host);
+    let spec = RestoreSpec {
+        kind: RestoreKind::Test(TestRestore::default()),
+        hosts: if is_own_host { Vec::new() } else { vec![test.host.clone()] },
+        folder: test.folder.clone(),
+        options: test_options(test.boot),
+        ..RestoreSpec::plain()
+    };
+
+    Some(RestoreIntent::new(state, live, state.points.get(&test.point)?, spec))
+}
+
+/// Nobody reads this plan, so a test with an obstacle gets its job, too. That fails on the host, and
+/// raises the alarm.
+fn plan_job(
+    test: &DueTestRestore,
+    intent: RestoreIntent,
+    answer: Option<rpc::RoomAnswer>,
     live: &LeaderFacts,
     cx: &Context<'_>,
-) -> Vec<Action> {
-    let start = |DueTestRestore { vm, group, point, manifest, host, folder, boot }| {
-        tracing::info!(%vm, %point, host, "test restore started");
-        let request = TestRestoreRequest { point, manifest, host, folder, boot };
-        Action::propose(Change::CreateJob(Box::new(request.job(vm, Some(group), cx.ids))))
-    };
-    due::due(cx.state, overview, live, cx.now.unix_ms).into_iter().map(start).collect()
+) -> Option<Change> {
+    let state = cx.state;
+    let rooms = BTreeMap::from_iter(answer.map(|answer| (test.host.clone(), answer)));
+    let facts = &HostFacts { rooms, ..HostFacts::default() };
+    let inputs = PlanInputs { state, live, facts, scope: &BTreeSet::new(), now_ms: cx.now.unix_ms };
+
+    let planned = restores::plan(inputs, &[intent], 0).vms.pop()?;
+    let job = NewJob { group: Some(test.group), ..planned.job(state, None, cx.ids)? };
+    let id = job.id;
+    let creation = Change::CreateJob(Box::new(job));
+
+    // An estimate is refused only for an agent of an older release, which would fill the volume.
+    if let Some(PlanRefusal::NoSpace { host, shortage, .. }) = planned.findings.refusal {
+        let by = format!("the planner: {shortage}; free space there, or upgrade host {host}");
+        return Some(Change::Many(vec![creation, Change::Cancel { job: id, by }]));
+    }
+
+    tracing::info!(vm = %test.vm, point = %test.point, host = test.host, "test restore started");
+    Some(creation)
 }
 
 /// Whether a test restore on this host only reads the point, because the host makes no VM of it.
@@ -84,30 +181,5 @@ pub fn test_options(has_to_boot: bool) -> RestoreOptions {
         discard_saved_state: true,
         boot_check: has_to_boot.then_some(check),
         ..RestoreOptions::default()
-    }
-}
-
-/// The recovery point of a test restore, and the place where the VM is made.
-#[derive(Debug)]
-pub struct TestRestoreRequest {
-    pub point: PointId,
-    pub manifest: ChunkId,
-    pub host: String,
-    /// Empty: the host chooses a volume.
-    pub folder: String,
-    /// Whether the VM has to boot. Otherwise it is not started.
-    pub boot: bool,
-}
-
-impl TestRestoreRequest {
-    pub fn job(self, vm: VmKey, group: Option<GroupId>, ids: &dyn IdSource) -> NewJob {
-        ids.new_job(vm, group, |id| {
-            Work::Restore(Box::new(Restore {
-                folder: self.folder,
-                kind: RestoreKind::Test(TestRestore::default()),
-                options: test_options(self.boot),
-                ..Restore::copy(self.point, self.manifest, self.host, test_vm_name(id))
-            }))
-        })
     }
 }

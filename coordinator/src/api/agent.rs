@@ -1,5 +1,6 @@
 //! The gRPC service for agents: one stream each, and the calls that fence their work.
 
+mod restores;
 mod stream;
 mod streams;
 
@@ -8,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_control::clocks::taken_ms;
-use outrider_control::orphans::kept_disks;
 use outrider_control::verification::sample_point_of;
 use outrider_control::{schedule, wire};
 use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
-use outrider_proto::ids::{ChunkId, CleanupTaskId, JobId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::model::{self, parse, required};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
@@ -23,10 +23,9 @@ use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_state::jobs::cleanup::{CleanupStep, NewCleanupTask};
-use outrider_state::jobs::takeover::TakeoverOffer;
-use outrider_state::jobs::{AttemptReport, Job, JobEnd, RestoreKind, Work};
+use outrider_state::jobs::{AttemptReport, Job, Work};
 use outrider_state::standby::StandbyChange;
-use outrider_state::{Change, Outcome, State, levels};
+use outrider_state::{Change, Outcome, State};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
@@ -243,9 +242,11 @@ impl Agent for AgentService {
             self.prove().await?;
             let job: Option<JobId> = model::parse_optional("AskRequest", "job_id", &r.job_id)?;
             let vm = r.vm.as_ref().map(VmKey::try_from).transpose()?;
-            let reply = self.read(|state| answer(state, &peer.name, job, vm.as_ref()));
-            let reply =
-                reply.map(|reply| rpc::AskReply { space_claims: self.claims_before(job), ..reply });
+
+            let mut reply = self.read(|state| answer(state, &peer.name, job, vm.as_ref()));
+            if let Some((reply, job)) = reply.as_mut().zip(job) {
+                self.add_restore_facts(reply, job, &peer.name, &r.kept_disks);
+            }
             reply.ok_or_else(|| {
                 status(
                     &error_code::DENIED,
@@ -294,29 +295,8 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::OfferRestoreRequest>,
     ) -> Result<Response<rpc::OfferRestoreReply>, Status> {
-        const MESSAGE: &str = "OfferRestoreRequest";
         let peer = caller::require(&request, Role::Node)?;
-        traced(request, "offer restore", async |r: rpc::OfferRestoreRequest| {
-            let (job, epoch) = wire::held(MESSAGE, &r.job_id, r.lease_epoch)?;
-            self.lease_holder(&peer, job, epoch.0)?;
-            if self.read(|state| state.members.level) < levels::TAKEOVERS {
-                return Err(Status::unimplemented("not all coordinators run this release"));
-            }
-            let replaces = Some(&r.replaces).filter(|guid| !guid.is_empty());
-            let replaces = replaces.map(|guid| parse(MESSAGE, "replaces", guid));
-            let offer =
-                TakeoverOffer { epoch, replaces: replaces.transpose()?, withdrawn: r.withdraw };
-            let change = if r.hand_over {
-                Change::HandOverRestore { job, epoch }
-            } else {
-                Change::OfferRestore { job, offer }
-            };
-            match self.propose(change).await? {
-                Outcome::Done => Ok(rpc::OfferRestoreReply {}),
-                other => Err(unexpected(&other)),
-            }
-        })
-        .await
+        traced(request, "offer restore", |offer| self.record_offer(&peer, offer)).await
     }
 
     async fn retire(
@@ -402,7 +382,7 @@ impl Agent for AgentService {
                 schedule::retry_at(state, job, r.retry, limits, now)
             });
             let restored = (r.error_code == error_code::CHUNK_LOST.code)
-                .then(|| self.read(|state| restored_manifest(state, job)))
+                .then(|| self.read(|state| restores::restored_manifest(state, job)))
                 .flatten();
             if let Some(manifest) = restored {
                 // The storage nodes look for all that the recovery point lacks, so that lists and
@@ -434,8 +414,8 @@ impl Agent for AgentService {
             }
             if let Some(vm) = report.restored_vm.as_ref().filter(|_| report.data_safe) {
                 self.await_inventory(vm, |state| {
-                    state.vms.get(vm).is_some_and(|it| {
-                        it.host.is_some() && (it.gone_since_ms.is_none() || state.is_off(it))
+                    state.vms.get(vm).is_some_and(|vm| {
+                        vm.host.is_some() && (vm.gone_since_ms.is_none() || state.is_off(vm))
                     })
                 })
                 .await;
@@ -456,15 +436,6 @@ impl Agent for AgentService {
             Ok(rpc::FinishReply {})
         })
         .await
-    }
-}
-
-/// The manifest that a restore reads. `None` for other jobs.
-fn restored_manifest(state: &State, job: JobId) -> Option<ChunkId> {
-    match &state.jobs.get(job)?.work {
-        Work::Restore(restore) => Some(restore.manifest),
-        Work::Standby(job) => job.work.manifest_id.parse().ok(),
-        Work::Backup { .. } | Work::Cleanup { .. } => None,
     }
 }
 
@@ -489,18 +460,6 @@ impl AgentService {
                 forgotten: found.is_none(),
             }
         })
-    }
-
-    /// What other jobs have yet to write on the volumes that a restore or a standby writes to.
-    fn claims_before(&self, job: Option<JobId>) -> Vec<rpc::SpaceClaim> {
-        let writes = self.read(|state| {
-            let job = job.and_then(|id| state.jobs.get(id));
-            job.filter(|job| matches!(job.work, Work::Restore(_) | Work::Standby(_))).cloned()
-        });
-        let Some(job) = writes else { return Vec::new() };
-
-        let live = self.leader.live();
-        self.read(|state| outrider_control::restores::claims_before(state, &live, &job))
     }
 
     fn duty(&self, id: CleanupTaskId, job: JobId) -> rpc::DutyReply {
@@ -536,34 +495,7 @@ fn answer(
             .map(|job| schedule::space_budget::reservations(state, job))
             .unwrap_or_default(),
         space_claims: Vec::new(),
-        restore: job.and_then(|job| restore_status(state, job, host)),
-    })
-}
-
-fn restore_status(state: &State, job: &Job, host: &str) -> Option<rpc::RestoreStatus> {
-    let Work::Restore(restore) = &job.work else { return None };
-
-    // After the withdrawal, the restore itself may have removed the VM. One that was gone before the
-    // restore was requested is not on its way to another host.
-    let has_withdrawn = restore.offer.is_some_and(|offer| offer.withdrawn);
-    let may_be_moving = |key: &VmKey| {
-        let gone_since_ms = state.vms.get(key).and_then(|vm| vm.gone_since_ms);
-        !has_withdrawn && gone_since_ms.is_none_or(|since_ms| since_ms > job.created_ms)
-    };
-    let replaced_vm = state.vm_to_replace(job).filter(may_be_moving);
-
-    let is_rival = |other: &Job| {
-        let Work::Restore(rival) = &other.work else { return false };
-        other.id != job.id && rival.point == restore.point && rival.kind == RestoreKind::Vm
-    };
-    Some(rpc::RestoreStatus {
-        replaced_vm: replaced_vm.map(|vm| vm.guid.to_string()).unwrap_or_default(),
-        new_owner: state.new_owner(job).cloned().unwrap_or_default(),
-        must_resume: job.must_resume(),
-        // The agent takes kept disks only if nothing else may need them.
-        is_alone: !state.jobs.restores().any(is_rival)
-            && !kept_disks::may_be_used_elsewhere(state, host, restore),
-        has_failed: restore.rollback == Some(JobEnd::Failed),
+        restore: None,
     })
 }
 

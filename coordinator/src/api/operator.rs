@@ -332,10 +332,11 @@ impl OperatorService {
     }
 
     pub async fn cancel_job(&self, request: rpc::CancelJobRequest) -> Result<rpc::Job, Status> {
-        let rpc::CancelJobRequest { job_id, discard } = request;
+        let rpc::CancelJobRequest { job_id, discard, vm_name } = request;
         let job = self.job_id(&job_id)?;
         self.read(|state| restores::may_cancel(state, job, discard))?;
         if !(discard && self.read(|state| restores::is_undone(state, job))) {
+            self.confirm_vm_name(job, &vm_name).await?;
             self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
         }
         self.job(job)

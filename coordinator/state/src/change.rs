@@ -309,6 +309,12 @@ pub enum Change {
         job: JobId,
         epoch: LeaseEpoch,
     },
+    /// The host of an instant recovery has registered its VM, and is about to start it.
+    InstantVmRegistered {
+        job: JobId,
+        epoch: LeaseEpoch,
+        vm: VmKey,
+    },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
     /// Records whether a storage node has its data.

@@ -6,6 +6,7 @@
 
 pub mod cleanup;
 mod hooks;
+mod instant_recovery;
 pub mod log;
 pub mod queue;
 mod register;
@@ -104,6 +105,10 @@ pub struct Job {
     /// The VM that the restore replaces, once that has left the restore's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub followed_vm: Option<VmKey>,
+    /// The VM of an instant recovery, from before its start. Unlike `restored_vm`, it may yet be
+    /// discarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registered_vm: Option<VmKey>,
     /// The latest commands that hosts ran for the job.
     #[serde(default)]
     #[serde(rename = "commands")]

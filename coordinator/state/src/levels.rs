@@ -371,6 +371,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
         Change::HandOverRestore { .. } => FOLLOWING_RESTORES,
+        Change::InstantVmRegistered { .. } => RESTORE_PLANS,
     }
 }
 
@@ -379,6 +380,7 @@ fn of_restore(restore: &Restore) -> u32 {
     let waits_for_port =
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
     let is_planned = restore.options.purpose.is_some()
+        || restore.turn.as_ref().is_some_and(|turn| !turn.selection.is_empty())
         || !restore.options.disk_places.is_empty()
         || !restore.options.continues.is_undecided();
     match restore.kind {

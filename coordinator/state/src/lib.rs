@@ -347,6 +347,9 @@ impl State {
             Change::OfferRestore { job, offer } => self.offer_restore(job, offer),
             Change::TakeOverRestore { job, host } => self.take_over_restore(job, host),
             Change::HandOverRestore { job, epoch } => self.hand_over_restore(job, epoch, now),
+            Change::InstantVmRegistered { job, epoch, vm } => {
+                self.register_instant_vm(job, epoch, vm)
+            }
             Change::RaiseIncarnation { job, epoch, vm, why } => {
                 self.raise_incarnation(job, epoch, &vm, &why)
             }

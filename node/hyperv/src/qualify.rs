@@ -23,6 +23,7 @@ use outrider_process::doctor::{self, Finding};
 use outrider_process::runtime::blocking;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
+use outrider_proto::test_vms::{QUALIFICATION_PREFIX, is_qualification_vm};
 use outrider_wmi::files::HostFiles;
 use outrider_wmi::tape::Tape;
 use parking_lot::Mutex;
@@ -36,8 +37,6 @@ pub use report::{Outcome, Verdict, is_qualified};
 use crate::HyperV;
 use crate::contract::{ASSUMPTIONS, MANUAL_ASSUMPTIONS};
 
-/// The name of every test VM begins with this.
-const VM_NAME: &str = "Outrider qualification";
 /// More VMs than a run ever has.
 const MAX_VMS: usize = 16;
 
@@ -187,7 +186,7 @@ impl Qualification {
 
     async fn remove_vm(&self, vm: VmGuid) -> Answer<()> {
         let name = self.hyperv.vm(vm).await?.vm.name;
-        if !is_test_vm(&name) {
+        if !is_qualification_vm(&name) {
             return Err(Failure::error(format!(
                 "VM {name:?} has files in {}, and is no test VM",
                 self.folder.display()
@@ -197,10 +196,6 @@ impl Qualification {
         self.hyperv.cluster.remove(&self.lease, vm).await?;
         Ok(self.hyperv.discard_vm(&self.lease, vm).await?)
     }
-}
-
-fn is_test_vm(name: &str) -> bool {
-    name.starts_with(VM_NAME)
 }
 
 async fn blocking<T: Send + 'static>(

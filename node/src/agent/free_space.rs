@@ -31,6 +31,7 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
         volumes: volumes.roots.iter().map(|(root, _)| volumes.room(root)).collect(),
         folders: folders.map(|folder| measure(folder, &volumes)).collect(),
         disks: vms.iter().flat_map(|vm| volumes.locate_disks(vm)).collect(),
+        vm_names: vms.iter().map(|vm| (vm.guid.to_string(), vm.name.clone())).collect(),
         ..rpc::RoomAnswer::default()
     });
 

@@ -60,7 +60,8 @@ async fn try_report(
     coordinator: &dyn Coordinator,
     LateHook { call, reports }: &LateHook,
 ) -> Result<bool, CoordinatorError> {
-    let known = coordinator.ask(rpc::AskRequest { job_id: call.job.clone(), vm: None }).await?;
+    let known =
+        coordinator.ask(rpc::AskRequest { job_id: call.job.clone(), ..Default::default() }).await?;
     if known.current_lease_epoch == call.lease_epoch {
         return Ok(false);
     }

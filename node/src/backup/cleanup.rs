@@ -34,7 +34,11 @@ pub(crate) async fn run(
 ) -> JobOutcome {
     tracing::info!(why = work.why, "cleaning up");
     context.phase("cleaning up");
-    let ask = rpc::AskRequest { job_id: context.lease.job().to_string(), vm: message.vm.clone() };
+    let ask = rpc::AskRequest {
+        job_id: context.lease.job().to_string(),
+        vm: message.vm.clone(),
+        ..Default::default()
+    };
     let known = match context.coordinator.ask(ask).await {
         Ok(known) => known,
         Err(e) => return JobOutcome::failed(e.into(), false),

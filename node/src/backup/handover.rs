@@ -334,7 +334,11 @@ async fn clean(
     known: &[rpc::Duty],
 ) -> Result<Vec<String>, JobError> {
     context.phase("verifying that the host is clean");
-    let ask = rpc::AskRequest { job_id: context.lease.job().to_string(), vm: Some(vm.into()) };
+    let ask = rpc::AskRequest {
+        job_id: context.lease.job().to_string(),
+        vm: Some(vm.into()),
+        ..Default::default()
+    };
     let now = context.coordinator.ask(ask).await?;
     let duties: Vec<rpc::Duty> =
         if now.duties.is_empty() { known.to_vec() } else { now.duties.clone() };

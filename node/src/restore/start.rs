@@ -11,12 +11,41 @@ pub(crate) mod instant_recovery;
 pub(crate) mod screenshots;
 
 use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::SwitchChoice;
 
 use super::VmRestore;
 use super::request::StartMode;
+use super::write::takeover;
 use crate::job::JobError;
 
 impl VmRestore<'_> {
+    /// Warns if the VM is about to start on the network of its running original. The plan knew only
+    /// whether that ran before the disks were written.
+    pub(super) async fn warn_of_twin(&mut self) -> Result<(), JobError> {
+        let networks = &self.request.networks;
+        let choices = networks
+            .choices
+            .iter()
+            .map(|(from, to)| SwitchChoice { from: from.clone(), to: to.clone() });
+        let keeps_a_switch = self.manifest.machine.keeps_a_switch(&Vec::from_iter(choices));
+
+        let joins_network =
+            self.request.starts_vm() && !networks.disconnect && keeps_a_switch != Some(false);
+        if !joins_network || self.target.replaces.is_some() {
+            return Ok(());
+        }
+
+        let original = takeover::status(self.context).await?.running_original;
+        if !original.is_empty() {
+            self.warnings.push(format!(
+                "its original, VM {original:?}, is running with the same computer name and static \
+                 IP addresses: if both are on one network, turn one of them off or disconnect it; \
+                 --disconnect avoids this"
+            ));
+        }
+        Ok(())
+    }
+
     pub(super) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let request = self.request;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use outrider_api::jobs::JobList;
+use outrider_cli_manage::show::spelling;
 use outrider_client::{Operator, has_ended};
-use outrider_proto::rpc;
+use outrider_proto::{letter_case, rpc};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
@@ -79,76 +80,104 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Show { vm, connection } => {
             let operator = connection.open()?;
-            job::show_one(&operator, chosen(&running(&operator).await?, &vm)?, json).await
+            let jobs = running(&operator).await?;
+            job::show_one(&operator, chosen(&jobs, &vm)?.job_id.clone(), json).await
         }
         Command::Finish { vms, timeout, connection } => {
-            let operator = connection.open()?;
-            let jobs = running(&operator).await?;
-            let ids = if vms.is_empty() {
-                jobs.into_iter().map(|job| job.job_id).collect()
-            } else {
-                // The shutdown that it asks for may have ended the job already.
-                let request = rpc::ListJobsRequest {
-                    job_type: "instant_recovery".into(),
-                    limit: MAX_ENDED_JOBS,
-                    ..Default::default()
-                };
-                let newest_first = operator.jobs(request).await?;
-                let find = |vm: &String| {
-                    chosen(&jobs, vm).or_else(|error| {
-                        let mut own = newest_first.iter().filter(|job| job.instant);
-                        let names = own.clone().map(|job| &job.target_name);
-                        let name = outrider_cli_manage::show::spelling(vm, names)?;
-                        let last = own.find(|job| job.target_name == name || job.job_id == *vm);
-                        last.filter(|job| has_ended(job)).map(|job| job.job_id.clone()).ok_or(error)
-                    })
-                };
-                vms.iter().map(find).collect::<Result<Vec<_>, _>>()?
-            };
-            if ids.is_empty() {
-                if json {
-                    output::result(true, &JobList::new([]));
-                } else {
-                    println!("no VM needs its recovery point");
-                }
-                return Ok(ExitCode::SUCCESS);
-            }
-            job::follow(&operator, &ids, timeout, json).await
+            finish(&connection.open()?, &vms, timeout, json).await
         }
-        Command::Discard { vm, connection } => {
-            let operator = connection.open()?;
-            let jobs = running(&operator).await?;
-            let id = chosen(&jobs, &vm)?;
-            let attempts = jobs.iter().filter(|job| job.job_id == id).flat_map(|job| &job.attempts);
-            let last_attempt = attempts.map(|attempt| attempt.number).max().unwrap_or_default();
+        Command::Discard { vm, connection } => discard(&connection.open()?, &vm, json).await,
+    }
+}
 
-            operator
-                .cancel_job(rpc::CancelJobRequest { job_id: id.clone(), discard: true })
-                .await?;
-            let ids = [id.clone()];
-            let job::Watched { seen, stopped } = tokio::select! {
-                watched = job::watch(&operator, &ids, None, json) => watched?,
-                failure = failed_discard(&operator, &id, last_attempt) => return Err(failure),
-            };
+async fn finish(
+    operator: &Operator,
+    vms: &[String],
+    timeout: Option<Duration>,
+    json: bool,
+) -> CommandResult {
+    let jobs = running(operator).await?;
 
-            if json {
-                output::result(stopped.is_none(), &JobList::new(&seen));
+    let mut ids = Vec::new();
+    for vm in vms {
+        ids.push(match chosen(&jobs, vm) {
+            Ok(job) => job.job_id.clone(),
+            // The shutdown that the job asks for may have ended it already.
+            Err(error) => ended_job(operator, vm).await?.ok_or(error)?,
+        });
+    }
+    if vms.is_empty() {
+        ids.extend(jobs.into_iter().map(|job| job.job_id));
+    }
+
+    if !ids.is_empty() {
+        return job::follow(operator, &ids, timeout, json).await;
+    }
+    if json {
+        output::result(true, &JobList::new([]));
+    } else {
+        println!("no VM needs its recovery point");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The id of the latest instant recovery of this name or id, if all of them have ended.
+async fn ended_job(operator: &Operator, vm: &str) -> Result<Option<String>, CommandError> {
+    let request = rpc::ListJobsRequest {
+        job_type: "instant_recovery".into(),
+        limit: MAX_ENDED_JOBS,
+        ..Default::default()
+    };
+    let mut newest_first = operator.jobs(request).await?;
+    newest_first.retain(|job| job.instant);
+
+    let name = spelling(vm, newest_first.iter().map(|job| &job.target_name))?;
+    newest_first.retain(|job| job.target_name == name || job.job_id == vm);
+
+    let latest_job = newest_first.first().filter(|_| newest_first.iter().all(has_ended));
+    Ok(latest_job.map(|job| job.job_id.clone()))
+}
+
+async fn discard(operator: &Operator, vm: &str, json: bool) -> CommandResult {
+    let jobs = running(operator).await?;
+    let rpc::Job { job_id, target_name, attempts, .. } = chosen(&jobs, vm)?;
+    let last_attempt = attempts.iter().map(|attempt| attempt.number).max().unwrap_or_default();
+
+    let is_chosen_by_name = letter_case::is_alike(target_name, vm);
+    let vm_name = if is_chosen_by_name { target_name.clone() } else { String::new() };
+    operator
+        .cancel_job(rpc::CancelJobRequest { job_id: job_id.clone(), discard: true, vm_name })
+        .await?;
+
+    let ids = [job_id.clone()];
+    let job::Watched { seen, stopped } = tokio::select! {
+        watched = job::watch(operator, &ids, None, json) => watched?,
+        failure = failed_discard(operator, job_id, last_attempt) => return Err(failure),
+    };
+    if seen.iter().any(|job| has_ended(job) && job.restored_vm.is_some()) {
+        return Err(CommandError::new(format!("VM {target_name:?} was not discarded"))
+            .because("its instant recovery had ended on its host".to_owned())
+            .hint(format!("See `outrider job show {job_id}`, and remove it in the hypervisor.")));
+    }
+
+    let is_clean = seen.iter().all(|job| has_ended(job) && job.host_clean);
+    if json {
+        output::result(stopped.is_none() && is_clean, &JobList::new(&seen));
+    } else {
+        for job in &seen {
+            let course = if has_ended(job) { "ended" } else { "continues" };
+            println!("{}: the job {course} ({})", output::plain(target_name), job.state);
+            for warning in &job.warnings {
+                println!("  {}", output::plain(warning));
             }
-            for job in seen.iter().filter(|_| !json) {
-                let done = if has_ended(job) { "ended" } else { "continues" };
-                println!("{}: the job {done} ({})", output::plain(&job.target_name), job.state);
-                for warning in &job.warnings {
-                    println!("  {}", output::plain(warning));
-                }
-            }
-            let clean = seen.iter().all(|job| has_ended(job) && job.host_clean);
-            Ok(match stopped {
-                Some(code) => ExitCode::from(code),
-                None if clean => ExitCode::SUCCESS,
-                None => ExitCode::FAILURE,
-            })
         }
     }
+
+    Ok(match stopped {
+        Some(code) => ExitCode::from(code),
+        None if is_clean => ExitCode::SUCCESS,
+        None => ExitCode::FAILURE,
+    })
 }
 
 /// Returns when the attempts after `last_attempt` keep failing. The job would never end by itself.
@@ -191,10 +220,9 @@ async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, CommandError> {
     Ok(jobs)
 }
 
-/// The job that an operator means: by the name of its VM, or by the first characters of its id.
-fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, CommandError> {
-    let name =
-        outrider_cli_manage::show::spelling(wanted, jobs.iter().map(|job| &job.target_name))?;
+/// The job that an operator means: by the present name of its VM, or by the start of its id.
+fn chosen<'a>(jobs: &'a [rpc::Job], wanted: &str) -> Result<&'a rpc::Job, CommandError> {
+    let name = spelling(wanted, jobs.iter().map(|job| &job.target_name))?;
     let is_named = |job: &&rpc::Job| job.target_name == name;
     let is_begun = |job: &&rpc::Job| outrider_client::begins(&job.job_id, wanted);
     let mut found: Vec<&rpc::Job> = jobs.iter().filter(is_named).collect();
@@ -202,7 +230,7 @@ fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, CommandError> {
         found = jobs.iter().filter(is_begun).collect();
     }
     match found.as_slice() {
-        [job] => Ok(job.job_id.clone()),
+        &[job] => Ok(job),
         [] => Err(CommandError::refused(format!("{wanted:?} does not run from a recovery point"))
             .hint("`outrider instant list` shows the VMs that do.")),
         several => {
@@ -248,8 +276,8 @@ mod tests {
         };
         let jobs =
             [job("ab12", "web"), job("ab34", "db"), job("cd56", "twin"), job("ef78", "twin")];
-        assert_eq!(chosen(&jobs, "web").expect("by name"), "ab12");
-        assert_eq!(chosen(&jobs, "AB3").expect("by id"), "ab34");
+        assert_eq!(chosen(&jobs, "web").expect("by name").job_id, "ab12");
+        assert_eq!(chosen(&jobs, "AB3").expect("by id").job_id, "ab34");
         for unclear in ["ab", "twin", "mail"] {
             chosen(&jobs, unclear).expect_err("none, or several");
         }

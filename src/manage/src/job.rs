@@ -138,7 +138,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Show { job, connection } => show_one(&connection.open()?, job, json).await,
         Command::Cancel { job, connection } => {
-            let request = rpc::CancelJobRequest { job_id: job, discard: false };
+            let request = rpc::CancelJobRequest { job_id: job, ..Default::default() };
             let job = connection.open()?.cancel_job(request).await?;
             if json {
                 output::result(true, &JobList::new([&job]));

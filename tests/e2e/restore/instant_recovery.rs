@@ -4,6 +4,7 @@ use outrider_disk::ReadDisk;
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, HoldSpec, VmState, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place};
 use outrider_tests::wait::DEADLINE;
@@ -263,4 +264,36 @@ async fn a_discard_fails_while_the_old_vm_does_not_start_and_its_host_keeps_tryi
     fabric.lab.clear_fault(fault).await.expect("cleared");
     assert!(fabric.operator.ended(&job).await.host_clean);
     assert_eq!(fabric.lab.vm(VM).await.expect("it is back").enabled_state, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_swap_of_names_only_the_vm_that_has_the_name_now_is_discarded() {
+    let (fabric, point) = protected(Plan::default()).await;
+    let mut jobs = Vec::new();
+    for name in ["one", "two"] {
+        let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", name) };
+        let job = fabric.operator.restore(request).await.expect("starts").job_id;
+        asks_for_a_shutdown(&fabric, &job).await;
+        jobs.push(job);
+    }
+    let kept_vm = fabric.lab.vm("one").await.expect("it exists").id;
+
+    for (job, old_name, new_name) in [(&jobs[0], "one", "kept"), (&jobs[1], "two", "one")] {
+        fabric.lab.rename_vm(old_name, new_name).await.expect("renamed");
+        eventually("the job has the new name", async || {
+            let job = fabric.operator.job(job).await.map_err(|error| error.to_string())?;
+            if job.target_name == new_name { Ok(()) } else { Err(job.target_name) }
+        })
+        .await;
+        refused(&fabric, &["job", "cancel", job], "runs from the recovery point");
+    }
+    done(&fabric, &["instant", "discard", "one"]);
+    assert!(fabric.lab.vm("one").await.is_err());
+
+    // The coordinators do not learn of this name in time.
+    fabric.lab.set_fault(Fault::new(FaultKind::DropEvents)).await.expect("in force");
+    fabric.lab.rename_vm("kept", "production").await.expect("renamed");
+    let discarded = fabric.operator.cli(&["instant", "discard", "kept"]);
+    assert_ne!(discarded.code, Some(0), "{discarded:?}");
+    assert_eq!(fabric.lab.vm("production").await.expect("it stays").id, kept_vm);
 }

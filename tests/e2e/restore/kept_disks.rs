@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use outrider_disk::DiskWriter;
 use outrider_hypervisor::history::ImageFile;
-use outrider_lab::{CreateVm, DiskSource, Fault, FaultKind};
+use outrider_lab::{CreateVm, DiskSource, Fault, FaultKind, MigrationKind};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
@@ -106,4 +106,28 @@ async fn a_kept_disk_of_a_vm_on_another_node_is_neither_deleted_nor_taken() {
     let retry = restored(&fabric, in_place(&point)).await;
     assert!(retry.state.starts_with("completed"), "{retry:?}");
     assert!(disk.exists());
+    assert!(retry.warnings.concat().contains("on another host has a disk there"), "{retry:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_uses_kept_disks_after_the_vm_has_migrated_and_was_renamed() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    for (host, name) in [("beta", VM), ("alpha", "books")] {
+        let (_, disk) = fail_late(&fabric, in_place(&point)).await;
+        let kept = ImageFile::read(&disk);
+        fabric.lab.migrate(VM, host, MigrationKind::Quick).await.expect("migrated");
+        if name != VM {
+            fabric.lab.rename_vm(VM, name).await.expect("renamed");
+        }
+        fabric.operator.placed_on(name, host).await;
+
+        let job =
+            restored(&fabric, rpc::RestoreRequest { power_on: true, ..in_place(&point) }).await;
+        assert!(job.state.starts_with("completed"), "{job:?}");
+        let vm = fabric.seen(name).await;
+        assert!(ImageFile::read(&vm.disks[0].chain[0]).is_proven(&kept), "written anew: {job:?}");
+    }
 }

@@ -220,3 +220,24 @@ async fn a_test_follows_each_backup_and_warns_of_an_outdated_guest() {
         last = proof.job_id;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_takes_the_name_of_a_test_vm_is_not_removed_with_it() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let other_vm = fabric.vm("other", "alpha", 4 * MIB).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let method = "RequestStateChange".into();
+    let spec = HoldSpec { method, vm: None, host: Some("alpha".into()), when: When::After };
+    let hold = fabric.lab.hold(spec).await.expect("a hold");
+    let started = fabric.operator.cli(&["restore", "--json", "--vm", VM, "--test"]).json();
+    let name = started["jobs"][0]["target_name"].as_str().expect("a name");
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it is started");
+    fabric.lab.rename_vm(name, "renamed").await.expect("renamed");
+    fabric.lab.rename_vm("other", name).await.expect("renamed");
+    fabric.lab.release(hold).await.expect("released");
+
+    fabric.operator.ended(started["jobs"][0]["job_id"].as_str().expect("a job")).await;
+    assert_eq!(fabric.lab.vm(name).await.expect("it stays").id, other_vm.id);
+}

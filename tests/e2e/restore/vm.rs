@@ -461,3 +461,32 @@ fn remove_kept_disks(job: &rpc::Job) -> bool {
     std::fs::remove_dir_all(folder).expect("removed");
     true
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_job_of_a_copy_warns_if_its_original_was_started_meanwhile() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    setup(&fabric, VmSetup { nics: vec![NicSetup::on("External")], ..VmSetup::default() }).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let original_is = async |state: &str| {
+        eventually("the coordinators know its state", async || {
+            let vm = fabric.operator.vm(VM).await.map_err(|error| error.to_string())?;
+            if vm.state == state { Ok(()) } else { Err(vm.state) }
+        })
+        .await;
+    };
+    fabric.lab.stop_vm(VM).await.expect("shut down");
+    original_is("off").await;
+
+    let method = "RealizePlannedSystem".into();
+    let spec = HoldSpec { method, vm: None, host: Some("alpha".into()), when: When::Before };
+    let hold = fabric.lab.hold(spec).await.expect("a hold");
+    let job = fabric.operator.restore(copy_to(&point, "alpha", "twin")).await.expect("starts");
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the disks are written");
+    fabric.lab.start_vm(VM).await.expect("started");
+    original_is("running").await;
+    fabric.lab.release(hold).await.expect("released");
+
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.data_safe && job.warnings.concat().contains("--disconnect"), "{job:?}");
+}

@@ -74,7 +74,7 @@ async fn a_guest_reads_only_its_own_points_and_deletes_none() {
     assert_ne!(point.sealer.chunk_id(b"content"), theirs.sealer.chunk_id(b"content"));
 
     let mut agent = AgentClient::new(channel);
-    let ask = rpc::AskRequest { job_id: own.job_id, vm: foreign.vm.clone() };
+    let ask = rpc::AskRequest { job_id: own.job_id, vm: foreign.vm.clone(), ..Default::default() };
     assert!(agent.ask(ask).await.expect_err("denied").message().contains("was ever given"));
     let hello = rpc::Hello {
         host: GUEST.into(),

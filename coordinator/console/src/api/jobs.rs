@@ -87,7 +87,11 @@ async fn discard(call: Call, _: Empty) -> ApiResult<JobAnswer> {
 
 async fn end_job(call: &Call, discard: bool) -> ApiResult<JobAnswer> {
     let job_id = call.visible().job(&call.parameter("job"))?.to_string();
-    Ok((&call.operator().cancel_job(rpc::CancelJobRequest { job_id, discard }).await?).into())
+    Ok((&call
+        .operator()
+        .cancel_job(rpc::CancelJobRequest { job_id, discard, ..Default::default() })
+        .await?)
+        .into())
 }
 
 async fn unseen_failures(call: Call) -> ApiResult<UnseenFailures> {

@@ -21,7 +21,7 @@ use crate::layout::controller::was_applied;
 use crate::protection::ProtectionOverview;
 use crate::retention::wal::{self, RunContents, RunQuery};
 use crate::time::Now;
-use crate::{alarm_rules, leases, offsite, pruning, retention, test_restores, verification};
+use crate::{alarm_rules, leases, offsite, pruning, retention, verification};
 
 /// The result of an action.
 #[derive(Debug)]
@@ -99,7 +99,10 @@ impl Controllers {
             Feedback::Runs(query, found) => {
                 only_if(self.may_expire(cx), || self.wal.read(query, found, cx.now))
             }
-            Feedback::Protection(overview) => test_restores::start(&overview, &self.live(cx), cx),
+            Feedback::Protection(overview) => {
+                let live = self.live(cx);
+                self.test_restores.start(&overview, &live, cx)
+            }
         }
     }
 

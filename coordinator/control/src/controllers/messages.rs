@@ -119,12 +119,11 @@ impl Controllers {
                 self.clocks.agent_answered(id, &answer, cx.now);
                 Vec::new()
             }
-            // The runner asks for free space, and takes the answer.
-            What::Clock(_)
-            | What::Hello(_)
-            | What::Room(_)
-            | What::Screenshot(_)
-            | What::RestorePreview(_) => Vec::new(),
+            What::Room(answer) => self.test_restores.answered(&id.name, answer),
+            // The runner takes the answers to the questions of operators.
+            What::Clock(_) | What::Hello(_) | What::Screenshot(_) | What::RestorePreview(_) => {
+                Vec::new()
+            }
         })
     }
 

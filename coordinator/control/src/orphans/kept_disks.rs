@@ -3,7 +3,7 @@
 use outrider_proto::rpc;
 use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
-use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
+use outrider_state::jobs::{Job, JobEnd, JobStage};
 
 use super::OrphanOwner;
 
@@ -24,7 +24,7 @@ pub fn is_abandoned(state: &State, folder: &rpc::RestoreFolder) -> bool {
 pub fn user_on_other_host<'s>(
     state: &'s State,
     host: &str,
-    kept: &rpc::RestoreFolder,
+    kept_disks: &[String],
 ) -> Option<&'s str> {
     let is_in = |disk: &str, folder: &str| {
         let parent = disk.rsplit_once(['/', '\\']).map_or("", |(parent, _)| parent);
@@ -32,37 +32,8 @@ pub fn user_on_other_host<'s>(
     };
 
     let mut folders = folders_of_other_hosts(state, host);
-    let used = folders.find(|(_, folder)| kept.disks.iter().any(|disk| is_in(disk, folder)));
+    let used = folders.find(|(_, folder)| kept_disks.iter().any(|disk| is_in(disk, folder)));
     used.map(|(name, _)| name)
-}
-
-/// Whether a VM on another host of the cluster may use disks that a retry on `host` would take. The
-/// state does not know where they are, so each folder counts that a restore of the point may have made.
-pub fn may_be_used_elsewhere(state: &State, host: &str, retry: &Restore) -> bool {
-    let mut restores: Vec<&Restore> = Vec::new();
-    for other in state.jobs.iter() {
-        if let Work::Restore(restore) = &other.work
-            && restore.point == retry.point
-            && matches!(other.stage, JobStage::Ended { end: JobEnd::Failed, .. })
-        {
-            restores.push(restore);
-        }
-    }
-
-    // A named folder that a restore has completed belongs to its VM, and has no kept disks.
-    let is_completed = |failed: &Restore| {
-        let mut jobs = state.jobs.iter().filter(|job| job.restored_vm.is_some());
-        jobs.any(|job| {
-            let Work::Restore(done) = &job.work else { return false };
-            done.point == failed.point && done.folder == failed.folder
-        })
-    };
-    restores.retain(|failed| failed.folder.is_empty() || !is_completed(failed));
-    restores.push(retry);
-
-    folders_of_other_hosts(state, host).any(|(_, folder)| {
-        restores.iter().any(|restore| may_have_made(&restore.name, &restore.folder, folder))
-    })
 }
 
 /// The folders of disks, each with the name of its VM. A host sees only its own VMs.
@@ -79,21 +50,6 @@ fn folders_of_other_hosts<'s>(
     vms.flat_map(|(_, vm)| {
         vm.traits.folders.iter().map(|folder| (vm.name.as_str(), folder.as_str()))
     })
-}
-
-/// Whether a restore puts disks in such a folder: below the one that was named, or in
-/// `NAME/Virtual Hard Disks` or `NAME (2)/Virtual Hard Disks` on any volume.
-fn may_have_made(vm_name: &str, named_folder: &str, folder: &str) -> bool {
-    // The host replaces the characters that no file name may have.
-    let letters = |name: &str| -> String {
-        let unnumbered = name.split(" (").next().unwrap_or(name);
-        unnumbered.chars().filter(|c| c.is_alphanumeric()).collect()
-    };
-    let vm_folder = folder.rsplit(['/', '\\']).nth(1).unwrap_or_default();
-
-    letters(vm_folder).to_lowercase() == letters(vm_name).to_lowercase()
-        || !named_folder.is_empty()
-            && WindowsPath::new(folder).is_within(&WindowsPath::new(named_folder))
 }
 
 /// Describes an abandoned folder to the operator.

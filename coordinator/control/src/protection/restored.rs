@@ -10,22 +10,28 @@ use outrider_state::jobs::{RestoreKind, Work};
 /// The originals of restored VMs.
 pub(super) struct RestoredVms<'s> {
     by_key: HashMap<&'s VmKey, &'s VmKey>,
-    /// A restore reports the key of its VM only at its end.
+    /// Only an instant recovery reports the key of its VM before its end.
     by_host_and_name: HashMap<(&'s str, &'s str), &'s VmKey>,
 }
 
 impl<'s> RestoredVms<'s> {
     pub(super) fn of(state: &'s State) -> Self {
-        let ended = state.jobs.iter().filter_map(|job| Some((job.restored_vm.as_ref()?, &job.vm)));
-        let running = state.jobs.running().filter_map(|(job, _)| match &job.work {
-            Work::Restore(restore)
-                if matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant) =>
-            {
-                Some(((restore.host.as_str(), restore.name.as_str()), &job.vm))
+        let mut restored = Self { by_key: HashMap::new(), by_host_and_name: HashMap::new() };
+
+        for job in state.jobs.iter() {
+            let Work::Restore(restore) = &job.work else { continue };
+            let instant_vm = job.registered_vm.as_ref().filter(|_| !job.has_ended());
+            let makes_vm = matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant);
+
+            if let Some(vm) = job.restored_vm.as_ref().or(instant_vm) {
+                restored.by_key.insert(vm, &job.vm);
+            } else if makes_vm && job.lease().is_some() {
+                restored
+                    .by_host_and_name
+                    .insert((restore.host.as_str(), restore.name.as_str()), &job.vm);
             }
-            _ => None,
-        });
-        Self { by_key: ended.collect(), by_host_and_name: running.collect() }
+        }
+        restored
     }
 
     /// The VM from whose recovery point this one was restored.

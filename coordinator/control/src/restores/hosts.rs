@@ -14,6 +14,16 @@ use crate::schedule::LeaderFacts;
 impl Planner<'_> {
     /// Of several candidates, this is the one with the most available space for each of its restores.
     pub(super) fn choose_host(&self, intent: &RestoreIntent) -> Result<String, PlanRefusal> {
+        // The agent may only be restarting, and another host would start the VM a second time.
+        if let Some(host) = silent_host(self.inputs.state, self.inputs.live, intent)
+            && intent.purpose == RestorePurpose::Recover
+        {
+            return Err(PlanRefusal::MayStillRun {
+                vm: intent.name.clone(),
+                host: host.to_owned(),
+            });
+        }
+
         if let Some(owner) = self.role_owner(intent) {
             return Ok(owner);
         }
@@ -78,6 +88,17 @@ pub(super) fn candidates(state: &State, live: &LeaderFacts, intent: &RestoreInte
     }
 
     let cluster = of_realm(state, live, &intent.instance.realm);
+
+    // A copy waits for its host if no other node can take it: a named folder may exist only there.
+    if let Some(host) = silent_host(state, live, intent)
+        && (cluster.is_empty()
+            || !spec.folder.is_empty()
+            || spec.name.is_none()
+            || spec.options.keep_guid)
+    {
+        return vec![host.to_owned()];
+    }
+
     if cluster.is_empty() { of_same_hypervisor(state, live, intent) } else { cluster }
 }
 
@@ -87,14 +108,23 @@ fn last_host<'a>(state: &'a State, live: &LeaderFacts, intent: &RestoreIntent) -
     let is_test = intent.purpose == RestorePurpose::Test;
     let is_alone = intent.spec.selection == Selection::Only;
 
-    if is_usable(state, live, name) {
-        return (is_alone || is_test).then_some(name);
-    }
+    ((is_alone || is_test) && is_usable(state, live, name)).then_some(name)
+}
 
-    // The agent may only be restarting, and another host would start the VM a second time.
-    let may_still_run = Presence::of(state, live, &intent.instance) == Presence::Unreachable(name)
-        && state.hosts.get(name).is_some_and(|host| host.up);
-    (is_alone && !is_test && may_still_run).then_some(name)
+/// The host that a single VM would go to by default, if it neither answers nor is known to be down.
+fn silent_host<'a>(
+    state: &'a State,
+    live: &LeaderFacts,
+    intent: &RestoreIntent,
+) -> Option<&'a str> {
+    let Presence::Unreachable(name) = Presence::of(state, live, &intent.instance) else {
+        return None;
+    };
+
+    let is_default = intent.spec.selection == Selection::Only
+        && intent.spec.hosts.is_empty()
+        && intent.purpose != RestorePurpose::Test;
+    (is_default && state.hosts.get(name)?.up).then_some(name)
 }
 
 pub(super) fn of_realm(state: &State, live: &LeaderFacts, realm: &str) -> Vec<String> {

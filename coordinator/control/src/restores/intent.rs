@@ -3,6 +3,7 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::source::GUEST_PREFIX;
 use outrider_proto::standby::is_standby_name;
+use outrider_proto::test_vms::TEST_RESTORE_PREFIX;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::jobs::{RestoreKind, RestoreOptions, RestorePurpose};
@@ -11,9 +12,6 @@ use outrider_state::workloads::WorkloadId;
 
 use super::hosts::answers;
 use crate::schedule::LeaderFacts;
-
-/// Stands for the name of a test VM, which follows from the id of its job.
-const TEST_VM_NAME: &str = "outrider-test-*";
 
 /// The restore of one workload. All names in it are resolved.
 #[derive(Debug, Clone)]
@@ -35,6 +33,8 @@ pub struct RestoreIntent {
 #[derive(Debug, Clone)]
 pub struct RestoreSpec {
     pub selection: Selection,
+    /// Whether the request names the point or a time. Otherwise each backup changes what it means.
+    pub pins_point: bool,
     /// [`RestoreKind::Vm`], [`RestoreKind::Instant`] or [`RestoreKind::Test`].
     pub kind: RestoreKind,
     pub name: Option<String>,
@@ -91,6 +91,7 @@ impl RestoreSpec {
     pub fn plain() -> Self {
         Self {
             selection: Selection::Only,
+            pins_point: false,
             kind: RestoreKind::Vm,
             name: None,
             hosts: Vec::new(),
@@ -124,7 +125,8 @@ impl RestoreIntent {
     pub fn new(state: &State, live: &LeaderFacts, point: &Point, spec: RestoreSpec) -> Self {
         let instance = instance_for(state, point, &spec);
         let name = match (&spec.kind, &spec.name) {
-            (RestoreKind::Test(_), _) => TEST_VM_NAME.to_owned(),
+            // The rest of the name follows from the id of the job.
+            (RestoreKind::Test(_), _) => format!("{TEST_RESTORE_PREFIX}*"),
             (_, Some(name)) => name.clone(),
             (_, None) if is_vm(point) => present_name(state, instance, point),
             // A machine comes back beside itself, so it needs another name.

@@ -160,12 +160,14 @@ impl PlannedVm {
     pub fn job(&self, state: &State, run: Option<JobId>, ids: &dyn IdSource) -> Option<NewJob> {
         let intent = &self.intent;
         let mut restore = self.restore.clone()?;
+        let mut selection = self.selection_digest.clone();
 
         // Older coordinators would drop these fields, and then disagree with this one.
         if state.members.level < levels::RESTORE_PLANS {
             restore.options.disk_places.clear();
             restore.options.continues = Continuation::Undecided;
             restore.options.purpose = None;
+            selection.clear();
         }
 
         Some(ids.new_job(intent.instance.clone(), None, |id| {
@@ -176,6 +178,7 @@ impl PlannedVm {
                     run: run.unwrap_or(id),
                     order: intent.order(),
                     delay_ms: intent.spec.delay_ms,
+                    selection,
                 });
             }
             Work::Restore(Box::new(restore))

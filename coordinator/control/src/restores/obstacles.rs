@@ -29,6 +29,11 @@ pub enum PlanRefusal {
     )]
     NoHost { vm: String },
     #[error(
+        "VM {vm:?} may still run on host {host}, whose agent is unreachable: start that agent, or \
+         make sure that the VM is off there and name another host with --to-host"
+    )]
+    MayStillRun { vm: String, host: String },
+    #[error(
         "VM {vm} is {vm_name:?} on host {vm_host}, and the restored one is to be {name:?} on host \
          {host}: it can only replace a VM with its name on its host; choose both with --name and \
          --to-host"

@@ -3,11 +3,17 @@
 //! A request for many VMs can be repeated after an interruption, and then restores only the rest.
 //! An earlier job counts only if it has restored the very point that is wanted now, or if that point
 //! is merely a later backup of the VM that the job has put in place.
+//!
+//! The jobs of one request are a *run*. A request repeats a run only if it selects the same workloads,
+//! and the same points where it names any. If it overlaps with another recent run, skipping a VM may
+//! leave damaged data in place, and replacing it may destroy new data. So the operator decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::JobId;
-use outrider_state::jobs::{Continuation, Job, JobEnd, JobStage, Restore, RestorePurpose, Work};
+use outrider_proto::ids::{JobId, PointId};
+use outrider_state::jobs::{
+    Continuation, Job, JobEnd, JobStage, Restore, RestoreKind, RestorePurpose, Work,
+};
 use outrider_state::workloads::WorkloadId;
 
 use super::hosts::answers;
@@ -18,6 +24,8 @@ use crate::protection::flaws::way_back;
 
 /// After this time, a request to replace VMs is a new one, even if an earlier one never finished.
 pub(super) const RESUME_WINDOW_MS: u64 = 12 * 3_600_000;
+/// Each job of a run stores the digest, and few runs are compared.
+const DIGEST_BYTES: usize = 8;
 
 /// Why a request for many VMs leaves one as it is.
 pub const LEFT_ALONE: &str = "it is there; --overwrite takes its place, --name restores a copy";
@@ -34,41 +42,97 @@ pub(super) struct EarlierJobs<'a> {
     inputs: PlanInputs<'a>,
     /// The latest first.
     by_workload: BTreeMap<WorkloadId, Vec<(&'a Job, &'a Restore)>>,
-    /// The earlier request that has restored some of these VMs, but not all.
-    unfinished_run: Option<JobId>,
-    /// The earlier requests that have jobs for other VMs than these, and so are not being repeated.
+    pub(super) selection_digest: String,
+    /// The run that has restored some of these VMs, but not all.
+    unfinished_run: Option<Run>,
+    /// The runs that have selected something else, and so are not being repeated.
     other_runs: BTreeSet<JobId>,
+    /// The points of the restores that have failed.
+    failed_points: BTreeSet<PointId>,
+}
+
+/// The jobs of an earlier request.
+#[derive(Clone, Copy)]
+struct Run {
+    id: JobId,
+    /// The [`position`] of its first job.
+    start: (u64, u64),
+}
+
+impl Run {
+    /// A later job counts, too: an operator may restore a VM alone that the run has failed at.
+    fn covers(self, job: &Job) -> bool {
+        position(job) >= self.start
+    }
 }
 
 impl<'a> EarlierJobs<'a> {
-    pub(super) fn new(inputs: PlanInputs<'a>, intents: &[RestoreIntent]) -> Self {
-        let mut by_workload: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    pub(super) fn new(
+        inputs: PlanInputs<'a>,
+        intents: &[RestoreIntent],
+        unresolved_vms: usize,
+    ) -> Self {
+        let mut earlier = Self {
+            inputs,
+            by_workload: BTreeMap::new(),
+            selection_digest: selection_digest(intents),
+            unfinished_run: None,
+            other_runs: BTreeSet::new(),
+            failed_points: BTreeSet::new(),
+        };
+
+        let wanted_workloads = BTreeSet::from_iter(intents.iter().map(|intent| &intent.workload));
         for job in inputs.state.jobs.iter() {
-            // A failback is nothing that an operator could be repeating.
-            if let Work::Restore(restore) = &job.work
-                && restore.options.original_manifest.is_none()
-                && (restore.leaves_vm() || job.test_restore().is_some())
-            {
-                let workload = inputs.state.workload_id(&job.vm);
-                by_workload.entry(workload).or_default().push((job, &**restore));
-            }
+            earlier.add(job, &wanted_workloads);
         }
-        for jobs in by_workload.values_mut() {
-            jobs.sort_by_key(|(job, _)| std::cmp::Reverse((job.number, job.created_ms)));
+        for jobs in earlier.by_workload.values_mut() {
+            jobs.sort_by_key(|(job, _)| std::cmp::Reverse(position(job)));
         }
 
-        let wanted = BTreeSet::from_iter(intents.iter().map(|intent| &intent.workload));
-        let others = by_workload.iter().filter(|(workload, _)| !wanted.contains(workload));
-        let other_jobs = others.flat_map(|(_, jobs)| jobs);
-        let other_runs = other_jobs.filter_map(|(_, restore)| run_of(restore)).collect();
-
-        let mut earlier = Self { inputs, by_workload, unfinished_run: None, other_runs };
-        earlier.unfinished_run = earlier.find_unfinished_run(intents);
+        let latest_run = earlier.latest_run(intents);
+        earlier.unfinished_run = latest_run.filter(|run| {
+            unresolved_vms > 0 || !intents.iter().all(|intent| earlier.is_done_in(*run, intent))
+        });
         earlier
     }
 
+    fn add(&mut self, job: &'a Job, wanted_workloads: &BTreeSet<&WorkloadId>) {
+        let Work::Restore(restore) = &job.work else { return };
+        let workload = self.inputs.state.workload_id(&job.vm);
+
+        if restore.kind == RestoreKind::Vm
+            && matches!(job.stage, JobStage::Ended { end: JobEnd::Failed, .. })
+        {
+            self.failed_points.insert(restore.point);
+        }
+
+        if let Some(turn) = &restore.turn {
+            let has_other_digest =
+                !turn.selection.is_empty() && turn.selection != self.selection_digest;
+            if has_other_digest || !wanted_workloads.contains(&workload) {
+                self.other_runs.insert(turn.run);
+            }
+        }
+
+        // A failback is nothing that an operator could be repeating.
+        let is_failback = restore.options.original_manifest.is_some();
+        if !is_failback && (restore.leaves_vm() || job.test_restore().is_some()) {
+            self.by_workload.entry(workload).or_default().push((job, &**restore));
+        }
+    }
+
+    /// The id of the interrupted run that this request repeats.
     pub(super) fn run(&self) -> Option<JobId> {
-        self.unfinished_run.filter(|run| !self.other_runs.contains(run))
+        self.resumed_run().map(|run| run.id)
+    }
+
+    fn resumed_run(&self) -> Option<Run> {
+        self.unfinished_run.filter(|run| !self.other_runs.contains(&run.id))
+    }
+
+    /// Whether a restore of the same point has failed, and may have kept disks for this one.
+    pub(super) fn has_failed(&self, intent: &RestoreIntent) -> bool {
+        intent.spec.kind == RestoreKind::Vm && self.failed_points.contains(&intent.point.id)
     }
 
     pub(super) fn skip(&self, intent: &RestoreIntent) -> Option<Skip> {
@@ -112,6 +176,21 @@ impl<'a> EarlierJobs<'a> {
             return Some(Skip { step: Step::Blocked, host, reason });
         }
 
+        let is_on_wanted_host = intent.spec.allows_host(&host)
+            || job.attempts.iter().any(|attempt| intent.spec.allows_host(&attempt.host));
+        let difference = if is_on_wanted_host {
+            unmet_option(intent, job, restore)
+        } else {
+            Some("on another host")
+        };
+        if let Some(difference) = difference {
+            let reason = format!(
+                "job {id} is restoring it from this point, but {difference}: wait for it, or \
+                 cancel it with `outrider job cancel {id}`"
+            );
+            return Some(Skip { step: Step::Blocked, host, reason });
+        }
+
         let reason = if answers(self.inputs.state, self.inputs.live, &host) {
             format!("job {id} restores it already")
         } else {
@@ -132,19 +211,18 @@ impl<'a> EarlierJobs<'a> {
             return None;
         }
 
-        // Skipping it may leave damaged data in place, and replacing it may destroy new data.
         let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
         let may_be_repeated = self.unfinished_run.is_some() && self.is_recent(job);
         if intent.spec.options.overwrite && is_of_other_run && may_be_repeated {
             let reason = format!(
-                "job {} has restored it recently, for a command with other VMs: leave it out to \
-                 keep what it has written since, or restore it alone to replace it again",
+                "job {} has restored it recently, for a command with other VMs or points: leave it \
+                 out to keep what it has written since, or restore it alone to replace it again",
                 job.id
             );
             return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
         }
 
-        let is_resumed = self.run().is_some() && run_of(restore) == self.run();
+        let is_resumed = self.resumed_run().is_some_and(|run| run.covers(job));
         if intent.spec.options.overwrite && !is_resumed {
             return None;
         }
@@ -163,6 +241,19 @@ impl<'a> EarlierJobs<'a> {
                 "job {} has restored it from this point, but {difference}: change that in the \
                  hypervisor, or restore this VM alone with --overwrite",
                 job.id
+            );
+            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+        }
+
+        // A request for lost VMs only wants them to exist. Any other wants the data of its point.
+        let wants_point =
+            intent.spec.name.is_some() || intent.spec.selection == Selection::ListedWithPoint;
+        let is_repeated = is_resumed || restore.turn.is_some() && !is_of_other_run;
+        if wants_point && !is_repeated {
+            let reason = format!(
+                "job {} has restored it as {:?} for another command, and it may have changed \
+                 since: leave it out, remove that VM, or choose another --name",
+                job.id, intent.name
             );
             return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
         }
@@ -210,18 +301,28 @@ impl<'a> EarlierJobs<'a> {
         exists && !is_renamed_copy && answers(state, self.inputs.live, host)
     }
 
-    fn find_unfinished_run(&self, intents: &[RestoreIntent]) -> Option<JobId> {
-        let vms = intents.iter().filter(|intent| has_definition(intent));
-        let restores = Vec::from_iter(vms.map(|intent| self.same_restore(intent)));
+    /// The last run that has done a part of what is wanted now, if that is recent.
+    fn latest_run(&self, intents: &[RestoreIntent]) -> Option<Run> {
+        let restores = intents.iter().filter_map(|intent| self.same_restore(intent));
+        let in_runs = restores.filter_map(|(job, restore)| Some((job, run_of(restore)?)));
+        let (latest_job, id) = in_runs.max_by_key(|(job, _)| position(job))?;
 
-        let in_runs = restores.iter().flatten().filter(|(_, restore)| restore.turn.is_some());
-        let (latest_job, latest) = in_runs.max_by_key(|(job, _)| (job.number, job.created_ms))?;
-        let run = run_of(latest);
+        let all_jobs = self.by_workload.values().flatten();
+        let own_jobs = all_jobs.filter(|(_, restore)| run_of(restore) == Some(id));
+        let start = own_jobs.map(|(job, _)| position(job)).min()?;
+        self.is_recent(latest_job).then_some(Run { id, start })
+    }
 
-        let is_finished = restores.iter().all(|found| {
-            found.is_some_and(|(job, restore)| has_completed(job) && run_of(restore) == run)
-        });
-        run.filter(|_| self.is_recent(latest_job) && !is_finished)
+    /// Whether a run has nothing left to do for this VM, whichever point it has restored.
+    fn is_done_in(&self, run: Run, intent: &RestoreIntent) -> bool {
+        if let Some(skip) = self.not_a_vm(intent) {
+            return skip.step != Step::Blocked;
+        }
+
+        let own_jobs =
+            self.jobs_of(intent).iter().filter(|(_, restore)| run_of(restore) == Some(run.id));
+        let mut jobs = own_jobs.copied().chain(self.same_restore(intent));
+        jobs.any(|(job, _)| has_completed(job) && run.covers(job))
     }
 
     fn is_recent(&self, job: &Job) -> bool {
@@ -269,6 +370,23 @@ impl<'a> EarlierJobs<'a> {
             reason: LEFT_ALONE.to_owned(),
         })
     }
+}
+
+/// The order of the VMs, and whether they are named or in a group, makes no difference.
+fn selection_digest(intents: &[RestoreIntent]) -> String {
+    let selection = intents.iter().map(|intent| {
+        let point =
+            if intent.spec.pins_point { intent.point.id.to_string() } else { String::new() };
+        format!("{} {point}\n", intent.workload)
+    });
+    let lines = String::from_iter(BTreeSet::from_iter(selection));
+
+    hex::encode(&blake3::hash(lines.as_bytes()).as_bytes()[..DIGEST_BYTES])
+}
+
+/// Orders jobs by their creation. Older releases do not number them.
+fn position(job: &Job) -> (u64, u64) {
+    (job.number, job.created_ms)
 }
 
 fn is_in_place(intent: &RestoreIntent) -> bool {

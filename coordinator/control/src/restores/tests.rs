@@ -40,6 +40,8 @@ struct Site {
     world: World,
     live: LeaderFacts,
     facts: HostFacts,
+    /// Each request also names so many VMs that have no recovery point.
+    unresolved_vms: usize,
 }
 
 fn room(path: &str, free_gib: u64) -> rpc::Room {
@@ -80,6 +82,7 @@ impl Site {
             world,
             live: LeaderFacts { attached, ..LeaderFacts::default() },
             facts: HostFacts { rooms, ..HostFacts::default() },
+            unresolved_vms: 0,
         }
     }
 
@@ -128,7 +131,11 @@ impl Site {
 
         let scope = &BTreeSet::new();
         let now_ms = self.world.now;
-        plan(PlanInputs { state, live: &self.live, facts: &self.facts, scope, now_ms }, &intents)
+        plan(
+            PlanInputs { state, live: &self.live, facts: &self.facts, scope, now_ms },
+            &intents,
+            self.unresolved_vms,
+        )
     }
 
     fn plan(&self, point: PointId, spec: &RestoreSpec) -> PlannedVm {
@@ -385,4 +392,28 @@ fn a_replacement_under_the_name_of_a_vm_on_another_host_gets_a_warning() {
 
     let warnings = site.plan(point, &spec).findings.warnings.concat();
     assert!(warnings.contains("Host hv2 has a VM named"), "{warnings}");
+}
+
+#[test]
+fn a_silent_host_gets_neither_its_own_vm_nor_a_copy() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    site.live.attached.remove("hv1");
+
+    let recovery = site.plan(point, &RestoreSpec::plain());
+    assert!(recovery.restore.is_none() && recovery.findings.refusal.is_some(), "{recovery:?}");
+
+    let copy = site.plan(point, &copy_named("copy"));
+    assert_eq!((copy.step, copy.host.as_str()), (Step::Restore, "hv2"));
+}
+
+#[test]
+fn a_copy_gets_a_warning_although_its_original_is_off() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    site.world.state.vms.get_mut(&vm).expect("known").state = "off".into();
+    let mut spec = copy_named("twin");
+    spec.options.power_on = true;
+
+    assert!(site.plan(point, &spec).findings.warnings.concat().contains("must not be started"));
 }

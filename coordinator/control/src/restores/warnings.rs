@@ -61,7 +61,8 @@ impl Planner<'_> {
         vm.findings.warnings.extend(self.stopped_copies(intent, restore));
     }
 
-    /// The copy of a running VM has its computer name and its static addresses.
+    /// A copy has the computer name and the static addresses of its original. That may be started
+    /// while the disks are written.
     fn warn_of_twin(&self, intent: &RestoreIntent, restore: &Restore, vm: &mut PlannedVm) {
         let state = self.inputs.state;
         let original = state.current_instance(&intent.workload);
@@ -69,29 +70,40 @@ impl Planner<'_> {
         let stays = intent.purpose != RestorePurpose::Replace(original.clone())
             && intent.purpose != RestorePurpose::Recover
             && !intent.recovers_unreachable;
-        let running = state.vms.get(original).filter(|original| {
-            stays && original.gone_since_ms.is_none() && original.state == "running"
-        });
-        let Some(Vm { name, .. }) = running.filter(|_| !restore.options.disconnect) else { return };
+        let existing_vm =
+            state.vms.get(original).filter(|vm| vm.gone_since_ms.is_none() || state.is_off(vm));
+        let Some(original) = existing_vm.filter(|_| stays && !restore.options.disconnect) else {
+            return;
+        };
+        let name = &original.name;
+        let runs = original.gone_since_ms.is_none() && original.state == "running";
 
         if !starts_vm(restore) {
-            vm.findings.remarks.push(format!(
-                "The copy stays off. Before you start it, take it off the network of the running \
-                 VM {name:?}; --disconnect does that."
-            ));
+            if runs {
+                vm.findings.remarks.push(format!(
+                    "The copy stays off. Before you start it, take it off the network of the \
+                     running VM {name:?}; --disconnect does that."
+                ));
+            }
             return;
         }
 
         vm.question.get_or_insert(PointQuestion::Network);
-        let keeps_a_switch =
-            self.inputs.facts.of_point(intent).and_then(|point| point.keeps_a_switch);
-        if keeps_a_switch != Some(false) {
-            vm.findings.warnings.push(format!(
-                "The copy starts on the network of the running VM {name:?}, with the same computer \
-                 name and static IP addresses. Add --disconnect to keep it off that network, or \
-                 choose another one with --switch."
-            ));
+        let point_facts = self.inputs.facts.of_point(intent);
+        if point_facts.is_some_and(|point| point.keeps_a_switch == Some(false)) {
+            return;
         }
+
+        let (original, caution) = if runs {
+            ("the running VM", "")
+        } else {
+            ("VM", " That VM must not be started while the copy runs.")
+        };
+        vm.findings.warnings.push(format!(
+            "The copy starts on the network of {original} {name:?}, with the same computer name \
+             and static IP addresses.{caution} Add --disconnect to keep the copy off that \
+             network, or choose another one with --switch."
+        ));
     }
 
     /// The operator seems to want the VM itself back, but it exists or may exist on another host.

@@ -70,7 +70,11 @@ mod tests {
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let run = JobId::random();
         let create = |w: &mut World, run, order, delay_ms| {
-            w.create(&vm, restore(point, RestoreOrder { run, order, delay_ms })).expect("created")
+            w.create(
+                &vm,
+                restore(point, RestoreOrder { run, order, delay_ms, selection: String::new() }),
+            )
+            .expect("created")
         };
         let first = create(&mut w, run, 1, 0);
         let also_first = create(&mut w, run, 1, 500);

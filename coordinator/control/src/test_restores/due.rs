@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::source::is_guest;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
@@ -31,7 +31,6 @@ pub struct DueTestRestore {
     pub vm: VmKey,
     pub group: GroupId,
     pub point: PointId,
-    pub manifest: ChunkId,
     pub host: String,
     pub folder: String,
     pub boot: bool,
@@ -157,7 +156,6 @@ pub fn due(
             vm: key.clone(),
             group,
             point: point.id,
-            manifest: point.manifest,
             host: host.to_owned(),
             folder: rule.folder.clone(),
             boot: boots && rule.boot,
@@ -203,12 +201,15 @@ pub fn oldest_by_group(state: &State, overview: &ProtectionOverview) -> BTreeMap
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::rpc::{self, agent_down, agent_up};
     use outrider_state::Change;
+    use outrider_state::facts::DiskInfo;
     use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::jobs::AttemptReport;
     use outrider_state::testing::{World, attempt, backed_up, test_restore};
 
     use super::*;
+    use crate::testing::{TestLeader, to_agent};
 
     const DAY: u64 = 24 * HOUR_MS;
 
@@ -302,6 +303,47 @@ mod tests {
             w.commit(job, epoch);
             w.finish(job, epoch, true, None);
             assert_eq!(starts(&w, &all, 2 * DAY).len(), usize::from(after_backup));
+        }
+    }
+
+    #[test]
+    fn a_scheduled_test_is_planned_onto_a_volume_with_room_and_no_older_agent_fills_one() {
+        const GIB: u64 = 1 << 30;
+
+        for (free_bytes, fits) in [(50 * GIB, true), (2 * GIB, false)] {
+            let mut leader = TestLeader::new();
+            let agents = ["hv1", "hv2", "hv3"].map(|host| leader.attach_agent(host));
+            let vm = leader.w.vm(1, "hv1");
+            let (backup, epoch) = leader.w.leased(&vm, "hv1");
+            let mut proposal = leader.w.proposal(backup, epoch);
+            proposal.disks =
+                vec![DiskInfo { id: "d".into(), size_bytes: 10 * GIB, slot: "0".into() }];
+            proposal.stats.changed_bytes = 10 * GIB;
+            leader.w.apply(Change::Commit(Box::new(proposal)));
+            leader.w.finish(backup, epoch, true, None);
+            group(&mut leader.w, rule(""));
+
+            let actions = leader.dispatch();
+            let messages = to_agent(&actions, "hv1");
+            assert!(messages.iter().any(|message| matches!(message, agent_down::What::Room(_))));
+
+            // Older agents report no capacity.
+            let room = |path: &str, free_bytes| rpc::Room {
+                path: path.into(),
+                free_bytes,
+                ..Default::default()
+            };
+            let volumes = vec![room("V1", GIB), room("V2", free_bytes)];
+            leader.agent_sends(
+                &agents[0],
+                agent_up::What::Room(rpc::RoomAnswer { volumes, ..Default::default() }),
+            );
+            leader.dispatch();
+
+            let mut jobs = leader.w.state.jobs.iter();
+            let (job, test) = jobs.find_map(|job| Some((job, job.test_restore()?))).expect("a job");
+            assert_eq!(test.options.disk_places[0].volume, "V2");
+            assert_eq!(job.has_ended(), !fits, "{job:?}");
         }
     }
 

@@ -158,6 +158,7 @@ fn refused(refusal: &PlanRefusal) -> Status {
         PlanRefusal::NoHost { .. } => status(&error_code::UNKNOWN_HOST, message),
         PlanRefusal::ReplacesElsewhere { .. } => Status::invalid_argument(message),
         PlanRefusal::HasLaterInstance { .. }
+        | PlanRefusal::MayStillRun { .. }
         | PlanRefusal::NoVmInPoint { .. }
         | PlanRefusal::NoHypervisor { .. }
         | PlanRefusal::MissingFeature { .. }

@@ -323,7 +323,8 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
     };
     let target_name = match &job.work {
         Work::Restore(restore) => match restore.kind {
-            RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => restore.name.clone(),
+            RestoreKind::Vm | RestoreKind::Test(_) => restore.name.clone(),
+            RestoreKind::Instant => state.instant_vm_name(job).unwrap_or(&restore.name).clone(),
             RestoreKind::Files(_) | RestoreKind::Disk(_) => restore.folder.clone(),
         },
         Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => String::new(),

@@ -129,6 +129,10 @@ pub struct RestoreOrder {
     pub order: u32,
     /// Pause after that, milliseconds.
     pub delay_ms: u64,
+    /// A digest of what the request has selected, which a repetition shares. Empty in the jobs of
+    /// older releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub selection: String,
 }
 
 /// How to check whether a restored VM boots.

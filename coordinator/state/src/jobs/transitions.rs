@@ -106,6 +106,7 @@ impl State {
             is_incomplete: false,
             in_place: false,
             followed_vm: None,
+            registered_vm: None,
             hooks: Vec::new(),
             scheduled: new.scheduled,
             is_urgent: false,

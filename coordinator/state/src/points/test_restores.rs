@@ -6,16 +6,13 @@
 //! again and again, also after an operator has cancelled it.
 
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
+pub use outrider_proto::test_vms::{is_test_vm, test_vm_name};
 use serde::{Deserialize, Serialize};
 
 use super::verification::VerificationLevel;
 use crate::jobs::{AttemptReport, Job, JobEnd, JobKind, Restore, RestoreKind, Work};
 use crate::{Outcome, Refusal, State};
 
-/// Names of the VMs of test restores begin with this, followed by the start of the job's id.
-const TEST_VM_PREFIX: &str = "outrider-test-";
-/// Number of hexadecimal digits that follow.
-const ID_DIGITS: usize = 8;
 /// Delay before the first repeated removal of what a restore left, milliseconds. It doubles up to the longest.
 const REMOVAL_RETRY_MS: u64 = 5_000;
 const MAX_DOUBLINGS: u32 = 6;
@@ -70,30 +67,9 @@ pub struct TestRestore {
     pub ends: Option<JobEnd>,
 }
 
-/// The name of the VM that a test restore makes.
-pub fn test_vm_name(job: JobId) -> String {
-    let id = job.0.simple().to_string();
-    format!("{TEST_VM_PREFIX}{}", id.get(..ID_DIGITS).unwrap_or(&id))
-}
-
 /// Delay after `failed` attempts to remove what a restore has left on its host, milliseconds.
 pub(crate) fn removal_pause_ms(failed: u32) -> u64 {
     REMOVAL_RETRY_MS << failed.min(MAX_DOUBLINGS)
-}
-
-/// Whether a VM of this name belongs to a test restore or to the qualification of a host. Such a VM
-/// is never protected.
-pub fn is_test_vm(name: &str) -> bool {
-    let digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
-    let is_test_restore = name
-        .strip_prefix(TEST_VM_PREFIX)
-        .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(digit));
-
-    // `node qualify` numbers its VMs with single digits.
-    let is_qualification = name.strip_prefix("Outrider qualification ").is_some_and(|numbers| {
-        numbers.split(' ').all(|number| matches!(number.as_bytes(), [b'0'..=b'9']))
-    });
-    is_test_restore || is_qualification
 }
 
 impl Job {

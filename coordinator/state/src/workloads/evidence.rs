@@ -308,8 +308,7 @@ impl State {
             matches!(restore.kind, RestoreKind::Vm | RestoreKind::Instant)
                 && job.restored_vm.is_none()
                 && (restore.rollback.is_some() || !self.is_listed(key))
-                && restore.name == vm.name
-                && vm.host.as_ref() == Some(&restore.host)
+                && job.makes_vm(key, vm)
                 && job.created_ms <= vm.first_seen_ms
                 && !matches!(job.stage, JobStage::Ended { at_ms, .. } if at_ms < vm.first_seen_ms)
         };

@@ -13,7 +13,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 
 use super::guest::{DISK_SIZE, DiskContent};
-use super::{Answer, Failure, Qualification, VM_NAME};
+use super::{Answer, Failure, QUALIFICATION_PREFIX, Qualification};
 use crate::HyperV;
 use crate::backup::attached::AttachedDisk;
 use crate::backup::checkpoint::{SERVICE, is_virtual_disk};
@@ -290,10 +290,13 @@ impl Qualification {
     pub(super) async fn applied_checkpoint(&self, vm: VmGuid, base: &mut Base) -> Answer {
         let (provider, lease) = (&self.hyperv.provider, &self.lease);
         self.hyperv.turn_off(lease, vm).await?;
-        let call =
-            Call::service(format!("create a checkpoint of {VM_NAME}"), SERVICE, "CreateSnapshot")
-                .reference("AffectedSystem", &wql::vm_path(vm))
-                .arg("SnapshotType", FULL_SNAPSHOT);
+        let call = Call::service(
+            format!("create a checkpoint of {QUALIFICATION_PREFIX}"),
+            SERVICE,
+            "CreateSnapshot",
+        )
+        .reference("AffectedSystem", &wql::vm_path(vm))
+        .arg("SnapshotType", FULL_SNAPSHOT);
         let created =
             || async { Ok(self.hyperv.settings_by_type(vm, USER_CHECKPOINT).await?.pop()) };
         let own =

@@ -7,7 +7,7 @@ use outrider_proto::windows_names::NodeName;
 use outrider_wmi::{NS_CLUSTER, Value};
 
 use super::backup::Base;
-use super::{Answer, Failure, Qualification, is_test_vm};
+use super::{Answer, Failure, Qualification, is_qualification_vm};
 use crate::cluster::{VM_RESOURCE, owner_of};
 use crate::provider::{Call, poll};
 use crate::wql::literal;
@@ -170,8 +170,8 @@ impl Qualification {
         let cluster = &self.hyperv.cluster;
         let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type={}", literal(VM_RESOURCE));
         for resource in cluster.query("look for test VMs", &wql).await? {
-            let Some((vm, owner)) =
-                owner_of(&resource).filter(|_| resource.str("OwnerGroup").is_some_and(is_test_vm))
+            let Some((vm, owner)) = owner_of(&resource)
+                .filter(|_| resource.str("OwnerGroup").is_some_and(is_qualification_vm))
             else {
                 continue;
             };

@@ -15,7 +15,7 @@ use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, ImageFormat, Machine};
 
 use super::guest;
-use super::{Answer, Failure, Qualification, VM_NAME, blocking};
+use super::{Answer, Failure, QUALIFICATION_PREFIX, Qualification, blocking};
 use crate::HyperV;
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
 use crate::instant_recovery::DiskToServe;
@@ -113,7 +113,7 @@ impl Qualification {
         Ok(NewVm {
             definition: folder.join(DEFINITION).join(&definition.file),
             machine: definition.machine.clone(),
-            name: format!("{VM_NAME} {name}"),
+            name: format!("{QUALIFICATION_PREFIX} {name}"),
             original: Some(OriginalVm { guid: definition.vm, ran_here: true }),
             disks: definition.slots.iter().cloned().zip(guest::disk_paths(&folder)).collect(),
             networks: NetworkMapping::default(),

@@ -8,7 +8,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Hardware;
 use outrider_wmi::{Object, Value};
 
-use super::{Answer, Failure, Qualification, VM_NAME, guest};
+use super::{Answer, Failure, QUALIFICATION_PREFIX, Qualification, guest};
 use crate::inventory::disks::SCSI;
 use crate::restore::machine::is_first_ide;
 use crate::vm::drives::{DriveLocation, DriveMedium};
@@ -22,7 +22,7 @@ impl Qualification {
     /// Defines a VM without devices, which does not start with its host.
     pub(super) async fn define(&self, generation: u8, folder: &Path) -> Answer<VmGuid> {
         let hardware = Hardware { memory_bytes: 64 << 20, processors: 1, secure_boot: true };
-        let name = format!("{VM_NAME} {generation}");
+        let name = format!("{QUALIFICATION_PREFIX} {generation}");
         Ok(self
             .hyperv
             .define_empty(&self.lease, &name, generation.into(), &hardware, folder)
@@ -124,7 +124,7 @@ impl Qualification {
 
     pub(super) async fn events(&self, vm: VmGuid) -> Answer {
         let mut events = self.hyperv.watch().await?;
-        let name = format!("{VM_NAME} 1 0");
+        let name = format!("{QUALIFICATION_PREFIX} 1 0");
         self.set(vm, "ElementName", name.as_str()).await?;
         let renamed = async {
             while let Some(event) = events.recv().await {

@@ -84,9 +84,9 @@ impl HyperV {
             let pool = ResourceName::from(pool);
             let wql = "SELECT * FROM CIM_ResourcePool";
             let pools = self.provider.query_optional(NS_VIRTUALIZATION, doing, wql).await?;
-            let is_it = |it: &Object| {
-                it.str("PoolID").is_some_and(|id| pool.is(id))
-                    && it.u64("ResourceType") == device.u64("ResourceType")
+            let is_it = |other: &Object| {
+                other.str("PoolID").is_some_and(|id| pool.is(id))
+                    && other.u64("ResourceType") == device.u64("ResourceType")
             };
             // Every host has its primordial pools, so an empty answer proves nothing.
             if pools.is_empty() || pools.iter().any(is_it) {

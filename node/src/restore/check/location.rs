@@ -241,7 +241,7 @@ pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> 
 /// The folders with the VM's name that an earlier attempt may have used. It used the first one that
 /// was missing. The search continues past some missing folders, because folders may have been
 /// removed since.
-pub(crate) fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
+fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
     let mut missing_folders = 0;
     let is_in_reach = |folder: &PathBuf| {
         missing_folders += usize::from(matches!(folder.try_exists(), Ok(false)));

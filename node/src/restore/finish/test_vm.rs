@@ -83,7 +83,9 @@ async fn remove(
     restarted.writes.clone_from(&progress.writes);
     restarted.keep(&folder).await?;
 
-    let is_test_vm = |vm: &&VmSummary| vm.name == request.name || Some(vm.guid) == progress.made;
+    // A clone that somebody has made of the test VM has its name, too.
+    let is_test_vm =
+        |vm: &&VmSummary| progress.made.map_or(vm.name == request.name, |guid| vm.guid == guid);
     for vm in hypervisor.inventory().await?.vms.iter().filter(is_test_vm) {
         tracing::info!(vm = %vm.guid, folder = %folder.display(), "removing a test VM");
         if vm.power != PowerState::Off {

@@ -17,7 +17,7 @@ use crate::restore::check::location;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::finish::kept_folders;
 use crate::restore::progress::file::ReplacedVm;
-use crate::restore::progress::folder_index;
+use crate::restore::progress::{folder_index, host_record};
 use crate::restore::register::replace::listed;
 use crate::restore::register::{planned_vms, recovery};
 use crate::restore::request::RestoreRequest;
@@ -59,6 +59,7 @@ async fn undo(
     let hypervisor = &context.hypervisor;
     let lease = &context.lease;
     lease.wait_to_mutate().await?;
+
     let roots = hypervisor.storage_roots().await?;
     let wanted = request.clone();
     let job = lease.job();
@@ -67,34 +68,33 @@ async fn undo(
         location::begun(&wanted, &wanted.name, &roots, job)
     };
     let Some((folder, mut progress)) = blocking(begun).await?? else { return Ok(None) };
-    if progress.made.is_none() {
-        // First, so that a VM that was realized meanwhile is found by the query below.
-        planned_vms::remove(&context.hypervisor, &context.lease, &folder).await?;
-    }
-    let made = match progress.made {
+
+    let restored_vm = match progress.made {
         Some(vm) => Some(vm),
-        None => match planned_vms::realized_in(&context.hypervisor, &folder).await? {
-            Some(vm) => Some(vm),
-            None => defined_in(&hypervisor.inventory().await?, &folder),
-        },
+        None => find_unrecorded_vm(context, &folder).await?,
     };
-    if let Some(vm) = made.filter(|_| request.is_instant() && !progress.hydrated) {
+    let depends_on_export = request.is_instant() && !progress.hydrated;
+
+    if let Some(vm) = restored_vm.filter(|_| depends_on_export) {
         if progress.made.is_none() {
             check_is_restored_vm(context, request, progress.replaced.as_ref(), vm).await?;
         }
+        let name =
+            hypervisor.vm(vm).await.map_or_else(|_| request.name.clone(), |state| state.vm.name);
+
         tracing::info!(%vm, "removing a VM that runs from its recovery point");
         hypervisor.discard_vm(lease, vm).await?;
-        notes
-            .push(format!("VM {:?} ({vm}) was removed with all that it had written", request.name));
+        notes.push(format!("VM {name:?} ({vm}) was removed with all that it had written"));
         progress.made = None;
         progress.keep(&folder).await?;
     }
     if let Some(instant) = hypervisor.instant_recovery().filter(|_| request.is_instant()) {
         instant.end_export(lease).await?;
     }
-    if let Some(vm) = made.filter(|_| !request.is_instant() || progress.hydrated) {
+
+    if let Some(vm) = restored_vm.filter(|_| !depends_on_export) {
         notes.push(stays(request, &folder, vm, progress.replaced.as_ref()));
-        crate::restore::progress::host_record::end(context, &folder).await;
+        host_record::end(context, &folder).await;
         return Ok(Some(vm));
     }
     recovery::bring_back(context, &progress, notes).await?;
@@ -118,6 +118,20 @@ async fn undo(
     }
     folder_index::remove(&context.state_dir, job).await;
     Ok(None)
+}
+
+/// The VM of an attempt that died before it could record it.
+async fn find_unrecorded_vm(
+    context: &RestoreContext,
+    folder: &Path,
+) -> Result<Option<VmGuid>, JobError> {
+    // First, so that a VM that was realized meanwhile is found by the query below.
+    planned_vms::remove(&context.hypervisor, &context.lease, folder).await?;
+
+    match planned_vms::realized_in(&context.hypervisor, folder).await? {
+        Some(vm) => Ok(Some(vm)),
+        None => Ok(defined_in(&context.hypervisor.inventory().await?, folder)),
+    }
 }
 
 /// A VM that was found only by its disks may be another one, to which somebody has attached such a disk.

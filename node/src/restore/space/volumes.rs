@@ -34,7 +34,7 @@ impl HostVolumes {
             None => Vec::new(),
         };
 
-        let request = AskRequest { job_id: context.lease.job().to_string(), vm: None };
+        let request = AskRequest { job_id: context.lease.job().to_string(), ..Default::default() };
         let reply = context.coordinator.ask(request).await?;
         Ok(Self::new(roots, reply.space_claims))
     }

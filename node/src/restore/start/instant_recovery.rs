@@ -101,6 +101,8 @@ impl VmRestore<'_> {
     pub(crate) async fn run_exported(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let context = self.context;
         let instant_recovery = supported(&*context.hypervisor)?;
+
+        self.report_instant_vm(vm).await?;
         let first_start = self.attach_and_start(instant_recovery, vm).await;
 
         if !self.progress.hydrated {

@@ -19,7 +19,6 @@ use super::takeover;
 use crate::job::JobError;
 use crate::pipeline::PipelineError;
 use crate::restore::check::inputs::RestoreInputs;
-use crate::restore::check::location;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::finish::kept_folders;
 use crate::restore::progress::file::{ProgressFile, RestoreOrigin};
@@ -64,8 +63,8 @@ impl KeptFolder {
     }
 }
 
-/// The kept folders of a restore's point: those of this host, and those with the VM's name that other
-/// hosts have left on shared volumes. A folder that cannot be read only costs time.
+/// The kept folders of a restore's point: those of this host, and those that other hosts have left on
+/// its volumes, under whatever name. A folder that cannot be read only costs time.
 pub(crate) async fn of_point(inputs: RestoreInputs<'_>) -> Result<Vec<KeptFolder>, JobError> {
     if inputs.request.mode != RestoreMode::Full {
         return Ok(Vec::new());
@@ -76,10 +75,13 @@ pub(crate) async fn of_point(inputs: RestoreInputs<'_>) -> Result<Vec<KeptFolder
     candidates.extend(inputs.request.destination.named_folder().map(Path::to_owned));
 
     let roots = inputs.hypervisor.storage_roots().await?;
-    let name = inputs.request.vm_name(inputs.manifest).to_owned();
+    let volumes = inputs.request.candidate_volumes(&roots);
     let point = inputs.manifest.point;
     let search = move || {
-        candidates.extend(roots.iter().flat_map(|(root, _)| location::begun_in(root, &name)));
+        for entries in volumes.iter().filter_map(|volume| volume.read_dir().ok()) {
+            candidates.extend(entries.flatten().map(|entry| entry.path()));
+        }
+        candidates.sort();
 
         let mut found: Vec<KeptFolder> = Vec::new();
         for folder in candidates {
@@ -156,10 +158,7 @@ impl VmRestore<'_> {
     }
 
     async fn equal_disks(&mut self, kept: &KeptFolder) -> Result<Vec<(usize, PathBuf)>, JobError> {
-        let hypervisor = self.context.hypervisor.as_ref();
-        if let Some(use_of_disks) =
-            kept_folders::use_of(hypervisor, &kept.folder, &kept.disks).await
-        {
+        if let Some(use_of_disks) = self.use_of(kept).await? {
             let folder = kept.folder.display();
             self.warnings.push(format!("the disks kept in {folder} were not used: {use_of_disks}"));
             return Ok(Vec::new());
@@ -185,6 +184,16 @@ impl VmRestore<'_> {
             }
         }
         Ok(equal)
+    }
+
+    /// Why kept disks may belong to a VM of any host; `None` if they do not.
+    async fn use_of(&self, kept: &KeptFolder) -> Result<Option<String>, JobError> {
+        let user = takeover::status_of_kept_disks(self.context, &kept.disks).await?.kept_disks_user;
+        if !user.is_empty() {
+            return Ok(Some(format!("VM {user:?} on another host has a disk there")));
+        }
+
+        Ok(kept_folders::use_of(self.context.hypervisor.as_ref(), &kept.folder, &kept.disks).await)
     }
 
     async fn has_content_of(&self, file: &DiskFile, path: &Path) -> Result<bool, JobError> {

@@ -10,10 +10,11 @@
 //! leader has this host remove what it wrote in vain when the job has ended.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_hypervisor::paths::is_within;
+use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::{AskRequest, OfferRestoreRequest, RestoreStatus};
 use tokio::time::Instant;
 
@@ -180,9 +181,21 @@ impl VmRestore<'_> {
         self.on_shared_volume && unwritten && !self.request.is_test()
     }
 
+    /// Tells the coordinators the GUID of an instant recovery's VM, so that no command takes another
+    /// VM for it.
+    pub(crate) async fn report_instant_vm(&self, vm: VmGuid) -> Result<(), JobError> {
+        let registered_vm = vm.to_string();
+
+        self.send_offer(OfferRestoreRequest { registered_vm, withdraw: true, ..Default::default() })
+            .await
+    }
+
     async fn set_offer(&self, withdraw: bool) -> Result<(), JobError> {
-        let replaces = self.target.replaces.map(|vm| vm.to_string()).unwrap_or_default();
-        let request = OfferRestoreRequest { replaces, withdraw, ..Default::default() };
+        self.send_offer(OfferRestoreRequest { withdraw, ..Default::default() }).await
+    }
+
+    async fn send_offer(&self, mut request: OfferRestoreRequest) -> Result<(), JobError> {
+        request.replaces = self.target.replaces.map(|vm| vm.to_string()).unwrap_or_default();
 
         match offer(self.context, request).await {
             // Coordinators of an older release know no offers.
@@ -208,7 +221,17 @@ async fn pause_on_move(context: &JobContext, pause: &Pause) -> Infallible {
 
 /// What the coordinators know about the restore. Those of an older release know nothing.
 pub(crate) async fn status(context: &JobContext) -> Result<RestoreStatus, JobError> {
-    let request = AskRequest { job_id: context.lease.job().to_string(), vm: None };
+    status_of_kept_disks(context, &[]).await
+}
+
+/// Like [`status`], and whether a VM on another host may use these files.
+pub(crate) async fn status_of_kept_disks(
+    context: &JobContext,
+    disks: &[PathBuf],
+) -> Result<RestoreStatus, JobError> {
+    let kept_disks = disks.iter().map(|disk| disk.display().to_string()).collect();
+    let request = AskRequest { job_id: context.lease.job().to_string(), vm: None, kept_disks };
+
     let reply = until_answered(context, || context.coordinator.ask(request.clone())).await?;
     Ok(reply.restore.unwrap_or_default())
 }

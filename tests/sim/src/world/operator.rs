@@ -150,7 +150,7 @@ impl World {
                 let state = self.coordinators.state();
                 let job = state.and_then(|state| Some(state.jobs.unfinished().next()?.id));
                 let job_id = job.ok_or_else(|| Status::not_found("no job runs"))?.to_string();
-                let request = rpc::CancelJobRequest { job_id, discard: false };
+                let request = rpc::CancelJobRequest { job_id, ..Default::default() };
                 self.order(method!(OperatorClient::cancel_job), request).await
             }
             Command::Group { group, vm, own_keys, lock_days, daily } => {

@@ -334,7 +334,8 @@ impl World {
         let is_gone =
             |job: &&Job| state.vms.get(&job.vm).is_some_and(|vm| vm.gone_since_ms.is_some());
         for job in state.jobs.unfinished().filter(is_gone).filter(|_| !self.shape.clustered) {
-            let request = rpc::CancelJobRequest { job_id: job.id.to_string(), discard: false };
+            let request =
+                rpc::CancelJobRequest { job_id: job.id.to_string(), ..Default::default() };
             let _ = self.ask(method!(OperatorClient::cancel_job), request).await;
         }
     }

@@ -109,3 +109,71 @@ fn a_copy_in_another_folder_or_under_another_name_does_not_count_as_done() {
     site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "renamed"))));
     assert_eq!(site.plan(point, &spec).step, Step::Restore);
 }
+
+fn steps_of(site: &Site, points: &[PointId], spec: &RestoreSpec) -> Vec<Step> {
+    site.plan_all(points, spec).vms.iter().map(|vm| vm.step).collect()
+}
+
+#[test]
+fn a_request_with_other_vms_or_points_is_not_a_repetition() {
+    let mut site = Site::new([100, 100]);
+    let [first, second, third] = [1, 2, 3].map(|number| site.vm(number, &["V1"]));
+    let later_point = site.back_up(&second.0, 1);
+    let spec = RestoreSpec { pins_point: true, ..group_in_place() };
+    let earlier = site.plan_all(&[first.1, second.1], &spec);
+    let run = site.complete(&earlier.vms[0], None, &first.0);
+
+    assert_eq!(steps_of(&site, &[second.1, first.1], &spec)[1], Step::There(Some(run)));
+    for points in [&[first.1, third.1][..], &[first.1, second.1, third.1], &[first.1, later_point]]
+    {
+        assert_eq!(steps_of(&site, points, &spec)[0], Step::Blocked);
+    }
+
+    site.complete(&earlier.vms[1], Some(run), &second.0);
+    assert_eq!(steps_of(&site, &[first.1, later_point], &spec), [Step::Restore; 2]);
+}
+
+#[test]
+fn a_request_with_a_vm_that_has_no_point_is_unfinished_and_replaces_nothing_twice() {
+    let mut site = Site { unresolved_vms: 1, ..Site::new([100, 100]) };
+    let (vm, point) = site.vm(1, &["V1"]);
+    let job = site.complete(&site.plan(point, &group_in_place()), None, &vm);
+
+    assert_eq!(site.plan(point, &group_in_place()).step, Step::There(Some(job)));
+}
+
+#[test]
+fn a_vm_that_was_restored_alone_meanwhile_counts_for_the_interrupted_request() {
+    let mut site = Site::new([100, 100]);
+    let [first, second, third] = [1, 2, 3].map(|number| site.vm(number, &["V1"]));
+    let points = [first.1, second.1, third.1];
+    let spec = group_in_place();
+    let alone = RestoreSpec { selection: Selection::Only, ..group_in_place() };
+    site.complete(&site.plan_all(&points, &spec).vms[0], None, &first.0);
+
+    let job = site.complete(&site.plan(second.1, &alone), None, &second.0);
+    assert_eq!(steps_of(&site, &points, &spec)[1..], [Step::There(Some(job)), Step::Restore]);
+
+    site.complete(&site.plan(third.1, &alone), None, &third.0);
+    assert_eq!(steps_of(&site, &points, &spec), [Step::Restore; 3], "this is a second rollback");
+}
+
+#[test]
+fn the_copy_of_another_request_counts_neither_as_done_nor_as_under_way() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let listed = |name| RestoreSpec { selection: Selection::Listed, ..copy_named(name) };
+
+    let planned = site.plan(point, &copy_named("vm2"));
+    let copy = site.world.vm(2, &planned.host);
+    site.complete(&planned, None, &copy);
+    assert_eq!(site.plan(point, &listed("vm2")).step, Step::Blocked);
+
+    site.start(&site.plan(point, &copy_named("vm3")), None);
+    let elsewhere = RestoreSpec { hosts: vec!["hv2".into()], ..listed("vm3") };
+    let mut disconnected = listed("vm3");
+    disconnected.options.disconnect = true;
+    for spec in [elsewhere, disconnected] {
+        assert_eq!(site.plan(point, &spec).step, Step::Blocked);
+    }
+}

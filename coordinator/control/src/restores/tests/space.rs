@@ -120,3 +120,16 @@ fn a_lost_vm_that_fits_on_no_single_volume_is_spread_over_several() {
     let planned = site.plan(point, &RestoreSpec::plain());
     assert_eq!((planned.step, volumes_of(&planned)), (Step::Restore, vec!["V1", "V2"]));
 }
+
+#[test]
+fn a_retry_asks_for_kept_disks_although_there_is_room() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let first = site.plan(point, &copy_named("copy"));
+    assert_eq!(first.question, None);
+
+    let job = site.start(&first, None);
+    outrider_state::testing::attempt(&mut site.world, job, AttemptReport::default(), None);
+
+    assert_eq!(site.plan(point, &copy_named("copy")).question, Some(PointQuestion::Sizes));
+}

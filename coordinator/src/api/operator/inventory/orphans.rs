@@ -95,7 +95,7 @@ fn check_other_hosts(
     let realm_of = |host: &str| state.hosts.get(host).map(|host| &host.realm);
     let silent_host = silent_hosts.iter().find(|other| realm_of(other) == realm_of(host));
 
-    let why = if let Some(vm) = kept_disks::user_on_other_host(state, host, folder) {
+    let why = if let Some(vm) = kept_disks::user_on_other_host(state, host, &folder.disks) {
         format!("VM {vm:?} has a disk there; move its storage first, or leave the files to it")
     } else if let Some(other) = silent_host.filter(|_| !folder.disks.is_empty()) {
         format!("a VM on host {other} may use them; repeat this when its agent answers")

@@ -1,10 +1,47 @@
 //! Decides whether an operator may cancel a restore.
 
+use std::collections::BTreeMap;
+
 use outrider_control::schedule;
 use outrider_proto::ids::JobId;
+use outrider_proto::rpc;
 use outrider_state::jobs::{RestoreKind, Work};
 use outrider_state::{State, levels};
 use tonic::Status;
+
+use super::planning::halfway_to;
+use crate::api::operator::OperatorService;
+
+impl OperatorService {
+    /// Refuses to discard a VM that was chosen by `name`, unless its host confirms that name. The
+    /// inventory may not show yet that VMs have swapped their names.
+    pub(in crate::api::operator) async fn confirm_vm_name(
+        &self,
+        id: JobId,
+        name: &str,
+    ) -> Result<(), Status> {
+        let registered_vm = self.read(|state| {
+            let job = state.jobs.get(id)?;
+            let Work::Restore(restore) = &job.work else { return None };
+            Some((restore.host.clone(), job.registered_vm.as_ref()?.guid.to_string()))
+        });
+        let Some((host, guid)) = registered_vm.filter(|_| !name.is_empty()) else { return Ok(()) };
+
+        let question = rpc::RoomQuestion { vms: vec![guid.clone()], ..Default::default() };
+        let questions = BTreeMap::from([(host.clone(), question)]);
+        let answers = self.leader.free_space(questions, halfway_to(self.preview_deadline())).await;
+
+        let doubt = match answers.get(&host).and_then(|answer| answer.vm_names.get(&guid)) {
+            Some(present_name) if present_name == name => return Ok(()),
+            Some(present_name) => format!("VM {name:?} ({guid}) was renamed to {present_name:?}"),
+            None => format!("host {host} has not confirmed that VM {guid} is still named {name:?}"),
+        };
+        Err(Status::failed_precondition(format!(
+            "nothing was discarded, because {doubt}; if you mean that VM, run `outrider instant \
+             discard {id}`"
+        )))
+    }
+}
 
 /// Whether the host removes already what a restore wrote. Cancelling it again would end the job at once.
 pub(in crate::api::operator) fn is_undone(state: &State, job: JobId) -> bool {
@@ -25,34 +62,36 @@ pub(in crate::api::operator) fn may_cancel(
              `outrider target edit NAME --bandwidth-limit 0` pauses a target"
         )));
     }
+
     let Some(job) = state.jobs.get(job) else { return Ok(()) };
-    match &job.work {
+    let id = job.id;
+
+    let refusal = match &job.work {
         Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {
-            // Older members would end the job, and the VM would stay.
             if state.members.level >= levels::ROLLBACKS {
-                Ok(())
-            } else {
-                Err(Status::failed_precondition(
-                    "a VM that runs from its recovery point can be discarded when all coordinators run this release",
-                ))
+                return Ok(());
             }
+            // Older members would end the job, and the VM would stay.
+            "a VM that runs from its recovery point can be discarded when all coordinators run \
+             this release"
+                .to_owned()
         }
         Work::Restore(restore)
             if restore.rollback.is_none() && schedule::is_instant_recovery_active(state, job) =>
         {
-            Err(Status::failed_precondition(format!(
-                "VM {:?} on host {} runs from the recovery point until this job has written its disks: wait for that with \
-                 `outrider instant finish {id}`, or remove the VM with all that it has written: `outrider instant discard {id}`",
-                restore.name,
-                restore.host,
-                id = job.id
-            )))
+            format!(
+                "VM {:?} on host {} runs from the recovery point until this job has written its \
+                 disks: wait for that with `outrider instant finish {id}`, or remove the VM with \
+                 all that it has written: `outrider instant discard {id}`",
+                state.instant_vm_name(job).unwrap_or(&restore.name),
+                restore.host
+            )
         }
-        _ if discard => Err(Status::failed_precondition(format!(
-            "job {id} is not a VM that runs from its recovery point; `outrider instant list` shows those, `outrider job cancel {id}` \
-             ends other jobs",
-            id = job.id
-        ))),
-        _ => Ok(()),
-    }
+        _ if discard => format!(
+            "job {id} is not a VM that runs from its recovery point; `outrider instant list` shows \
+             those, `outrider job cancel {id}` ends other jobs"
+        ),
+        _ => return Ok(()),
+    };
+    Err(Status::failed_precondition(refusal))
 }

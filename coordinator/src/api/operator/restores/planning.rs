@@ -65,7 +65,7 @@ impl OperatorService {
         self.off_thread(move |state, live| {
             let request = call.resolve(state, live)?;
             let inputs = PlanInputs { state, live, facts: &facts, scope: &scope.0, now_ms };
-            let plan = restores::plan(inputs, &request.intents);
+            let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
             Ok(Planned { request, plan })
         })
         .await

@@ -156,9 +156,13 @@ fn intent_of(
 ) -> Result<RestoreIntent, Status> {
     let common = request.options.clone().unwrap_or_default();
     let own = &selected.wanted;
+    if common.overwrite && common.replace.is_empty() {
+        check_one_instance_runs(state, point, &own.vm)?;
+    }
 
     let mut spec = common_spec(&common)?;
     spec.selection = selected.selection;
+    spec.pins_point = request.before_unix_ms > 0 || !own.point_id.is_empty();
     spec.order = own.order;
     spec.delay_ms = own.delay_ms;
     spec.hosts = if own.host.is_empty() {

@@ -41,7 +41,7 @@ fn plan(
     let request = RestoreCall::Many(request.clone()).resolve(state, live)?;
     let facts = HostFacts { rooms: rooms.clone(), ..HostFacts::default() };
     let inputs = PlanInputs { state, live, facts: &facts, scope: &BTreeSet::new(), now_ms };
-    let plan = restores::plan(inputs, &request.intents);
+    let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
 
     let mut vms = Vec::new();
     for vm in plan.vms {
@@ -474,6 +474,14 @@ fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     let refusal = resolve(&w, String::new()).expect_err("both run");
     assert!(refusal.message().contains("--replace"), "{refusal}");
     resolve(&w, recovered.to_string()).expect("the operator has chosen");
+
+    let with_time = rpc::RestoresRequest {
+        vms: vec![rpc::WantedVm { vm: "erp".into(), ..Default::default() }],
+        before_unix_ms: u64::MAX,
+        options: Some(rpc::RestoreRequest { overwrite: true, ..Default::default() }),
+        ..Default::default()
+    };
+    assert_eq!(outcome(&w, &with_time), (Vec::new(), 1));
 }
 
 #[test]

@@ -71,7 +71,8 @@ impl Staff {
         let mut is_accepted = false;
         for job in jobs {
             self.tell(format!("operator: {command}, for {}", job.vm_name));
-            let request = rpc::CancelJobRequest { job_id: job.job_id.clone(), discard };
+            let request =
+                rpc::CancelJobRequest { job_id: job.job_id.clone(), discard, ..Default::default() };
             match self.world.ask(method!(OperatorClient::cancel_job), request).await {
                 Ok(_) => is_accepted = true,
                 Err(refusal) => self.tell(format!("  refused: {}", refusal.message())),

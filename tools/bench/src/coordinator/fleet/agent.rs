@@ -141,7 +141,11 @@ impl SimulatedAgent {
         source.say(change(vm_change::What::Gone(self.key(vm)))).await;
         while claimed.elapsed() < LEADER_TIMEOUT {
             // The coordinator answers this call only for the host that has the VM.
-            let asked = rpc::AskRequest { job_id: String::new(), vm: Some(self.key(vm)) };
+            let asked = rpc::AskRequest {
+                job_id: String::new(),
+                vm: Some(self.key(vm)),
+                ..Default::default()
+            };
             let answer =
                 self.call(asked, async |mut client, request| client.ask(request).await).await;
             if answer.is_ok() {
