@@ -121,6 +121,11 @@ impl Layout {
         self.nodes.iter().chain(&self.drained)
     }
 
+    /// The drained nodes that are healthy. A record is not lost until they have been asked, too.
+    pub fn running_drained_nodes(&self) -> impl Iterator<Item = &StorageNode> {
+        self.drained.iter().filter(|node| node.online)
+    }
+
     /// A node by name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&StorageNode> {

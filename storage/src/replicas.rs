@@ -1,5 +1,5 @@
 //! Reads records from other nodes: the replicas of their placement groups first, then the rest,
-//! which may still hold a copy from an earlier layout.
+//! drained ones too, which may still hold a copy from an earlier layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::store::Store;
 pub(crate) enum ReplicaRead {
     /// A node has a valid copy.
     Found(Record),
-    /// All nodes of the layout were asked, and none has a copy.
+    /// All nodes of the layout and the running drained ones were asked, and none has a copy.
     Nowhere,
     /// A node that may have a copy could not be reached.
     Unknown { node: String, source: TransportError },
@@ -36,7 +36,7 @@ pub(crate) async fn fetch(
         let others = || holders(layout, pg).filter(|node| node.name != name);
         orders.entry(pg).or_insert_with(|| peers.health().order(others()));
     }
-    for place in 0..layout.nodes.len() {
+    for place in 0..layout.readable_nodes().count() {
         let mut by_node: BTreeMap<&str, (&StorageNode, Vec<usize>)> = BTreeMap::new();
         for (index, id) in ids.iter().enumerate() {
             let Some(pg) =
@@ -81,7 +81,7 @@ pub(crate) async fn fetch(
 }
 
 /// All nodes, each once, in the order in which they are likely to have records of a placement group:
-/// its replicas, the sources of its move, the others.
+/// its replicas, the sources of its move, the others, the drained ones that run.
 fn holders(layout: &Layout, pg: PgId) -> impl Iterator<Item = &StorageNode> {
     let current = layout.pgs.get(usize::from(pg.0)).into_iter().flatten();
     let sources = layout.move_of(pg).into_iter().flat_map(|one| &one.sources);
@@ -92,6 +92,7 @@ fn holders(layout: &Layout, pg: PgId) -> impl Iterator<Item = &StorageNode> {
         .chain(0..layout.nodes.len())
         .filter(move |place| seen.insert(*place))
         .filter_map(|place| layout.nodes.get(place))
+        .chain(layout.running_drained_nodes())
 }
 
 /// Whether this node or another one returns each of these records now.

@@ -335,6 +335,23 @@ async fn a_node_that_fails_does_not_vouch_for_its_records() {
 }
 
 #[tokio::test]
+async fn a_record_is_not_lost_while_a_running_drained_node_has_not_answered() {
+    for online in [true, false] {
+        let (fixture, store) = fixture(2, 1, 1);
+        fixture.layout.send_modify(|layout| {
+            let drained = StorageNode { online, ..layout.nodes.pop().expect("two nodes") };
+            fixture.tier.stop(&drained.name);
+            layout.drained.push(drained);
+            layout.pgs.fill(vec![0]);
+        });
+
+        let error = store.get(&[record(0).id()]).await.expect_err("no copy");
+        let ClientError::Missing { last: silent, .. } = error else { panic!("{error}") };
+        assert_eq!(silent.is_some(), online);
+    }
+}
+
+#[tokio::test]
 async fn a_record_is_lost_only_when_each_of_its_replicas_has_answered() {
     let (fixture, store) = fixture(3, 2, 2);
     let ids = put_all(&store, 0..1).await;

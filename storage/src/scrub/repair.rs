@@ -72,6 +72,8 @@ struct OpenQuestions {
     since: Option<Instant>,
     /// Records that are treated as lost, although a node has not answered. They are asked for again.
     unanswered: BTreeSet<ChunkId>,
+    /// The drained nodes that ran in the last round. One that returns may have a lost record.
+    drained_nodes: BTreeSet<String>,
 }
 
 /// The task that repairs records.
@@ -94,7 +96,8 @@ impl Repairer {
         let store = Arc::clone(&self.store);
         // The list of lost records does not say which of them every node has denied.
         let unanswered = store.losses().of(LossState::Lost);
-        let mut questions = OpenQuestions { since: None, unanswered };
+        let mut questions =
+            OpenQuestions { since: None, unanswered, drained_nodes: BTreeSet::new() };
         loop {
             let work = async {
                 let next = match self.repair(&mut questions).await {
@@ -131,6 +134,13 @@ impl Repairer {
         let losses = self.store.losses();
         self.forget_readable().await?;
         self.store.retry_roots(&[]).await?;
+
+        let drained_nodes: BTreeSet<String> =
+            layout.running_drained_nodes().map(|node| node.name.clone()).collect();
+        if !drained_nodes.is_subset(&questions.drained_nodes) {
+            questions.unanswered = losses.of(LossState::Lost);
+        }
+        questions.drained_nodes = drained_nodes;
         self.ask_again(&layout, &mut questions.unanswered).await?;
 
         let revision = losses.revision();

@@ -14,7 +14,7 @@ use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, corruption, eventually};
 use serde_json::Value;
 
-use crate::storage::layout::VM;
+use crate::storage::layout::{VM, restart_with};
 
 fn plan(storage: usize, replicas: usize, min_durable: usize) -> Plan {
     Plan { storage, replicas, min_durable, hosts: vec!["alpha".to_owned()], ..Plan::default() }
@@ -170,7 +170,8 @@ async fn a_drain_does_not_take_a_disk_that_was_set_back_for_a_copy() {
     heals_with(&mut fabric, off, &point).await;
 }
 
-/// Drains `s1` into `s2`, then resets both disks to their state before the drain.
+/// Drains `s1` into `s2`, then resets both disks to their state before the drain. `s1` stays
+/// stopped, because `s2` would repair itself from it.
 async fn drain_s1_and_reset_both(fabric: &mut Fabric, point: &rpc::Point) {
     for (place, name) in ["s1", "s2"].into_iter().enumerate() {
         fabric.snapshot_storage(place);
@@ -179,10 +180,10 @@ async fn drain_s1_and_reset_both(fabric: &mut Fabric, point: &rpc::Point) {
     done(fabric, &["storage", "drain", "s1", "--wait"]);
     assert_eq!(fabric.on_disks_of(point, &["s2"]).missing, 0, "the drain has copied everything");
     layout(fabric, "s1 has left the layout", |now| node(now, "s1")["state"] == "ready").await;
-    for (place, name) in ["s1", "s2"].into_iter().enumerate() {
-        fabric.roll_back_storage(place);
-        restart(fabric, name).await;
-    }
+    kill(fabric, "s1").await;
+    fabric.roll_back_storage(0);
+    fabric.roll_back_storage(1);
+    restart(fabric, "s2").await;
     layout(fabric, "s2 reports what it lacks", |now| now["lost_groups"] != 0).await;
 }
 
@@ -195,6 +196,19 @@ async fn a_drained_node_is_not_removed_while_it_has_the_only_copy() {
     refused(&fabric, &["storage", "remove", "s1", "--force"], "may hold the last replicas");
     done(&fabric, &["storage", "drain", "s1", "--cancel"]);
     heals_with(&mut fabric, "s1", &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_that_stayed_on_a_drained_node_is_repaired_from_there() {
+    let mut fabric = start(plan(2, 1, 1)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    drain_s1_and_reset_both(&mut fabric, &point).await;
+
+    restart(&mut fabric, "s1").await;
+    settled(&fabric).await;
+    done(&fabric, &["storage", "verify"]);
+    assert_eq!(fabric.on_disks_of(&point, &["s2"]).missing, 0);
+    assert_eq!(fabric.operator.point(VM, &point.point_id).await.damage, "");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -347,8 +361,9 @@ async fn the_copy_on_a_drained_node_is_enough_without_coordinators() {
     let mut fabric = start(plan(2, 1, 1)).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     drain_s1_and_reset_both(&mut fabric, &point).await;
-    let kit = fabric.recovery_kit().await;
     fabric.lose_coordinator(0);
+    restart(&mut fabric, "s1").await;
+    let kit = fabric.recovery_kit().await;
     assert!(fabric.on_disks_of(&point, &["s2"]).missing > 0);
     exports_offline(&fabric, &kit, &point).await;
 }
@@ -388,6 +403,9 @@ async fn restores_and_exports_fall_back_to_a_drained_node() {
     let mut fabric = start(plan(2, 1, 1)).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     drain_s1_and_reset_both(&mut fabric, &point).await;
+    // A read-only node does not repair itself.
+    restart_with(&mut fabric, 1, "read_only = true").await;
+    restart(&mut fabric, "s1").await;
     layout(&fabric, "s1 is connected", |now| node(now, "s1")["state"] == "ready").await;
     assert_eq!(copies(&fabric, &point)["reachable"], 1);
     fabric.assert_exports_exactly(&point).await;

@@ -229,7 +229,7 @@ async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
 }
 
 /// Restarts a storage node with another line in its configuration.
-async fn restart_with(fabric: &mut Fabric, place: usize, setting: &str) {
+pub(super) async fn restart_with(fabric: &mut Fabric, place: usize, setting: &str) {
     let node = &mut fabric.storage[place];
     let config = std::fs::read_to_string(node.log().with_extension("toml")).expect("its file");
     node.stop().await;

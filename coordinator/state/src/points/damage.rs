@@ -136,7 +136,14 @@ impl State {
             "it cannot be restored completely: at {missing} places its data is lost on all \
              storage nodes that answer"
         );
-        Some((what, self.remedy(&point.vm, Some(point))))
+        let mut remedy = self.remedy(&point.vm, Some(point));
+        if !self.storage.drained().is_empty() {
+            remedy = format!(
+                "start any drained storage node that is stopped, because it may still have the data; \
+                 otherwise {remedy}"
+            );
+        }
+        Some((what, remedy))
     }
 
     /// How to learn whether a point with unconfirmed damage is intact.

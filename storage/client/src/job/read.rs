@@ -264,7 +264,7 @@ impl JobStore {
     }
 
     /// The error for a record that no node has returned. It is lost only if each replica has said
-    /// so, and each node from which its PG is moving.
+    /// so, each node from which its PG is moving, and each drained node that runs.
     async fn not_found(
         &self,
         layout: &Layout,
@@ -280,8 +280,11 @@ impl JobStore {
         let sources = layout.move_of(pg).into_iter().flat_map(|moving| &moving.sources);
         let places = sources.flat_map(|source| &source.nodes);
         let former = places.filter_map(|place| layout.nodes.get(usize::from(*place)));
-        let silent =
-            layout.replicas_of(pg).chain(former).find(|node| !lacking.contains(&node.name));
+        let silent = layout
+            .replicas_of(pg)
+            .chain(former)
+            .chain(layout.running_drained_nodes())
+            .find(|node| !lacking.contains(&node.name));
         let Some(silent) = silent else { return ClientError::Missing { id, pg, last: None } };
 
         let failure = match replies.failures.get(&silent.name) {
