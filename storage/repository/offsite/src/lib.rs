@@ -18,6 +18,7 @@
 //! | `mounts`, `probe`, `verify` | tests a target, and what it holds |
 //! | `stream` | the same objects as one tar stream |
 
+mod bad_sectors;
 mod bandwidth;
 mod cache;
 mod conditions;

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_process::io::fs::FsError;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, DomainId, PointId};
 use outrider_proto::record::Record;
@@ -13,6 +12,7 @@ use outrider_repository::{BackendError, ReadBackend};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
+use crate::bad_sectors::is_bad_sector;
 use crate::damage::Defect;
 use crate::format::{Digest, pack};
 use crate::objects::StoredObject;
@@ -25,8 +25,6 @@ use crate::{OffsiteError, Repository};
 const MAX_GAP_BYTES: u32 = 32 << 10;
 /// Longer runs are split, so that they use several connections.
 const MAX_RANGE_BYTES: u32 = 4 << 20;
-/// `ERROR_CRC` and `EIO`. Such a record counts as lost, so that the others can be restored.
-const BAD_SECTOR: i32 = if cfg!(windows) { 23 } else { 5 };
 
 /// The records of some points of a target.
 pub struct PackReader {
@@ -214,8 +212,8 @@ impl PackReader {
                 match self.read_run(&[(id, place.clone())], version).await.map(|mut it| it.pop()) {
                     Ok(Some(record)) => return Ok(record),
                     Ok(None) => {}
-                    Err(OffsiteError::File(FsError::Io { source, .. }))
-                        if source.raw_os_error() == Some(BAD_SECTOR) => {}
+                    // Such a record counts as lost, so that the others can be restored.
+                    Err(error) if is_bad_sector(&error) => {}
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use outrider_proto::ids::PointId;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use crate::bad_sectors::read_around;
 use crate::format::root::Root;
 use crate::format::{Digest, ObjectKind, ObjectName};
 use crate::objects::StoredObject;
@@ -40,7 +41,7 @@ pub struct StreamReport {
 
 impl Repository {
     /// Writes the points with all their packs, each checked first. A corrupt pack is written as it
-    /// is, for the sake of its other records.
+    /// is, with zeros for bad sectors, for the sake of its other records.
     ///
     /// # Errors
     /// [`OffsiteError`]; the stream then has no end marker. Damage is not an error.
@@ -140,7 +141,13 @@ impl Repository {
                 return Ok((name, Some(content), None));
             }
         }
-        let content = self.read_part(pack, pack.original(), 0..pack.original().size).await?;
+
+        let Some(version) = pack.candidates().next() else { return Ok((name, None, damaged)) };
+        let mut content = self.read_part(pack, version, 0..version.size).await?;
+        if content.is_none() {
+            let key = &pack.key(version);
+            content = read_around(version.size, |range| self.store.try_get(key, range)).await;
+        }
         Ok((name, content, self.refusal(pack).or(damaged)))
     }
 

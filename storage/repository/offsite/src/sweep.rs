@@ -32,7 +32,8 @@ impl Repository {
         let mut candidates = self.unlocked(unused).await?;
         let is_due = |pack: &&StoredObject| {
             let is_released = self.cache.facts().released.contains(&pack.name.digest);
-            is_released || !self.is_sound(pack) || self.has_outlasted_grace(pack, now)
+            // Damage shortens nothing: a read error may pass, and a corrupt pack has intact records.
+            is_released || self.has_outlasted_grace(pack, now)
         };
         // A pack of another machine may belong to a root that no listing here has ever shown.
         let is_own = |pack: &StoredObject| self.cache.facts().uploaded.contains(&pack.name.digest);

@@ -9,7 +9,7 @@ use outrider_proto::rpc::CopyNote;
 
 use crate::buckets::Case;
 use crate::fixture::{DAY, FABRIC, SkewedClock, TestPoint, files, locked, open};
-use crate::folders::folder;
+use crate::folders::{flip_byte, folder};
 use crate::proxy::{Reply, Request};
 
 /// A file or folder that the target does not show until this is dropped.
@@ -162,6 +162,24 @@ async fn the_grace_period_begins_when_a_pack_is_first_seen_unreferenced() {
     assert_eq!([deleted_on_day(162).await, deleted_on_day(191).await], [0, 0], "it is forgotten");
     assert!(deleted_on_day(193).await > 0);
     assert!(files(dir.path(), "packs").is_empty());
+}
+
+#[tokio::test]
+async fn a_pack_that_has_failed_a_read_keeps_its_grace_period() {
+    let (dir, config) = folder().await;
+    let point = TestPoint::range(0..30);
+    point.copy(&without_cache(&config).await).await;
+    let pack = files(dir.path(), "packs").remove(0);
+    let content = std::fs::read(&pack).unwrap();
+    flip_byte(&pack, |_| 150);
+    without_cache(&config).await.verify(100, 0).await.unwrap();
+    std::fs::write(&pack, content).unwrap();
+
+    let hidden = HiddenPath::root_of(dir.path(), &point);
+    let report = open(&config).await.maintain_keeping(&keeping(&[]), &[], None).await.unwrap();
+    assert_eq!(report.deleted_objects, 0);
+    drop(hidden);
+    point.assert_restores(&config).await;
 }
 
 #[tokio::test]
