@@ -111,6 +111,8 @@ fn build() -> PathBuf {
     let target = profile.parent().expect("target/PROFILE");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
+    // The build script of ring watches this, so all that depends on it would be compiled again.
+    build.env_remove("CARGO_MANIFEST_DIR");
     // Cargo locks the target folder, so builds do not run at the same time.
     build.args(["build", "--quiet", "--bin", "outrider", "--target-dir"]);
     build.arg(target).current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
