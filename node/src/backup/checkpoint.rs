@@ -175,6 +175,11 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
             }
         }
     }
+    // A volume may have been too busy, or have gone away, since the prechecks.
+    if let Some(obstacle) = precheck::disks(&state, work.require_all_disks, &mut Vec::new()) {
+        return Err(JobError::Precheck(obstacle));
+    }
+
     let omitted = precheck::omitted_disks(&state);
     Ok(NewCheckpoint {
         checkpoint,

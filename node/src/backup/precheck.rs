@@ -302,7 +302,11 @@ fn volumes(
     None
 }
 
-fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Option<Obstacle> {
+pub(super) fn disks(
+    state: &VmState,
+    require_all: bool,
+    warnings: &mut Vec<String>,
+) -> Option<Obstacle> {
     let vm = &state.vm.name;
     for disk in &state.vm.disks {
         if let Some(server) = server_of(&disk.path)

@@ -1,5 +1,6 @@
 //! The agent in an emulated guest with real LVM.
 
+mod busy_volumes;
 mod debian;
 mod guest;
 mod installer_layouts;

@@ -45,12 +45,12 @@ pub(crate) enum MachineError {
     #[error("the kernel's block trace may have missed a write: {0}; back up again")]
     Trace(io::Error),
     #[error(
-        "volume {} has no snapshots, and {why}: the {mib} MiB that are left do not fit into a \
-         short freeze; back up at a quieter time, put it on LVM with free extents, or back up its \
-         files as a stream",
+        "volume {} has no snapshots, and its writes cannot be traced ({why}): the {mib} MiB to read \
+         do not fit into a short freeze; put it on LVM with free extents (on LUKS, also set \
+         `[machine] ciphertext = []`), or back up its files as a stream",
         volume.display()
     )]
-    TooMuchLeft { volume: PathBuf, why: String, mib: u64 },
+    Untraced { volume: PathBuf, why: String, mib: u64 },
     #[error("no volume that can be backed up is mounted; list the devices in `[machine] volumes`")]
     NoVolumes,
     #[error(transparent)]
@@ -60,6 +60,8 @@ pub(crate) enum MachineError {
 impl BackendError for MachineError {
     fn retry(&self) -> RetryHint {
         match self {
+            // Another attempt would read the whole volume again, under the same load.
+            Self::Busy { reason: BusyReason::FastChange, .. } => RetryHint::Never,
             Self::Busy { .. }
             | Self::Command { .. }
             | Self::Freeze { .. }

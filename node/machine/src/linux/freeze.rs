@@ -114,7 +114,7 @@ impl LongestPause {
         *self.0.lock()
     }
 
-    fn note(&self, pause: Duration) {
+    pub(super) fn note(&self, pause: Duration) {
         let mut longest = self.0.lock();
         *longest = pause.max(*longest);
     }
@@ -128,7 +128,7 @@ pub(crate) struct FreezeStack {
     /// It starts before the first freeze, so that writes wait for no program.
     watchdog: Option<Watchdog>,
     frozen_since: Option<Instant>,
-    longest_pause: LongestPause,
+    pub(super) longest_pause: LongestPause,
 }
 
 impl FreezeStack {

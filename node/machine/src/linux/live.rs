@@ -39,7 +39,9 @@ pub(crate) struct LiveCapture {
     /// Lacks its volumes.
     machine: Option<FrozenMachine>,
     longest_pause: LongestPause,
-    summary: PreCopySummary,
+    /// The volumes that were left out, each with the reason.
+    omitted: Vec<(String, &'static str)>,
+    warnings: Vec<String>,
 }
 
 impl LiveCapture {
@@ -74,7 +76,8 @@ impl LiveCapture {
             rounds: Vec::new(),
             machine: None,
             longest_pause: LongestPause::default(),
-            summary: PreCopySummary::default(),
+            omitted: Vec::new(),
+            warnings: Vec::new(),
         })
     }
 
@@ -89,7 +92,11 @@ impl LiveCapture {
     }
 
     pub(crate) fn summary(&self) -> PreCopySummary {
-        PreCopySummary { longest_pause: self.longest_pause.get(), ..self.summary.clone() }
+        PreCopySummary {
+            longest_pause: self.longest_pause.get(),
+            omitted: self.omitted.clone(),
+            warnings: self.warnings.clone(),
+        }
     }
 
     /// A volume that is too busy is left out, unless it is the only one.
@@ -115,7 +122,8 @@ impl LiveCapture {
             return self.first_round();
         }
 
-        self.settle(&Vec::from_iter(&self.all))?;
+        // The trace sees dirty pages only when they are written back.
+        self.live.iter().try_for_each(|live| live.flush(self.limits.timeout))?;
         let left = self.left()?;
         let times = self.live.iter().zip(&left).map(|(live, left)| live.time_to_read(left));
         let estimate = times.sum::<Result<Duration, _>>()?;
@@ -151,7 +159,9 @@ impl LiveCapture {
             // Only a freeze waits for direct I/O, and keeps both counts still.
             let mut frozen = self.freeze(&[&live.volume])?;
             if let Ok(trace) = &self.trace {
-                trace.set_baseline(index).map_err(MachineError::Trace)?;
+                trace
+                    .set_baseline(index, live.volume.has_swap_file)
+                    .map_err(MachineError::Trace)?;
             }
             frozen.thaw()?;
         }
@@ -173,14 +183,10 @@ impl LiveCapture {
         PreCopyRound::Store(round)
     }
 
-    fn settle(&self, volumes: &[&Volume]) -> Result<(), MachineError> {
-        self.live.iter().try_for_each(LiveVolume::check_mount)?;
-        settle(volumes, self.limits.timeout)
-    }
-
     /// Flushes the volumes, and freezes those that have no snapshots.
     fn freeze(&self, volumes: &[&Volume]) -> Result<FreezeStack, MachineError> {
-        self.settle(volumes)?;
+        self.live.iter().try_for_each(LiveVolume::check_mount)?;
+        settle(volumes, self.limits.timeout)?;
 
         let live = volumes.iter().copied().filter(|volume| volume.is_live());
         FreezeStack::of(live, self.limits.timeout, self.longest_pause.clone())
@@ -229,7 +235,8 @@ impl LiveCapture {
         if self.written_sectors()? != before {
             return Ok(None);
         }
-        let proofs = self.trace.as_ref().map_or(Ok(Vec::new()), WriteTrace::proofs);
+        let may_page = self.live.iter().any(|live| live.volume.has_swap_file);
+        let proofs = self.trace.as_ref().map_or(Ok(Vec::new()), |trace| trace.proofs(may_page));
         let proofs = proofs.map_err(MachineError::Trace)?;
 
         volumes.extend(settings.snapshot(&self.all, frozen)?);
@@ -246,7 +253,7 @@ impl LiveCapture {
         }
 
         for (live, _) in self.live.iter().zip(proofs).filter(|(_, is_proven)| !is_proven) {
-            self.summary.warnings.push(format!(
+            self.warnings.push(format!(
                 "the I/O statistics of volume {} do not match the kernel's block trace, so nothing \
                  proves that the trace saw every write; check that `queue/iostats` of its disk is \
                  1 in /sys/block, or put it on LVM with free extents",
@@ -280,7 +287,8 @@ impl LiveCapture {
     /// FAT cannot be frozen. An image cannot be flushed now: the volume with its file is frozen.
     fn flush_fat(&self) -> Result<(), MachineError> {
         let fat = self.live.iter().filter(|live| live.volume.freezable().is_none());
-        fat.filter(|live| live.volume.loop_depth == 0).try_for_each(LiveVolume::flush)
+        fat.filter(|live| live.volume.loop_depth == 0)
+            .try_for_each(|live| live.flush(self.limits.timeout))
     }
 
     /// Blames the volume on which most is left.
@@ -288,17 +296,13 @@ impl LiveCapture {
         let largest = self.live.iter().zip(left).max_by_key(|(_, left)| left.total_len());
         let volume = largest.map(|(live, _)| live.volume.name.clone()).unwrap_or_default();
 
-        let mut why = match &self.trace {
-            Ok(_) if self.has_others_than(&volume) => {
-                return MachineError::Busy { volume, reason: BusyReason::FastChange };
+        match &self.trace {
+            Ok(_) => MachineError::Busy { volume, reason: BusyReason::FastChange },
+            Err(error) => {
+                let mib = total_bytes(left).div_ceil(1 << 20);
+                MachineError::Untraced { volume, why: error.to_string(), mib }
             }
-            Ok(_) => "changes faster than it is stored".to_owned(),
-            Err(error) => format!("its writes cannot be traced ({error})"),
-        };
-        if self.all.iter().any(|volume| volume.ciphertext.is_some()) {
-            why += " (on LUKS, snapshots need `[machine] ciphertext = []`)";
         }
-        MachineError::TooMuchLeft { volume, why, mib: total_bytes(left).div_ceil(1 << 20) }
     }
 
     /// An encrypted volume is listed twice, with one device.
@@ -323,7 +327,7 @@ impl LiveCapture {
         let is_busy = |volume: &Volume| Some(volume.number) == device;
 
         for volume in self.all.extract_if(.., |volume| is_busy(volume)) {
-            self.summary.omitted.push((volume.name.display().to_string(), reason.text()));
+            self.omitted.push((volume.name.display().to_string(), reason.text()));
         }
         self.live.retain(|live| !is_busy(&live.volume));
         if let Ok(trace) = &self.trace {

@@ -3,11 +3,13 @@
 //! The kernel cannot cancel a freeze that is in progress: all writers wait until it has written back
 //! the dirty pages. So one begins only directly after a flush that was short.
 
+use std::fs::File;
+use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
+use super::device::changed_sectors;
 use super::error::MachineError;
 use super::long_operation;
-use super::snapshot::flush;
 use super::volume::Volume;
 
 /// The part of `freeze_timeout` that a flush may take, as a divisor.
@@ -20,6 +22,7 @@ const MAX_FLUSHES: usize = 4;
 pub(crate) enum BusyReason {
     LongOperation,
     SlowFlush,
+    HungDisk,
     FastChange,
 }
 
@@ -35,9 +38,14 @@ impl BusyReason {
                 "programs write to it faster than its disk takes the data, so a freeze would block \
                  them for too long; back up at a quieter time, or raise `[machine] freeze_timeout`"
             }
+            Self::HungDisk => {
+                "its disk has completed no write within `[machine] freeze_timeout`; check the disk \
+                 and its paths with `dmesg`"
+            }
             Self::FastChange => {
                 "it changes faster than it is stored; back up at a quieter time, put it on LVM \
-                 with free extents, or back up its files as a stream"
+                 with free extents (on LUKS, also set `[machine] ciphertext = []`), or back up its \
+                 files as a stream"
             }
         }
     }
@@ -57,7 +65,7 @@ pub(super) fn settle(volumes: &[&Volume], freeze_timeout: Duration) -> Result<()
             std::thread::sleep(limit);
         }
 
-        let times = volumes.iter().map(|volume| Ok((time_flush(volume)?, *volume)));
+        let times = volumes.iter().map(|volume| Ok((flush(volume, freeze_timeout)?, *volume)));
         let times = times.collect::<Result<Vec<_>, MachineError>>()?;
         volumes.iter().try_for_each(|volume| refuse_long_operation(volume))?;
 
@@ -73,10 +81,33 @@ pub(super) fn settle(volumes: &[&Volume], freeze_timeout: Duration) -> Result<()
     Err(MachineError::Busy { volume, reason: BusyReason::SlowFlush })
 }
 
-fn time_flush(volume: &Volume) -> Result<Duration, MachineError> {
+/// Writes back what a freeze would otherwise wait for, and returns how long that took. A large backlog
+/// may take any time, but the disk must make progress within each `timeout`.
+pub(super) fn flush(volume: &Volume, timeout: Duration) -> Result<Duration, MachineError> {
+    let Some(mount) = &volume.mount else { return Ok(Duration::ZERO) };
+    let failed = |source| MachineError::Freeze { volume: volume.name.clone(), source };
     let began = Instant::now();
-    flush(volume)?;
-    Ok(began.elapsed())
+    let mut progress = changed_sectors(volume.number).ok();
+
+    // Nothing interrupts the call, so on a hung disk its thread stays behind.
+    let (sender, receiver) = sync_channel(1);
+    let target = mount.target.clone();
+    let sync =
+        move || sender.send(File::open(target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)));
+    std::thread::Builder::new().name("flush".into()).spawn(sync).map_err(failed)?;
+
+    loop {
+        if let Ok(result) = receiver.recv_timeout(timeout) {
+            return result.map(|()| began.elapsed()).map_err(failed);
+        }
+
+        let earlier_progress = progress;
+        progress = changed_sectors(volume.number).ok();
+        if progress == earlier_progress {
+            let volume = volume.name.clone();
+            return Err(MachineError::Busy { volume, reason: BusyReason::HungDisk });
+        }
+    }
 }
 
 fn refuse_long_operation(volume: &Volume) -> Result<(), MachineError> {

@@ -1,9 +1,9 @@
 //! Freezes all volumes at one instant. Each is blocked from before it until it has its own snapshot,
 //! or has been read. Blocks.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use outrider_disk::block_file::ByteSource;
 use outrider_disk::guest::{GuestDisk, GuestError, Limits};
@@ -41,6 +41,7 @@ impl Settings {
             }
         }
         to_snapshot.sort_by_key(|(_, _, may_wait, _)| *may_wait);
+        let suspended_since = Instant::now();
         // The instant is that of the first snapshot, unless LVM needs a volume that is frozen.
         let thaws_first = volumes.iter().any(Volume::blocks_lvm);
         for (_, origin, may_wait, freeze) in to_snapshot.iter_mut().skip((!thaws_first).into()) {
@@ -53,8 +54,10 @@ impl Settings {
         }
         let mut taken = Vec::new();
         for (number, (volume, origin, _, mut freeze)) in to_snapshot.into_iter().enumerate() {
+            let blocked_since = if freeze.is_some() { suspended_since } else { Instant::now() };
             let snapshot = origin.snapshot(&self.tag(), number, self.config.snapshot_percent)?;
             freeze.iter_mut().for_each(Freeze::begin_thaw);
+            live.longest_pause.note(blocked_since.elapsed());
             live.thaw()?;
             taken.push((volume, snapshot, freeze));
         }
@@ -90,13 +93,6 @@ impl Settings {
         });
         Ok(self.frozen_volume(name, &volume.identity, disk, logical_sector, free))
     }
-}
-
-/// Writes back what a freeze would otherwise wait for, while other volumes are already frozen.
-pub(super) fn flush(volume: &Volume) -> Result<(), MachineError> {
-    let Some(mount) = &volume.mount else { return Ok(()) };
-    let flushed = File::open(&mount.target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
-    flushed.map_err(|source| MachineError::Freeze { volume: volume.name.clone(), source })
 }
 
 fn lock(volume: &Volume) -> Result<Device, MachineError> {

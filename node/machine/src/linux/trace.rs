@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use outrider_disk::RangeSet;
 use parking_lot::Mutex;
@@ -30,6 +30,10 @@ const BUFFER_KIB: &str = "2048";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// An event ends with the name of a process, which may have line breaks. No part of it is longer.
 const MAX_NAME_BYTES: usize = 16;
+/// Paging passes a freeze, and a write that is under way is traced but not yet counted. So the counts
+/// of a volume with a swap file are sampled for this long, to find an instant without such a write.
+const SAMPLING_TIME: Duration = Duration::from_millis(200);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 const LOSS_COUNTERS: [&str; 3] = ["overrun", "commit overrun", "dropped events"];
 
 pub(super) fn is_in_kernel() -> bool {
@@ -89,14 +93,20 @@ impl WriteTrace {
 
     /// Starts to check the trace of a volume. It must be frozen, or a write that is traced before
     /// this call and counted after it looks like a gap.
-    pub(super) fn set_baseline(&self, index: usize) -> io::Result<()> {
+    pub(super) fn set_baseline(&self, index: usize, may_page: bool) -> io::Result<()> {
         let mut reader = self.reader.lock();
-        reader.drain();
+        let volume = reader.maps[index].volume;
 
-        let map = &mut reader.maps[index];
-        let written = changed_sectors(map.volume)?[0];
-        let read = read_sectors(map.volume)?;
-        map.baseline = Some(SectorCounts { traced: map.sectors, written, read });
+        let mut samples = Vec::new();
+        for () in sample_times(may_page) {
+            let written = changed_sectors(volume)?[0];
+            let read = read_sectors(volume)?;
+            reader.drain();
+            samples.push(SectorCounts { traced: reader.maps[index].sectors, written, read });
+        }
+
+        reader.maps[index].baseline =
+            samples.into_iter().min_by_key(|counts| counts.lead_of_trace());
         Ok(())
     }
 
@@ -112,9 +122,19 @@ impl WriteTrace {
     }
 
     /// For each volume, whether its statistics prove that no write was missed. They must be frozen.
-    pub(super) fn proofs(&self) -> io::Result<Vec<bool>> {
-        let counts = self.catch_up(&mut self.reader.lock())?;
-        Ok(counts.iter().map(|counts| counts.is_some_and(SectorCounts::proves_no_gap)).collect())
+    pub(super) fn proofs(&self, may_page: bool) -> io::Result<Vec<bool>> {
+        let mut reader = self.reader.lock();
+        let mut proofs = vec![false; reader.maps.len()];
+
+        for () in sample_times(may_page) {
+            for (is_proven, counts) in proofs.iter_mut().zip(self.catch_up(&mut reader)?) {
+                *is_proven |= counts.is_some_and(SectorCounts::proves_no_gap);
+            }
+            if !proofs.contains(&false) {
+                break;
+            }
+        }
+        Ok(proofs)
     }
 
     /// Applies all events, and fails if one may be missing. Returns the counts since the baselines.
@@ -142,6 +162,15 @@ impl WriteTrace {
         }
         Ok(counts)
     }
+}
+
+/// Yields at once, and then at intervals if a volume has a swap file.
+fn sample_times(may_page: bool) -> impl Iterator<Item = ()> {
+    let began = Instant::now();
+    let wait = move || {
+        (may_page && began.elapsed() < SAMPLING_TIME).then(|| std::thread::sleep(SAMPLE_INTERVAL))
+    };
+    std::iter::once(()).chain(std::iter::from_fn(wait))
 }
 
 impl Drop for WriteTrace {
@@ -277,6 +306,11 @@ impl SectorCounts {
             written: self.written.wrapping_sub(baseline.written),
             read: self.read.wrapping_sub(baseline.read),
         }
+    }
+
+    /// It is smallest while no write is under way.
+    fn lead_of_trace(self) -> i128 {
+        i128::from(self.traced) - i128::from(self.written)
     }
 
     fn shows_a_gap(self) -> bool {

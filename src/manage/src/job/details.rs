@@ -46,7 +46,8 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     let omitted = job.omitted_disks();
     for reason in &job.reasons {
         let is_omitted = omitted.iter().any(|disk| disk.message == *reason);
-        line(if is_omitted { "missing" } else { "because" }, reason.clone());
+        let label = if job.warnings.contains(reason) { "warning" } else { "because" };
+        line(if is_omitted { "missing" } else { label }, reason.clone());
     }
     for warning in job.warnings.iter().filter(|warning| !job.reasons.contains(warning)) {
         line("warning", warning.clone());

@@ -66,7 +66,9 @@ impl Guest {
         let identity = dir.join(name);
         fabric.ca.issue(Role::Node, name, DAY).expect("issued").save(&identity).expect("saved");
         strip(outrider(), &dir.join("outrider"));
-        let settings = format!("{settings}\nsnapshot_percent = 20\nfreeze_timeout = '5m'");
+        let timeout =
+            if settings.contains("freeze_timeout") { "" } else { "freeze_timeout = '5m'" };
+        let settings = format!("{settings}\nsnapshot_percent = 20\n{timeout}");
         let config = config_of(
             name,
             fabric,

@@ -16,7 +16,8 @@ use crate::linux::disks::{attribute, sysfs};
 use crate::linux::error::MachineError;
 use crate::linux::free_space;
 use crate::linux::inventory::Mount;
-use crate::linux::snapshot::{cannot_open, flush};
+use crate::linux::settle::flush;
+use crate::linux::snapshot::cannot_open;
 use crate::linux::volume::{Volume, spans_devices};
 
 /// How many chunks are read for an estimate.
@@ -73,9 +74,9 @@ impl LiveVolume {
         }
     }
 
-    pub(super) fn flush(&self) -> Result<(), MachineError> {
+    pub(super) fn flush(&self, timeout: Duration) -> Result<(), MachineError> {
         self.check_mount()?;
-        flush(&self.volume)
+        flush(&self.volume, timeout).map(drop)
     }
 
     /// The chunks with data. Any other has to be written before it has some.
