@@ -103,6 +103,11 @@ pub enum StreamError {
          `pg_basebackup -D - -Ft -X fetch`, and give other backups a stream of their own"
     )]
     UnusableBase(UnusableBase),
+    #[error(
+        "the server has an additional tablespace, which a base backup cannot hold; move its tables \
+         to `pg_default` and drop it, or back up the machine's volumes instead"
+    )]
+    Tablespace,
     #[error("the database was not recovered: {0}")]
     Recovery(String),
 }

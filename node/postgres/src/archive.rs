@@ -165,7 +165,7 @@ impl WalArchive {
     #[must_use]
     pub fn admit(&self, new: &SegmentRun) -> Admission {
         let WalPosition { timeline, lsn } = new.start;
-        if let Some((_, piece)) = self.holder(new, lsn) {
+        if let Some((_, piece)) = self.holder(new, lsn, None) {
             return Admission::Archived(piece.point);
         }
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
@@ -193,7 +193,7 @@ impl WalArchive {
         let entry = Arc::clone(&piece.entry);
         let Some(run) = entry.run() else { return };
         let (timeline, mut parent) = (run.start.timeline, None);
-        while let Some((at, known)) = self.holder(run, piece.start) {
+        while let Some((at, known)) = self.holder(run, piece.start, parent) {
             let longer = known.run();
             let mut parts = longer.segments.windows(run.segments.len());
             if longer.end() > run.end() && parts.any(|part| part == run.segments) {
@@ -236,7 +236,12 @@ impl WalArchive {
             namesakes.all(|(_, it)| it.run().promotion.is_none() || it.run().first_ms < own.at_ms)
         });
         let first_ms = if is_trimmed || run.first_ms == 0 { run.until_ms } else { run.first_ms };
-        let began_ms = promotion.map_or(first_ms, |it| it.at_ms.min(first_ms));
+        let began_ms = match promotion {
+            // A segment that a replica has archived may have only the time of an inherited commit.
+            Some(promotion) if promotion.before_ms == first_ms => promotion.at_ms,
+            Some(promotion) => promotion.at_ms.min(first_ms),
+            None => first_ms,
+        };
         self.branches.push(Branch {
             system: run.system,
             timeline,
@@ -264,11 +269,22 @@ impl WalArchive {
         named.filter_map(move |(at, branch)| Some((at, branch.piece(lsn)?)))
     }
 
-    /// Where the archive has this very segment of a run.
-    fn holder(&self, run: &SegmentRun, lsn: u64) -> Option<(usize, &Piece)> {
+    /// Where the archive has this very segment of a run. `before` is the branch that has the run's
+    /// segment before it.
+    ///
+    /// Equal content is not enough. A segment without a commit holds no time, so a server that
+    /// repeats its work after a rollback can write the same bytes behind another predecessor.
+    fn holder(&self, run: &SegmentRun, lsn: u64, before: Option<usize>) -> Option<(usize, &Piece)> {
         let (hash, _) = run.segment(lsn)?;
-        self.with_name(run.start.timeline, lsn).find(|(_, piece)| {
-            piece.run().segment_bytes == run.segment_bytes
+        let timeline = run.start.timeline;
+        let before =
+            before.or_else(|| self.predecessor(run, timeline).filter(|_| run.history.is_empty()));
+
+        self.with_name(timeline, lsn).find(|(at, piece)| {
+            let branch = &self.branches[*at];
+            let own_before = if branch.start < lsn { Some(*at) } else { branch.parent };
+            agree(own_before, before)
+                && piece.run().segment_bytes == run.segment_bytes
                 && piece.run().segment(lsn).is_some_and(|it| it.0 == hash)
         })
     }

@@ -6,6 +6,8 @@ use crate::{BaseBackup, WalFile, WalPosition, WalScanner, fingerprint};
 
 /// The size of a header, and the unit of all content.
 pub const TAR_BLOCK: usize = 512;
+/// The member that lists the tablespaces whose files are in other tars.
+pub const TABLESPACE_MAP: &str = "tablespace_map";
 const MAX_LABEL_BYTES: usize = 16 << 10;
 /// The first bytes of gzip, LZ4 and Zstandard.
 const COMPRESSION_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x04\x22\x4d\x18", b"\x28\xb5\x2f\xfd"];
@@ -20,6 +22,8 @@ pub enum UnusableBase {
     Incremental,
     #[error("its member {0:?} is neither a file nor a folder")]
     SpecialFile(String),
+    #[error("it lacks the files of an additional tablespace")]
+    Tablespace,
     #[error("it is not a tar of `pg_basebackup`")]
     OtherContent,
 }
@@ -87,6 +91,10 @@ impl BaseScanner {
                 Member::Label
             }
             _ if self.label.is_empty() => return None,
+            TABLESPACE_MAP if self.content > 0 => {
+                self.flaw = Some(UnusableBase::Tablespace);
+                Member::Other
+            }
             "global/pg_control" if is_small && self.control.is_empty() => Member::Control,
             path => match path.strip_prefix("pg_wal/").map(str::parse) {
                 Some(Ok(WalFile::Segment(..))) => Member::Segment,

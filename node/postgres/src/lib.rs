@@ -13,7 +13,7 @@ pub use archive::{
     Admission, ArchiveFault, BranchSpan, FetchAnswer, LogPart, RecoveryPlan, RecoveryWindow,
     WalArchive, WalGap,
 };
-pub use base::{BaseScanner, TAR_BLOCK, UnusableBase};
+pub use base::{BaseScanner, TABLESPACE_MAP, TAR_BLOCK, UnusableBase};
 pub use entry::{
     BaseBackup, ClockStep, DatabaseStatus, LogEntry, LogQuery, MAX_RUN_SEGMENTS, Promotion,
     SegmentLink, SegmentRun, fingerprint,

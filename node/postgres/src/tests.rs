@@ -311,6 +311,46 @@ fn only_a_failover_interrupts_the_window() {
 }
 
 #[test]
+fn a_moment_before_a_failover_gets_the_commits_that_only_the_next_timeline_has() {
+    let (mut s, primary) = scene();
+    s.promote(&primary, 2, 19);
+
+    assert_eq!(s.windows(), [(10, 20), (28, 30)]);
+    assert_eq!(s.replayed(Some(20)), [20, 30]);
+    assert_eq!(s.replayed(Some(18)), [20, 30], "both commits may be in this millisecond");
+    assert_eq!(s.replayed(Some(17)), [20]);
+}
+
+#[test]
+fn a_failover_interrupts_the_window_also_if_a_replica_archives_the_promotion() {
+    let (mut s, primary) = scene();
+    let promoted = s.promote(&primary, 2, 23);
+    s.points.pop();
+    let received = Server { first_ms: 23, until_ms: 23, commits: None, ..promoted };
+    s.add(LogEntry::Run(received.clone()));
+    s.write(&received, 1);
+
+    assert_eq!(s.windows(), [(10, 23), (28, 40)]);
+}
+
+#[test]
+fn a_segment_that_is_repeated_after_a_rollback_does_not_join_the_two_branches() {
+    let (mut s, snapshot) = scene();
+    let original = s.write(&snapshot, 2);
+    let rolled_back = s.write(&snapshot, 1);
+    let repeated = Server { segments: original.segments.clone(), ..s.next(&rolled_back) };
+    assert!(matches!(s.archive().admit(&repeated), Admission::Extends(_)));
+
+    s.add(LogEntry::Run(repeated.clone()));
+    s.write(&repeated, 1);
+    assert_eq!(s.windows(), [(10, 40), (50, 70)]);
+    assert_eq!(s.replayed(Some(70)), [20, 50, 40, 70]);
+    for sent_again in [original, repeated] {
+        assert!(matches!(s.archive().admit(&sent_again), Admission::Archived(_)));
+    }
+}
+
+#[test]
 fn each_cluster_recovers_with_its_own_log() {
     let (mut s, _) = scene();
     let other = s.write(&initdb(2), 3);

@@ -4,7 +4,9 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use outrider_postgres::{ConsistencyPoint, RecoveryPlan, TAR_BLOCK, WalScanner, history_text};
+use outrider_postgres::{
+    ConsistencyPoint, RecoveryPlan, TABLESPACE_MAP, TAR_BLOCK, WalScanner, history_text,
+};
 use outrider_process::io::fs::FsError;
 use outrider_proto::ids::PointId;
 use tokio::fs;
@@ -232,6 +234,14 @@ impl DataFolder {
                 let why = format!("{name:?} in the base backup is not a file of a data folder");
                 return Err(io::Error::other(why));
             }
+            // PostgreSQL would replay the log into the folders of the original server.
+            if name == Path::new(TABLESPACE_MAP) && size > 0 {
+                return Err(io::Error::other(
+                    "the base backup lacks the files of an additional tablespace: name an earlier \
+                     one with --point",
+                ));
+            }
+
             let path =
                 self.entry(if name == Path::new(CONTROL) { PENDING_CONTROL.into() } else { name });
             if kind.is_dir() {
@@ -510,6 +520,17 @@ mod tests {
             let unpacked = folder.unpack(&[&tar[..], &end].concat()[..]).await;
             assert_eq!(unpacked.is_ok(), is_complete, "{} bytes", end.len());
         }
+    }
+
+    #[tokio::test]
+    async fn a_base_backup_that_points_to_the_tablespaces_of_its_server_is_refused() {
+        let mut tar = unpadded_tar(&[(TABLESPACE_MAP, "16384 /srv/space\n")]);
+        tar.extend([0; 1024]);
+
+        let parent = tempfile::tempdir().expect("a folder");
+        let mut folder = DataFolder::check(parent.path()).expect("it is empty");
+        let error = folder.unpack(&tar[..]).await.expect_err("refused");
+        assert!(error.to_string().contains("tablespace"), "{error}");
     }
 
     #[tokio::test]

@@ -34,6 +34,12 @@ pub(super) fn is_running_primary(folder: &Path) -> bool {
     is_running(folder) && !is_in_recovery
 }
 
+/// Whether the server keeps files outside its data folder, which no single tar holds.
+pub(super) fn has_tablespace(folder: &Path) -> bool {
+    let mut links = std::fs::read_dir(folder.join("pg_tblspc")).into_iter().flatten().flatten();
+    links.any(|link| link.path().is_symlink())
+}
+
 /// Whether the server is shutting down. It then refuses connections, and waits for its archiver.
 #[must_use]
 pub fn is_stopping(folder: &Path) -> bool {

@@ -91,9 +91,9 @@ fn segment(
     if scanner.is_unknown_format {
         run.first_ms = written_ms;
     }
-    // A primary confirms no later commit before it has written the end of this segment. In a
-    // copy of its folder, the time of the file is that of the copying.
-    if !scanner.is_lost && server.is_some_and(is_running_primary) {
+    // A primary makes no later commit durable before it has written the end of this segment. In a
+    // copy of its folder, or on a former replica, the time of the file is that of the copying.
+    if !scanner.is_lost && server.is_some_and(is_running_primary) && !is_inherited(path, &run)? {
         run.until_ms = run.until_ms.max(written_ms);
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         if let Some(step) = ClockStep::between(start.lsn, run.until_ms, now_ms) {
@@ -114,6 +114,22 @@ fn segment(
     }
     run.history = if parent.is_some() { history } else { Vec::new() };
     Ok((run, ScannedFile { id, size, used_bytes, modified }))
+}
+
+/// Whether a history file beside a segment shows a promotion behind it.
+fn is_inherited(segment: &Path, run: &SegmentRun) -> io::Result<bool> {
+    let is_behind =
+        |switch: &WalPosition| switch.timeline == run.start.timeline && switch.lsn >= run.end();
+
+    for file in std::fs::read_dir(segment.with_file_name("."))? {
+        let path = file?.path();
+        if path.extension().is_some_and(|extension| extension == "history")
+            && parse_history(&std::fs::read(path).unwrap_or_default()).iter().any(is_behind)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {

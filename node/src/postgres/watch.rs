@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::WalSource;
-use super::server::{is_running, is_running_primary};
+use super::server::{has_tablespace, is_running, is_running_primary};
 use super::source::head;
+use crate::stream::StreamError;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long WAL may wait, or a primary may be absent.
@@ -32,7 +33,7 @@ pub(crate) struct ArchiveWatch {
 /// What the coordinators learn about a database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ArchiveReport {
-    /// Why its WAL is not archived. Empty: it is.
+    /// Why its WAL is not archived, or no base backup is possible. Empty: all is well.
     pub(crate) why: String,
     /// The name of a segment on the timeline of the running primary. Empty: none is known to run.
     pub(crate) primary_file: String,
@@ -76,6 +77,13 @@ impl ArchiveWatch {
         let Some(server) = self.server(name) else { return false };
         let exists = move || server.folders().any(|(folder, _)| folder.join("global").exists());
         blocking::spawn(exists).await.unwrap_or(true)
+    }
+
+    /// Whether the running primary of this stream has an additional tablespace.
+    pub(crate) async fn has_tablespace(&self, name: &str) -> bool {
+        let Some(server) = self.server(name) else { return false };
+        let exists = move || server.primary().is_some_and(|(folder, _)| has_tablespace(folder));
+        blocking::spawn(exists).await.unwrap_or(false)
     }
 
     /// Marks the segment of a server that has started to archive beside another one.
@@ -177,6 +185,7 @@ impl WatchedServer {
             Ok(control) if progress.is_passed_by(&control) => {
                 format!("`archive_mode` or `archive_command` of {} has changed", folder.display())
             }
+            Ok(_) if has_tablespace(folder) => StreamError::Tablespace.to_string(),
             Ok(_) => String::new(),
             Err(error) => format!("its agent cannot read {}: {error}", folder.display()),
         };

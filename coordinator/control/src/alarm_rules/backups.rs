@@ -73,7 +73,7 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         AlarmCode::SplitBrain => "run again beside the VMs that have taken their places",
         AlarmCode::WalGap => "are databases with a gap in their log",
         AlarmCode::WalFork => "are databases with a fork in their log",
-        AlarmCode::WalStopped => "are databases that do not archive their log",
+        AlarmCode::WalStopped => "are databases that are not archived completely",
         AlarmCode::ObjectiveMissed => "miss a recovery objective",
         AlarmCode::ProofFailed => "failed their last test restore or verification",
         _ if group.is_none_or(|group| group.policy.every_ms == 0) => {

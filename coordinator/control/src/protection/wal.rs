@@ -15,7 +15,7 @@ pub(super) fn stopped(state: &State, database: &VmKey) -> Option<Finding> {
     let failed =
         failed.filter(|it| matches!(it.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
     let stalled = Some(&state.vms.get(&log)?.traits.notes).filter(|why| !why.is_empty());
-    let why = format!("does not archive its WAL: {}", stalled.or(failed.map(|it| &it.message))?);
+    let why = format!("is not archived completely: {}", stalled.or(failed.map(|it| &it.message))?);
     let next = "run `outrider postgres check` on its server, and see PostgreSQL's log";
     Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::WalStopped))
 }

@@ -152,6 +152,8 @@ impl WalArchive {
     ) -> Result<RecoveryPlan, Vec<BranchSpan>> {
         let is_wanted = |base: &PlacedBase| point.is_none_or(|it| it == base.point);
         let along_log = self.choose(to_ms, timeline).and_then(|tip| {
+            let moment = to_ms.filter(|_| timeline.is_none());
+            let tip = moment.and_then(|at_ms| self.heir(tip, at_ms)).unwrap_or(tip);
             let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].highest_ms()));
             let base = bases.find(|it| is_wanted(it)).ok_or_else(Vec::new)?;
             let earlier_base = bases.next().map(|it| it.point);
@@ -177,6 +179,20 @@ impl WalArchive {
             let base = self.bases.iter().rfind(|it| takes_any && is_wanted(it));
             base.and_then(|base| self.plan_ahead_of_log(base)).ok_or(choices)
         })
+    }
+
+    /// The branch that has the last commits of a crashed server, if they may precede a moment. The
+    /// time of the server's last file does not rule that out: an asynchronous commit in the next
+    /// segment is confirmed before that file is written.
+    fn heir(&self, parent: usize, at_ms: u64) -> Option<usize> {
+        let heirs = self.branches.iter().enumerate().filter(|(index, branch)| {
+            branch.parent == Some(parent)
+                && self.is_successor(*index)
+                && (1..branch.began_ms).contains(&branch.inherited_ms)
+                && at_ms < branch.began_ms
+        });
+        let (heir, _) = heirs.max_by_key(|(_, branch)| branch.inherited_ms)?;
+        (!has_commit_after(self.branches[parent].commits, at_ms)).then_some(heir)
     }
 
     /// A replica's base backup has no known moment until the log has passed its end.
@@ -226,7 +242,7 @@ impl WalArchive {
             // The time of a run that the way leaves is that of another branch.
             if end == run.end() {
                 reached_ms = advanced(reached_ms, run.until_ms).max(base.backup.consistent_ms);
-                if to.zip(run.commits).is_some_and(|(to_ms, (_, last_ms))| last_ms > to_ms) {
+                if to.is_some_and(|to_ms| has_commit_after(run.commits, to_ms)) {
                     break;
                 }
             }
@@ -338,4 +354,9 @@ impl WalArchive {
         let file = segment_name(other.timeline, other.start, other.segment_bytes);
         Some(ArchiveFault::Fork { file, followed: self.branches[followed].timeline })
     }
+}
+
+/// The times of commits are rounded up, and a moment is rounded down.
+fn has_commit_after(commits: Option<(u64, u64)>, at_ms: u64) -> bool {
+    commits.is_some_and(|(_, last_ms)| last_ms.saturating_sub(1) > at_ms)
 }

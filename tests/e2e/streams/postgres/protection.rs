@@ -41,6 +41,27 @@ async fn a_backup_that_no_recovery_can_use_fails_only_in_the_stream_of_a_databas
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_additional_tablespace_is_refused_and_raises_an_alarm_until_it_is_dropped() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    database.sh(r#"mkdir space; sql "create tablespace s location '$PWD/space'"
+        pg_basebackup -D tars -Ft -X fetch -c fast -N; archived"#);
+
+    within(2 * DEADLINE, "the tablespace is noticed", async || {
+        let alarms = site.sh("outrider alarm list");
+        alarms.contains("additional tablespace").then_some(()).ok_or(alarms)
+    })
+    .await;
+    site.fails("outrider backup stream --name main <tars/base.tar", "additional tablespace");
+    site.fails("outrider backup run --vm main --wait", "move its tables");
+    assert_eq!(site.fabric.operator.points("main").await.len(), 1);
+
+    database.sh("sql 'drop tablespace s'");
+    database.base_backup().await;
+    database.archive_has_no_gap().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wal_of_an_unknown_version_comes_back_but_extends_no_window() {
     let Some(database) = Database::start().await else { return };
     let site = &database.site;

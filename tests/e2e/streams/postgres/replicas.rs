@@ -33,6 +33,41 @@ async fn the_base_backup_of_a_replica_recovers_a_database_from_before_its_drop()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_moment_just_before_a_failover_has_the_last_commit() {
+    let Some(database) = Database::start().await else { return };
+    // The commit is in the second of two segments, and the first is written only after the moment.
+    let moment = database.sh(&format!(
+        r#"sql 'create table t (n int)' >&2
+        pg_basebackup -D next -R -c fast -N; PGPORT=5433 start next; {CATCH_UP}
+        writer=$(sql "select pid from pg_stat_activity where backend_type = 'walwriter'")
+        kill -STOP $writer
+        sql "set synchronous_commit = off;
+            insert into t select 1 from pg_logical_emit_message(true, '', repeat('x', 1100000))" >&2
+        sql 'select pg_sleep(0.02)' >&2; sql 'select now()'; sql 'select pg_sleep(0.02)' >&2
+        kill -CONT $writer; sql checkpoint >&2; {CATCH_UP}; archived
+        stop live; pg_ctl -s -D next promote; PGPORT=5433 work; stop next"#
+    ));
+
+    let recover = format!("prepare back --to '{moment}'; open back; sql 'select count(*) from t'");
+    assert_eq!(database.sh(&recover), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_a_promoted_replica_has_received_late_does_not_hide_lost_commits() {
+    let Some(database) = Database::start().await else { return };
+    // The replica gets the first file after the moment, and never gets the second.
+    let moment = database.sh(r#"pg_basebackup -D next -c fast -N; archived; touch skip
+        pgbench -n -t 1 >&2; file=$(sql 'select pg_walfile_name(pg_switch_wal())')
+        work; sql 'select now()'; sql 'select pg_sleep(0.02)' >&2; stop live; rm skip
+        cp live/pg_wal/$file next/pg_wal; touch next/standby.signal; start next
+        pg_ctl -s -D next promote; touch next/pg_wal/archive_status/$file.ready; work"#);
+
+    assert_eq!(database.sh("stop next; prepare back --to latest; open back; count"), "201|t");
+    let recover = format!("outrider postgres recover --name main --to '{moment}' none");
+    database.site.fails(&recover, "cannot be recovered");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_outage_stops_a_recovery_but_no_restart_replica_or_promotion() {
     let Some(mut database) = Database::start().await else { return };
     database.sh(&format!(
