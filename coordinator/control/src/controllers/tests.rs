@@ -69,6 +69,11 @@ fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
     group(&mut leader, BackupPolicy { test_restore: proof, ..BackupPolicy::default() });
     leader.pass(2 * SECOND);
     leader.dispatch();
+
+    // The host never reports its free space.
+    assert_eq!(leader.w.state.jobs.restores().count(), 0);
+    leader.pass(10 * SECOND);
+    leader.dispatch();
     assert_eq!(
         leader.w.state.jobs.restores().filter(|job| job.test_restore().is_some()).count(),
         1
