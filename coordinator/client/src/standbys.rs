@@ -31,13 +31,17 @@ impl Operator {
             let all = self.outlast(OUTAGE_TIMEOUT, || self.standbys("")).await?.standbys;
             standbys.retain_mut(|known| {
                 let Some(progress) = known.progress.clone().filter(|it| it.id == id) else {
+                    // A VM that has switched returns if another one of its group fails.
+                    let current = all.iter().find(|standby| standby.vm == known.vm);
+                    if let Some(current) = current.filter(|current| takes_part(current, id)) {
+                        known.clone_from(current);
+                    }
                     return true;
                 };
                 // A rebuilt original may have another key.
-                let rebuilt = all.iter().filter(|it| {
-                    it.name == known.name
-                        && (step_of(it, id).is_some() || result_of(it, id).is_some())
-                });
+                let rebuilt = all
+                    .iter()
+                    .filter(|standby| standby.name == known.name && takes_part(standby, id));
                 let Some(now) = all.iter().filter(|it| it.vm == known.vm).chain(rebuilt).next()
                 else {
                     return false;
@@ -48,13 +52,15 @@ impl Operator {
                     .into_iter()
                     .for_each(|step| on_step(now, step));
                 // A policy replaces a removed standby at once.
-                progress.operation() != rpc::StandbyOperation::Remove
-                    || step_of(now, id).is_some()
-                    || result_of(now, id).is_some()
+                progress.operation() != rpc::StandbyOperation::Remove || takes_part(now, id)
             });
         }
         Ok(())
     }
+}
+
+fn takes_part(standby: &rpc::Standby, id: &str) -> bool {
+    step_of(standby, id).is_some() || result_of(standby, id).is_some()
 }
 
 /// What the operation `id` is doing, until it ends.
@@ -63,11 +69,11 @@ pub fn step_of<'s>(standby: &'s rpc::Standby, id: &str) -> Option<&'s str> {
     standby.progress.as_ref().filter(|it| it.id == id).map(|it| it.step.as_str())
 }
 
-/// How the operation `id` has ended, unless another one has taken its place.
+/// How the operation `id` has ended, unless it goes on, or another one has taken its place.
 #[must_use]
 pub fn result_of<'s>(standby: &'s rpc::Standby, id: &str) -> Option<&'s rpc::StandbyResult> {
     [&standby.last_update, &standby.last_test, &standby.last_operation]
         .into_iter()
         .flatten()
-        .find(|it| it.id == id)
+        .find(|result| result.id == id && step_of(standby, id).is_none())
 }

@@ -2,6 +2,7 @@
 //! the host's reports: a failover may happen without any coordinator.
 
 mod failover;
+mod group;
 mod operation;
 mod outcome;
 mod rejected;

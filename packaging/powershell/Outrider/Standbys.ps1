@@ -75,12 +75,14 @@ function Invoke-OutriderStandby {
     end {
         if (-not $request.vms) { return }
         $begun = Invoke-Api POST '/standbys/operations' -Body $request
-        foreach ($standby in $begun.standbys) {
-            while ($standby -and $standby.progress -and $standby.progress.id -eq $id) {
-                Start-Sleep -Milliseconds 500
-                $standby = (Get-WorkState '/standbys' 'Get-OutriderStandby').standbys | Where-Object vm -EQ $standby.vm | Add-OutriderType Standby
-            }
-            if (-not $standby) { continue }
+        # A VM that has switched returns if another one fails, so no result is final before all are.
+        $standbys = @($begun.standbys)
+        $keys = @($standbys | ForEach-Object vm)
+        while ($standbys | Where-Object { $_.progress -and $_.progress.id -eq $id }) {
+            Start-Sleep -Milliseconds 500
+            $standbys = @((Get-WorkState '/standbys' 'Get-OutriderStandby').standbys | Where-Object vm -In $keys | Add-OutriderType Standby)
+        }
+        foreach ($standby in $standbys) {
             $result = $standby.last_update, $standby.last_test, $standby.last_operation | Where-Object { $_ -and $_.id -eq $id }
             if ($result -and $result.failure) { Write-Error "$($standby.name): $Operation failed $($result.failure)" }
             elseif ($result) { $standby }

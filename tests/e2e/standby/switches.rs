@@ -1,11 +1,13 @@
 //! A switch of sides is planned, changes only data, and leaves a side running when it fails.
 
 use outrider_lab::{
-    DiskSource, Fault, FaultKind, GuestWrite, HostSetup, MigrationKind, NicSetup, VmSetup, VmState,
+    DiskSource, Fault, FaultKind, GuestWrite, HoldSpec, HostSetup, LabControl, MigrationKind,
+    NicSetup, VmSetup, VmState, WaitFor, When,
 };
 use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, text};
 use outrider_tests::fabric::MIB;
+use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -159,6 +161,48 @@ async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
     assert_eq!(outcomes.map(|it| audit.matches(it).count()), [1, 1, 2, 2], "{audit}");
     let reported = run(fabric, "report")["report"]["restores"].to_string();
     assert_eq!(reported.matches("cannot switch with it").count(), 2, "{reported}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let failed_over = || run(fabric, "status")["status"]["vms_failed_over"].take();
+    fabric.vm("db", "alpha", 4 * MIB).await;
+    holds(fabric, "db", &fabric.operator.backed_up("db", BackupKind::Full).await).await;
+    run(fabric, "standby edit gold --start-order web,db");
+
+    let failover = "standby failover --group gold --planned";
+    let before = content(&fabric.seen("web").await);
+    fail_second_start(fabric, &sites.second.lab, failover, "web: the failback took").await;
+    assert_eq!(sites.running().await, [true, false]);
+    assert_eq!(failed_over(), 0);
+    assert!(content(&fabric.seen("web").await) != before, "it keeps what its standby wrote");
+
+    run(fabric, failover);
+    let failback = "standby failback --group gold";
+    fail_second_start(fabric, &fabric.lab, failback, "web: the planned failover took").await;
+    assert_eq!(failed_over(), 2);
+    assert_eq!(sites.running().await, [false, true]);
+}
+
+/// Runs a switch in which `web` starts and writes on the new site, and the next VM does not start.
+async fn fail_second_start(fabric: &Fabric, new_site: &LabControl, command: &str, result: &str) {
+    let start = HoldSpec { method: "BringOnline".into(), vm: None, host: None, when: When::After };
+    let hold = new_site.hold(start).await.expect("a hold");
+    let interfere = async {
+        new_site.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("web has started");
+        new_site.guest_write(GuestWrite::scattered("web", MIB, 2)).await.expect("written");
+        new_site.set_fault(failing("BringOnline")).await.expect("in force");
+        new_site.release(hold).await.expect("released");
+    };
+
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::scope(|scope| {
+        scope.spawn(|| runtime.block_on(interfere));
+        refuses(fabric, command, result);
+    });
+    new_site.clear_faults().await.expect("cleared");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,5 @@
 //! Keeps the VMs of one operation in step: their order, and that a planned switch moves all or none.
 
-use outrider_proto::rpc::StandbyOperation as Kind;
 use outrider_state::standby::{Operation, Step, WITHDRAWN};
 
 use super::steps::CurrentStep;
@@ -13,20 +12,14 @@ impl CurrentStep<'_> {
         operations.filter(|operation| operation.id == self.operation.id)
     }
 
-    /// The name of the VM whose failure makes this one turn back. Once any VM may have run on its
-    /// new side, the rest follow it, because only a switch in the other direction brings it back.
+    /// The name of the VM whose failure makes this one turn back. A VM that has failed on its
+    /// new side, because its guest has not booted in time, is followed by the others.
     pub(super) fn failed_peer(&self) -> Option<&str> {
         if !self.operation.needs_all || !self.can_turn_back() {
             return None;
         }
 
         let state = self.cx.state;
-        // Older coordinators cannot restart the VM of an operation that is withdrawn.
-        let final_step = if state.has_safe_switches() {
-            self.operation.start()
-        } else {
-            self.operation.shutdown()
-        };
         let id = self.operation.id.to_string();
 
         let mut failed_name = None;
@@ -42,16 +35,15 @@ impl CurrentStep<'_> {
                 continue;
             }
 
-            let is_on_new_side =
-                standby.active().is_some() == (self.operation.kind == Kind::PlannedFailover);
             let has_moved = match running {
-                Some(peer) => failure.is_empty() && peer.has_begun(final_step),
-                None => failure.is_empty() || is_on_new_side,
+                Some(peer) => failure.is_empty() && peer.has_begun(peer.shutdown()),
+                None => failure.is_empty() || standby.is_on_new_side(self.operation.kind),
             };
-            if has_moved {
+            // Older coordinators neither restart a VM that was shut down, nor bring one back.
+            if has_moved && !state.has_safe_switches() {
                 return None;
             }
-            if !failure.is_empty() {
+            if !has_moved && !failure.is_empty() {
                 failed_name = Some(standby.name.as_str());
             }
         }

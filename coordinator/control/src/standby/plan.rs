@@ -93,15 +93,11 @@ pub fn obstacle(
         return Some(why);
     }
 
-    let has_excluded_disk = |vm: &VmKey| {
-        let mut disks = state.vms.get(vm).into_iter().flat_map(|vm| &vm.disks);
-        disks.any(|disk| state.excluded_disks(vm).iter().any(|excluded| excluded.id == disk.id))
-    };
     match operation.kind {
         Kind::UnplannedFailover if is_forced && state.plans_switches(key, standby) => None,
         Kind::UnplannedFailover => running_original(state, live, key, is_forced),
         Kind::PlannedFailover if state.unusual_change_of(key).is_some() => Some(HELD.into()),
-        Kind::Failback if standby.active().is_some_and(has_excluded_disk) => Some(
+        Kind::Failback if state.has_excluded_disk(standby) => Some(
             "one of its disks is excluded from backups, and would not be copied back: run \
              `outrider vm include-disk`, or detach the disk"
                 .into(),

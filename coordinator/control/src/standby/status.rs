@@ -178,13 +178,17 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
 /// The problem and the remedy, if the VM has failed to switch with others that have.
 fn left_behind(state: &State, standby: &Standby) -> Option<(String, String)> {
     let own = standby.last_operation.as_ref().filter(|it| !it.failure.is_empty())?;
-    let kind = Some(own.operation()).filter(|it| it.is_planned())?;
+    let kind =
+        Some(own.operation()).filter(|kind| kind.is_planned() && !standby.is_on_new_side(*kind))?;
     let other = state.standbys.vms.values().find(|other| {
-        other.last_operation.iter().any(|it| it.id == own.id && it.failure.is_empty())
+        other.last_operation.iter().any(|result| result.id == own.id)
             && other.active().is_some() != standby.active().is_some()
     })?;
+
+    let has_switched = other.last_operation.iter().any(|result| result.failure.is_empty());
+    let place = if has_switched { "has switched without it" } else { "is on the other site" };
     let what = format!(
-        "VM {:?} of its group has switched without it, because the {kind} of this VM failed {}",
+        "VM {:?} of its group {place}, because the {kind} of this VM failed {}",
         other.name, own.failure
     );
     Some((what, format!("correct the problem and repeat the {kind}, or move the other VMs back")))

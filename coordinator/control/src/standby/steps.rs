@@ -105,7 +105,7 @@ impl CurrentStep<'_> {
     fn withdrawal(&self) -> Option<Advance> {
         let name = self.failed_peer()?;
         Some(Advance::Withdraw(format!(
-            "VM {name:?} cannot switch with it, so no VM was moved: correct the problem of that \
+            "VM {name:?} cannot switch with it, so it was not moved: correct the problem of that \
              VM, or add --partial to move the others"
         )))
     }
@@ -164,7 +164,13 @@ impl CurrentStep<'_> {
         let is_still_listed = self.step == Step::Deactivate
             && self.operation.log.unregistered_ms.is_some_and(is_recent)
             && present(state, self.side()).is_some();
-        if is_open || is_migrating || is_still_listed || self.waits_for_peers() {
+        // A VM that returns to its group has only just started.
+        let is_not_listed_yet = self.step == Step::CheckStandby
+            && self.standby.failover.as_ref().is_some_and(|failover| is_recent(failover.since_ms))
+            && self.standby.results().any(|result| result.id == self.operation.id.to_string())
+            && present(state, self.side()).is_none();
+        let awaits_inventory = is_migrating || is_still_listed || is_not_listed_yet;
+        if is_open || awaits_inventory || self.waits_for_peers() {
             return true;
         }
 

@@ -240,14 +240,52 @@ fn a_group_stays_failed_over_whichever_vm_cannot_fail_back() {
 }
 
 #[test]
-fn a_group_ends_on_two_sites_only_if_asked_or_after_a_start_and_then_with_an_alarm() {
-    for (needs_all, step) in [(false, Step::StopOriginal), (true, Step::Activate)] {
+fn the_vms_that_have_started_return_if_a_later_one_cannot_start() {
+    for number in 2..=3 {
         let mut sites = Sites::new(3);
-        sites.begin(Kind::PlannedFailover, needs_all);
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(only(number, Step::Activate, Verdict::Fail));
+        assert_eq!(sites.running(), ["hv1"; 3], "vm{number} cannot fail over");
+
+        let mut sites = Sites::new(3);
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(succeed);
+        sites.begin(Kind::Failback, true);
+        sites.run(only(number, Step::StartOriginal, Verdict::Fail));
+        assert_eq!(sites.running(), ["dr1"; 3], "vm{number} cannot fail back");
+    }
+}
+
+#[test]
+fn a_partial_switch_leaves_a_group_on_two_sites_with_an_alarm() {
+    for step in [Step::StopOriginal, Step::Activate] {
+        let mut sites = Sites::new(3);
+        sites.begin(Kind::PlannedFailover, false);
         sites.run(only(2, step, Verdict::Fail));
 
         assert_eq!(sites.running(), ["dr1", "hv1", "dr1"]);
         assert_eq!(sites.alarms(), [AlarmCode::StandbyNotReady]);
+    }
+}
+
+#[test]
+fn a_vm_keeps_running_on_its_new_side_with_an_alarm_if_the_way_back_is_broken() {
+    for (second_fault, running, alarms) in [
+        ((1, Step::WriteBack), vec!["dr1", "hv1"], vec![AlarmCode::StandbyNotReady; 2]),
+        ((1, Step::CheckOriginal), vec!["dr1", "hv1"], vec![AlarmCode::StandbyNotReady; 2]),
+        ((2, Step::StartOriginal), vec!["dr1"], vec![AlarmCode::FailoverFailed]),
+    ] {
+        let mut sites = Sites::new(2);
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(only(2, Step::Activate, Verdict::Wait));
+        let faults = [(2, Step::Activate), second_fault];
+        sites.run(
+            |number, step| {
+                if faults.contains(&(number, step)) { Verdict::Fail } else { Verdict::Succeed }
+            },
+        );
+
+        assert_eq!((sites.running(), sites.alarms()), (running, alarms), "{second_fault:?}");
     }
 }
 

@@ -36,7 +36,7 @@ pub struct Operation {
     /// Whether others have begun together with it.
     #[serde(default)]
     pub is_shared: bool,
-    /// It is withdrawn if one of these fails before any VM has started on its new side.
+    /// If one of these fails, it is withdrawn, or its VM returns from its new side.
     #[serde(default)]
     pub needs_all: bool,
     #[serde(default)]
@@ -132,27 +132,32 @@ impl State {
                 Err(refusal) => return refusal.into(),
             }
         }
-        for (vm, mut operation) in planned {
-            match self.standbys.vms[&vm].operation.take() {
-                // It may have run for hours.
-                Some(running)
-                    if running.kind == Kind::Update
-                        && matches!(
-                            operation.kind,
-                            Kind::Update | Kind::Verify | Kind::Test | Kind::PlannedFailover
-                        ) =>
-                {
-                    operation.job = running.job;
-                    operation.steps = running.steps.into_iter().chain(operation.steps).collect();
-                }
-                Some(Operation { job: Some(job), .. }) => {
-                    drop(self.cancel(job, &format!("the {}", operation.kind), now));
-                }
-                _ => {}
-            }
-            self.standbys.vms[&vm].operation = Some(operation);
+        for (vm, operation) in planned {
+            self.replace_operation(&vm, operation, now);
         }
         Outcome::Done
+    }
+
+    /// Begins a planned operation, in place of the one that gives way to it.
+    pub(super) fn replace_operation(&mut self, vm: &VmKey, mut operation: Operation, now: u64) {
+        match self.standbys.vms[vm].operation.take() {
+            // It may have run for hours.
+            Some(running)
+                if running.kind == Kind::Update
+                    && matches!(
+                        operation.kind,
+                        Kind::Update | Kind::Verify | Kind::Test | Kind::PlannedFailover
+                    ) =>
+            {
+                operation.job = running.job;
+                operation.steps = running.steps.into_iter().chain(operation.steps).collect();
+            }
+            Some(Operation { job: Some(job), .. }) => {
+                drop(self.cancel(job, &format!("the {}", operation.kind), now));
+            }
+            _ => {}
+        }
+        self.standbys.vms[vm].operation = Some(operation);
     }
 
     pub(super) fn advance_operation(&mut self, vm: &VmKey, by: Advance, now: u64) {

@@ -131,6 +131,9 @@ impl State {
         if let Some(job) = operation.job {
             self.cancel(job, &format!("the end of the {}", operation.kind), now);
         }
+        if self.has_safe_switches() {
+            self.reunite_group(&operation, now);
+        }
     }
 
     fn note_interruption(
