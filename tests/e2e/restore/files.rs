@@ -1,8 +1,9 @@
 //! Restores single files without restoring a disk: `outrider files` against a real fabric, with and
 //! without its coordinators.
 
+use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
@@ -181,4 +182,36 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
     let offline = ["files", "get", "--offline", "--kit", text(&kit), "--vm", "web", "/etc/fstab"];
     let offline = good(tokio::task::block_in_place(|| run(&offline, &[])));
     assert_eq!(offline.stdout, fstab.stdout);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reading_a_file_waits_for_a_storage_node_that_reboots() {
+    if !have_tools() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let mut fabric = Fabric::start(Plan::default()).await;
+    make(&fabric, "web", guest_disk(dir.path(), false)).await;
+    fabric.operator.backed_up("web", BackupKind::Full).await;
+
+    // Like a real node, it returns at its address.
+    let node = &mut fabric.storage[0];
+    let listen = format!("listen = \"{}\"", node.ready().await.addresses["chunks"]);
+    let config = std::fs::read_to_string(node.log().with_extension("toml")).expect("its file");
+    node.kill();
+
+    let mut command = Command::new(outrider_tests::binary::outrider())
+        .args(["files", "get", "--vm", "web", "/etc/fstab"])
+        .envs(fabric.operator.environment())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    let mut messages = BufReader::new(command.stderr.take().expect("piped")).lines();
+    let has_waited = messages.any(|line| line.expect("text").starts_with("waiting: "));
+
+    fabric.storage[0].restart_with(&config.replace("listen = \"127.0.0.1:0\"", &listen));
+    let output = command.wait_with_output().expect("it ends");
+    assert!(has_waited && output.status.success(), "{output:?}");
+    assert_eq!(output.stdout, b"/swap.img none swap sw 0 0\n");
 }

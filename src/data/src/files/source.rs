@@ -7,6 +7,7 @@ use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
 use crate::connect::Connection;
+use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
 use crate::which::PointSelector;
 use crate::without_coordinators::OfflineAccess;
 
@@ -60,6 +61,7 @@ impl Source {
     ) -> Result<T, CommandError> {
         Box::pin(self.select_point()).await?;
         let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
+        let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
         let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = OpenVolumes { volumes, choice, reading };

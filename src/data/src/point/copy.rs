@@ -13,6 +13,7 @@ use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use crate::connect::Connection;
+use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
 use crate::external_copy::open_folder;
 use crate::restore::stream::with_logs;
 use crate::warnings::warn_of;
@@ -127,6 +128,7 @@ async fn copy(
     let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
     folder.refresh(&operator.points(&vm.to_string()).await?)?;
     let reading = OpenPoint::in_cluster(&access, operator.identity())?;
+    let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
     let result = folder.add(&access, &reading, check).await;
     reading.close().await;
     Ok((access.point.unwrap_or_default(), result?))

@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use super::iscsi::offer;
 use crate::connect::Connection;
+use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
 use crate::which::PointSelector;
 use crate::without_coordinators::OfflineAccess;
 
@@ -59,6 +60,7 @@ struct IscsiLogin {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (reading, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
     let point = &reading.id.to_string();
     let manifest = reading.manifest().await?;
     let disks = outrider_files::disks(reading.backend(), reading.sealer.clone(), &manifest, MEMORY);

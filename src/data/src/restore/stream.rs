@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::connect::Connection;
+use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
 use crate::warnings::announce;
 use crate::without_coordinators::{Fabric, OfflineAccess};
 
@@ -104,6 +105,7 @@ impl StreamSource {
         }
         if let Some(point) = point {
             self.close().await;
+            let point = point.waiting(STORAGE_TIMEOUT, announce_outage);
             let id = point.id;
             let stream = point.manifest().await?.stream.ok_or_else(|| {
                 CommandError::refused(format!("recovery point {id} holds disks, and no stream"))
