@@ -207,6 +207,7 @@ impl StateBackupController {
             position: damaged.last().map(BackupPosition::of).unwrap_or_default(),
             layout: (is_foreign || epoch > state.storage.layout.epoch).then_some(epoch),
             domains,
+            has_unreadable_head: false,
         };
         (missed != MissedChanges::default()).then_some(missed)
     }

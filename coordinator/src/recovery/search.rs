@@ -242,7 +242,11 @@ impl Search<'_> {
             let (ca_pem, followers) = (String::new(), BTreeSet::new());
             histories.push(History { name, ca_pem, state, followers });
         }
-        for (name, node) in nodes.unreadable_heads(&histories[0].name).await {
+
+        let unreadable_heads = nodes.unreadable_heads(&histories[0].name).await;
+        let has_lost_backup =
+            has_backup && (!unreadable_heads.is_empty() || has_passed_over(holdings, &histories));
+        for (name, node) in unreadable_heads {
             remarks.push(format!(
                 "the newer state backup of {} on {node} cannot be read: check its disk, or repeat \
                  the changes to holds, groups and settings that only it has",
@@ -341,6 +345,10 @@ impl Search<'_> {
             state.merge(other.state);
             others.push((only, access));
         }
+        if has_lost_backup {
+            state.keep_all_after_lost_backup();
+        }
+
         Ok(DiscoveredFabric {
             fabric,
             points: state.points.len(),
@@ -424,6 +432,12 @@ async fn histories(
     // The sort is stable, so the newest of equal ranks stays first.
     found.sort_by_key(|one| Reverse(rank(&one.state)));
     Ok(found)
+}
+
+/// Whether the nodes have delivered the head of a later state backup than all that could be read.
+fn has_passed_over(holdings: &Holdings, histories: &[History]) -> bool {
+    let unopened = holdings.unreadable.iter().map(|(name, ..)| name);
+    holdings.backups.keys().chain(unopened).max() > histories.iter().map(|one| &one.name).max()
 }
 
 /// The remark about a damaged state backup. One that merely did not arrive is no reason to go back to

@@ -284,8 +284,9 @@ impl StorageConnections {
     }
 
     /// The state backups after `newest` whose head a node lists, but does not deliver; each with that node.
+    /// A node that fails counts as unreachable from then on.
     pub(crate) async fn unreadable_heads(
-        &self,
+        &mut self,
         newest: &StateBackupName,
     ) -> Vec<(StateBackupName, String)> {
         let searches = self.sessions.iter().map(|session| async move {
@@ -300,7 +301,27 @@ impl StorageConnections {
             }
             Ok(heads)
         });
-        self.answers(Vec::from_iter(searches)).await.into_iter().flatten().flatten().collect()
+        let answers = self.answers(Vec::from_iter(searches)).await;
+        self.drop_failed(answers).concat()
+    }
+
+    /// Disconnects from the nodes whose answers, in the order of the sessions, are errors. Returns the
+    /// other answers.
+    pub(crate) fn drop_failed<T>(&mut self, answers: Vec<Result<T, TransportError>>) -> Vec<T> {
+        let mut values = Vec::new();
+        let mut failed_nodes = BTreeSet::new();
+        for (session, answer) in self.sessions.iter().zip(answers) {
+            match answer {
+                Ok(value) => values.push(value),
+                Err(error) => {
+                    self.failures.push(error);
+                    failed_nodes.insert(session.opened().node.clone());
+                }
+            }
+        }
+
+        self.disconnect(&failed_nodes);
+        values
     }
 
     /// Closes the sessions with these nodes.

@@ -9,7 +9,7 @@ use outrider_control::state_backups::{Objection, StateBackupController};
 use outrider_process::runtime::blocking;
 use outrider_proto::state_backup::StateBackupName;
 use outrider_state::coordinators::state_backups::BackupPosition;
-use outrider_state::coordinators::takeover::TakeoverStep;
+use outrider_state::coordinators::takeover::{MissedChanges, TakeoverStep};
 use outrider_state::{Change, Outcome, State};
 
 use super::nodes::{ReadError, StorageConnections};
@@ -129,6 +129,30 @@ async fn take_over_remains(leader: &Leader, holdings: &Holdings) -> Result<(), B
     );
     propose(leader, TakeoverStep::Missed(missed)).await?;
     leader.state_backups(|backups, _| backups.include(damaged));
+    Ok(())
+}
+
+/// Notices a backup that followed this state's last one, and of which the nodes deliver only the name.
+pub(super) async fn notice_unreadable_heads(
+    leader: &Leader,
+    nodes: &mut StorageConnections,
+    holdings: &Holdings,
+) -> Result<(), BackupError> {
+    let Some((newest, (head, _))) = holdings.backups.last_key_value() else { return Ok(()) };
+    // A state that has begun a later backup is itself the source of the unreadable one.
+    let last_begun = leader.member().replica().read(|state| state.state_backups.latest);
+    if head.stamp.is_none() || head.stamp != last_begun {
+        return Ok(());
+    }
+
+    // The backups of a state that was put back may be named below one that it has noticed already.
+    let unreadable = nodes.unreadable_heads(newest).await;
+    if unreadable.iter().any(|(name, _)| name.at_unix_ms > newest.at_unix_ms) {
+        tracing::warn!("a state backup that is newer than the state cannot be read");
+        let missed = MissedChanges { has_unreadable_head: true, ..MissedChanges::default() };
+        propose(leader, TakeoverStep::Missed(missed)).await?;
+        leader.request_state_backup();
+    }
     Ok(())
 }
 

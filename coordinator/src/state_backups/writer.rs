@@ -1,6 +1,5 @@
 //! The task that writes key records and state backups while this member leads.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::nodes::{ReadError, StorageConnections};
 use super::position;
-use super::reconcile::reconcile;
+use super::reconcile::{notice_unreadable_heads, reconcile};
 use super::seal::StateBackupSealer;
 use crate::leader::Leader;
 
@@ -138,6 +137,10 @@ impl StateBackupWriter {
     ) -> Result<(), BackupError> {
         let leader = &self.leader;
         let holdings = reconcile(leader, &self.sealer, nodes).await?;
+        if round.reads_all_nodes {
+            notice_unreadable_heads(leader, nodes, &holdings).await?;
+        }
+
         let required = leader.member().replica().read(BackupRequirements::of);
         let Some(required) = required.filter(|_| !self.is_disabled()) else { return Ok(()) };
         let read = check_enough(nodes, &required);
@@ -189,7 +192,7 @@ impl StateBackupWriter {
                 });
             }
             let answers = nodes.answers(puts).await;
-            drop_failed(nodes, answers);
+            nodes.drop_failed(answers);
         }
         Ok(())
     }
@@ -215,7 +218,7 @@ impl StateBackupWriter {
             let sessions = nodes.sessions().iter();
             let puts = sessions.map(|s| s.put_named(Space::State, key.clone(), 0, record.clone()));
             let answers = nodes.answers(Vec::from_iter(puts)).await;
-            drop_failed(nodes, answers);
+            nodes.drop_failed(answers);
             if check_enough(nodes, &required).is_err() {
                 break;
             }
@@ -247,17 +250,4 @@ fn check_enough(
         return Err(BackupError::TooFewNodes { got, needed, last: nodes.failures.last().cloned() });
     }
     Ok(())
-}
-
-/// Disconnects from the nodes whose answers, in the order of the sessions, are errors.
-fn drop_failed<T>(nodes: &mut StorageConnections, answers: Vec<Result<T, TransportError>>) {
-    let names: Vec<String> = nodes.sessions().iter().map(|s| s.opened().node.clone()).collect();
-    let mut failed = BTreeSet::new();
-    for (name, answer) in names.into_iter().zip(answers) {
-        if let Err(error) = answer {
-            nodes.failures.push(error);
-            failed.insert(name);
-        }
-    }
-    nodes.disconnect(&failed);
 }

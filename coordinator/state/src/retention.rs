@@ -45,8 +45,8 @@ pub struct RetentionState {
     /// Retention rules. A group without a rule keeps everything.
     pub rules: BTreeMap<GroupId, RetentionRule>,
     pub holds: BTreeMap<PointId, Hold>,
-    /// Points and off-site copies that have joined another history, and wait for an operator to
-    /// accept its retention.
+    /// Points and off-site copies that have joined another history, or that a lost state backup may
+    /// have held. They wait for an operator to accept their retention.
     #[serde(skip_serializing_if = "OrdSet::is_empty")]
     pub inherited: OrdSet<PointId>,
     pub locks: OrdMap<PointId, PointLock>,

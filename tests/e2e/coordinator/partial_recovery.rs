@@ -32,7 +32,7 @@ pub(crate) async fn copied_since(fabric: &Fabric, unix_ms: u64) {
 }
 
 /// Flips a byte in the newest file of a state backup whose name has this prefix.
-fn ruin_newest(storage: &Path, prefix: &[u8]) {
+pub(super) fn ruin_newest(storage: &Path, prefix: &[u8]) {
     let prefix = prefix.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
     let entries = std::fs::read_dir(storage.join("state-copies")).expect("copies");
     let paths = entries.map(|entry| entry.expect("an entry").path());

@@ -13,6 +13,8 @@ use outrider_tests::operator::run;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, corruption, eventually};
 
+use super::partial_recovery::ruin_newest;
+
 pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> Plan {
     let hosts = vec!["alpha".to_owned()];
     Plan { coordinators, storage, replicas: storage, min_durable, hosts, ..Plan::default() }
@@ -326,4 +328,39 @@ async fn an_uncommitted_backup_keeps_its_data_until_an_operator_deletes_it() {
         if is_free && end["next"] == "" { Ok(()) } else { Err(end.to_string()) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_point_whose_hold_is_only_in_an_unreadable_state_backup_stays_until_that_is_accepted() {
+    // The head or a part is ruined, and the coordinator is put back or recovered.
+    for (piece, is_put_back) in [(b"h", false), (b"p", false), (b"h", true), (b"p", true)] {
+        let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+        let kit = fabric.recovery_kit().await;
+        fabric.vm("erp", "alpha", 2 * MIB).await;
+        done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
+        let held = fabric.operator.backed_up("erp", BackupKind::Full).await;
+        done(&fabric, &["group", "retention", "set", "all", "--keep-last", "3"]);
+        copy_coordinator(&mut fabric).await;
+        done(&fabric, &["point", "hold", &held.point_id]);
+
+        fabric.coordinators[0].kill();
+        ruin_newest(&fabric.storage_dir(0), piece);
+        if is_put_back {
+            put_coordinator_back(&mut fabric);
+        } else {
+            fabric.lose_coordinator(0);
+            assert_eq!(fabric.recover(&kit, 0).code, Some(0));
+        }
+        fabric.start_coordinator(0).await;
+        fabric.settled().await;
+        for _ in 0..3 {
+            fabric.operator.backed_up("erp", BackupKind::Full).await;
+        }
+        done(&fabric, &["fabric", "confirm-recovery"]);
+
+        let alarm = fabric.alarm("retention-unconfirmed").await;
+        assert!(alarm.what.contains("state backup"), "{alarm:?}");
+        assert_eq!(fabric.operator.points("erp").await[0].point_id, held.point_id);
+        assert_eq!(done(&fabric, &["group", "retention", "accept", "all"])["expiring"], 1);
+    }
 }

@@ -18,14 +18,28 @@ pub fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         let others = names.len().saturating_sub(MAX_NAMED);
         names.truncate(MAX_NAMED);
         names.extend((others > 0).then(|| format!("{others} more")));
+        let names = names.join(", ");
+
+        let (origin, to_keep) = if state.state_backups.has_lost_backup {
+            (
+                "may have had a hold, an alarm or a longer policy in a state backup that could not \
+                 be read",
+                "first repeat your last holds and changes of retention, and check these VMs for \
+                 encrypted files",
+            )
+        } else {
+            (
+                "its VMs have from another group or another VM",
+                "move the VMs back or hold the points first",
+            )
+        };
         let what = format!(
             "the retention policy of group {group:?} would expire {points} recovery points that \
-             its VMs have from another group or another VM ({}); they are kept for now",
-            names.join(", ")
+             {origin} ({names}); they are kept for now"
         );
         let next = format!(
             "to let them and inherited off-site copies expire, run `outrider group retention \
-             accept {}`; to keep them, move the VMs back or hold the points first",
+             accept {}`; to keep them, {to_keep}",
             quote(group)
         );
         Some(Alarm::new(AlarmCode::RetentionUnconfirmed, format!("group/{group}"), what, next))

@@ -54,6 +54,9 @@ pub struct StateBackups {
     pub floor: BackupPosition,
     /// When something was last taken over from the storage nodes, Unix milliseconds.
     pub taken_over_ms: Option<u64>,
+    /// Whether points wait for an operator, because a newer backup than this state was unreadable.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_backup: bool,
     /// The text of a backup that is being taken over, in parts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) staged: Vec<Arc<str>>,

@@ -14,7 +14,7 @@ use super::state_backups::{BackupPosition, BackupStamp};
 use crate::access::keys::DedupDomain;
 use crate::parts::StatePart;
 use crate::points::Point;
-use crate::{Outcome, State};
+use crate::{Outcome, State, levels};
 
 /// Bytes of text in one log entry. Raft sends up to 64 entries in one message.
 const PART_BYTES: usize = 128 << 10;
@@ -40,7 +40,10 @@ pub struct MissedChanges {
     pub domains: BTreeMap<DomainId, DedupDomain>,
     /// The damaged backups.
     pub stamps: Vec<BackupStamp>,
-    /// The highest position among them.
+    /// Whether there is a newer backup of which not even the head can be read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unreadable_head: bool,
+    /// The highest position among the damaged backups.
     pub position: BackupPosition,
     /// The epoch of a layout that is not known: data may lie on any storage node.
     pub layout: Option<LayoutEpoch>,
@@ -90,7 +93,14 @@ impl State {
                 }
                 position
             }
-            TakeoverStep::Missed(MissedChanges { domains, stamps, position, layout }) => {
+            TakeoverStep::Missed(missed) => {
+                let MissedChanges { domains, stamps, has_unreadable_head, position, layout } =
+                    missed;
+                let has_lost_backup = has_unreadable_head || !stamps.is_empty();
+                if has_lost_backup && self.members.level >= levels::SUCCESSION {
+                    self.keep_all_after_lost_backup();
+                }
+
                 self.add_domains(domains);
                 stamps.into_iter().for_each(|stamp| self.state_backups.include(stamp));
                 if let Some(epoch) = layout {

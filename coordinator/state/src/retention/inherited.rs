@@ -1,10 +1,12 @@
 //! Keeps what two histories have when they are joined, until an operator accepts that the backups
-//! of one VM expire the recovery points and off-site copies of the other.
+//! of one VM expire the recovery points and off-site copies of the other. The same marks keep what
+//! a lost state backup may have held.
 
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{PointId, VmKey};
 
+use super::RETENTION;
 use crate::State;
 use crate::offsite::OffsiteCopy;
 
@@ -21,12 +23,29 @@ impl State {
         self.retention.inherited.extend(inherited.into_iter().chain(own).map(|(id, _)| id));
     }
 
+    /// Marks all points and copies, because a state backup that cannot be read may have had a hold, an
+    /// alarm or a longer policy for any of them. Expired points return: it may have undeleted them.
+    pub fn keep_all_after_lost_backup(&mut self) {
+        let expired = self.retention.deleted.iter().filter(|(_, deleted)| deleted.by == RETENTION);
+        for id in Vec::from_iter(expired.map(|(id, _)| *id)) {
+            if let Some(deleted) = self.retention.deleted.remove(&id) {
+                self.points.insert(id, deleted.point);
+            }
+        }
+
+        let points = self.points.values().map(|point| point.id);
+        let copies = self.offsite.own_copies().map(|(id, _)| *id);
+        self.retention.inherited.extend(points.chain(copies));
+        self.state_backups.has_lost_backup = !self.retention.inherited.is_empty();
+    }
+
     /// Also drops the marks of points of which nothing is left.
     pub(super) fn accept_inherited(&mut self, vms: &BTreeSet<&VmKey>) {
         let marks = self.retention.inherited.iter().copied();
         let waiting = marks.filter(|id| self.owner_of(id).is_some_and(|vm| !vms.contains(vm)));
 
         self.retention.inherited = waiting.collect();
+        self.state_backups.has_lost_backup &= !self.retention.inherited.is_empty();
     }
 
     /// The VMs whose inherited points or copies wait for an operator.
