@@ -152,6 +152,13 @@ fn classify_copy(report: CommandError, error: &ExternalCopyError) -> CommandErro
             let list = format!("outrider point list --offline --kit FILE --from {}", quote(name));
             report.with_exit(Exit::Refused).hint(format!("`{list}` shows what it has."))
         }
+        UnknownVerdict { newest, earlier, warning, .. } => {
+            let hint = format!(
+                "{warning} Choose the newest point with --point {newest}, or an earlier one, such \
+                 as --point {earlier}. Open some of its files before you rely on it."
+            );
+            report.with_exit(Exit::Refused).hint(hint.trim_start().to_owned())
+        }
         _ => report,
     }
 }

@@ -44,6 +44,9 @@ pub fn apply(
         }
         if let Some(NotedVerdict { verdict, .. }) = noted {
             point.suspicion.clone_from(&verdict.suspicion);
+            if verdict.is_change_settled {
+                point.change_warning.clear();
+            }
             verdict.lineage.iter().for_each(|lineage| point.lineage = lineage.to_json());
             for (level, test) in &verdict.tests {
                 point.verified.retain(|earlier| earlier.level != level.name());

@@ -10,6 +10,7 @@
 
 #[cfg(test)]
 mod evaluation;
+pub mod lookahead;
 #[cfg(test)]
 mod tests;
 
@@ -104,7 +105,15 @@ pub fn assess(
 ) -> ChangeAssessment {
     let ancestry = state.ancestry_of_disks(vm);
     let parent = ancestry.as_ref().and_then(|disks| disks.path.last().copied());
-    assess_after(&state.history(vm), state, (vm, ancestry.as_ref(), parent), backup, domain)
+    let history = state.changes.histories.get(vm);
+    assess_after(
+        &state.history(vm),
+        history,
+        state,
+        (vm, ancestry.as_ref(), parent),
+        backup,
+        domain,
+    )
 }
 
 /// What the figures show of the point of a VM's pending assessment, and which comparison it needs.
@@ -151,18 +160,30 @@ fn assess_pending(
     vm: &VmKey,
     files: Option<FileChanges>,
 ) -> Option<ChangeAssessment> {
-    let id = state.unassessed_point(vm)?;
+    assess_listed(state, vm, state.unassessed_point(vm)?, state.changes.histories.get(vm), files)
+}
+
+/// Assesses a committed point, given the VM's history before it.
+fn assess_listed(
+    state: &State,
+    vm: &VmKey,
+    id: PointId,
+    history: Option<&ChangeHistory>,
+    files: Option<FileChanges>,
+) -> Option<ChangeAssessment> {
     let points = state.history(vm);
     let at = points.iter().position(|point| point.id == id)?;
     let backup = BackupFigures { files, ..BackupFigures::of(points[at]) };
     let ancestry = points[at].ancestry.as_deref();
     let parent = ancestry.and_then(|own| own.of_parent()?.path.pop());
-    Some(assess_after(&points[..at], state, (vm, ancestry, parent), &backup, points[at].domain))
+    let domain = points[at].domain;
+    Some(assess_after(&points[..at], history, state, (vm, ancestry, parent), &backup, domain))
 }
 
 /// Assesses a backup against those of the VM's earlier points that are on its branch.
 fn assess_after(
     earlier_points: &[&Point],
+    history: Option<&ChangeHistory>,
     state: &State,
     (vm, ancestry, parent): (&VmKey, Option<&Ancestry>, Option<LinePosition>),
     backup: &BackupFigures,
@@ -172,8 +193,9 @@ fn assess_after(
     ancestors.retain(|point| ancestry.is_none_or(|ancestry| !ancestry.excludes(point)));
     let points = if ancestors.is_empty() { earlier_points } else { &ancestors[..] };
 
-    let mut history = state.changes.histories.get(vm).cloned().unwrap_or_else(|| replay(points));
-    let is_reported = state.change_in(vm, ancestry).is_some();
+    let mut history = history.cloned().unwrap_or_else(|| replay(points));
+    let held = state.change_in(vm, ancestry).map(|(held, _)| held.id);
+    let is_reported = held.is_some();
     if let (Some(rise), Some(ancestry)) = (history.rise, ancestry)
         && !is_reported
         && has_left_behind(state, ancestry, &rise)
@@ -188,6 +210,18 @@ fn assess_after(
         learn(&mut history, backup);
         return ChangeAssessment { history, passed_limit_bytes: None, compare_with: None };
     };
+
+    // An alarm that was raised ahead of its turn has no rise yet, and its days must not become usual.
+    if held == Some(previous.id) && history.rise.is_none() {
+        let first_day = backup.taken_ms / DAY_MS;
+        history.rise = Some(ChangeRise {
+            after: previous.id,
+            clean_until: parent,
+            first_day,
+            excess_bytes: 0,
+        });
+    }
+
     let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
     let before = (previous.id, parent, previous.taken_ms);
     let mut assessment = advance(history, before, backup, unmeasured_bytes, is_reported);

@@ -15,6 +15,7 @@ use outrider_offsite::{
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, FabricId, ParseIdError, PointId, VmGuid, VmKey, WriterId};
+use outrider_proto::model::vm_key;
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
@@ -37,6 +38,11 @@ pub enum ExternalCopyError {
     UnknownPoint { name: String, id: String },
     #[error("in {name}, {candidates}")]
     Ambiguous { name: String, candidates: String },
+    #[error(
+        "it is unknown whether the newest recovery point of VM {vm:?} is suspect: {name} does not \
+         deliver a note with its verdict"
+    )]
+    UnknownVerdict { name: String, vm: String, newest: String, earlier: String, warning: String },
     #[error("{0}")]
     Target(#[from] OffsiteError),
     #[error("{0}")]
@@ -59,7 +65,7 @@ pub enum CopyNotice<'a> {
     Unreadable(PointId),
     /// A point is left out, because the kit does not authenticate it.
     Unauthenticated(&'a StoredPoint),
-    /// A note on this point does not open, so it may be suspect without a mark.
+    /// A note on this point is missing or does not open, so it may be suspect without a mark.
     UnknownVerdict(PointId),
     /// The packs and locks of the listed points could not be checked.
     Unchecked(&'a OffsiteError),
@@ -109,7 +115,7 @@ pub struct ExternalCopy {
     is_looked_up: bool,
     /// Whether a point was left out because its entry is damaged.
     pub has_unreadable_points: bool,
-    /// The points that may be suspect or held, because a note on them cannot be read.
+    /// The points that may be suspect or held, because a note on them is missing or unreadable.
     pub unknown_verdicts: BTreeSet<PointId>,
 }
 
@@ -196,7 +202,9 @@ impl ExternalCopy {
         }
         let notes =
             repository.notes(points.keys().next().copied().filter(|_| points.len() == 1)).await?;
-        let unknown_verdicts = verdicts::apply(&mut described, &notes, &kit.kek);
+        let mut unknown_verdicts = verdicts::apply(&mut described, &notes, &kit.kek);
+        let index = PointIndex::new(described);
+        unknown_verdicts.extend(without_expected_note(&index.list("")));
         for point in &unknown_verdicts {
             notify(CopyNotice::UnknownVerdict(*point));
         }
@@ -211,7 +219,7 @@ impl ExternalCopy {
                 }),
                 false => reader.clone(),
             },
-            index: PointIndex::new(described),
+            index,
             has_unreadable_points: !list.unreadable.is_empty(),
             unknown_verdicts,
             is_looked_up,
@@ -368,6 +376,10 @@ impl ExternalCopy {
         kit: &RecoveryKit,
     ) -> Result<OpenPoint, ExternalCopyError> {
         let point = self.find(id, vm)?;
+        if id.is_empty() {
+            self.check_verdict_is_known(point, vm)?;
+        }
+
         let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
         if id.is_empty()
             && let Some(last) = self.index.list(vm).iter().rfind(|it| it.vm == point.vm)
@@ -393,6 +405,56 @@ impl ExternalCopy {
         self.load(point).await?;
         Ok(OpenPoint::new(point, self.backend(), sealer)?)
     }
+
+    /// Leaves the choice to the operator: the newest point may be encrypted, and after a false alarm
+    /// an earlier one would lose data.
+    fn check_verdict_is_known(
+        &self,
+        newest: &rpc::Point,
+        vm: &str,
+    ) -> Result<(), ExternalCopyError> {
+        let is_unknown = |point: &rpc::Point| {
+            point.point_id.parse().is_ok_and(|id| self.unknown_verdicts.contains(&id))
+        };
+        if !is_unknown(newest) {
+            return Ok(());
+        }
+
+        let is_trusted = |point: &rpc::Point| {
+            point.vm == newest.vm
+                && point.suspicion.is_empty()
+                && point.change_warning.is_empty()
+                && !is_unknown(point)
+        };
+        let Some(earlier) = self.index.list(vm).into_iter().rfind(is_trusted) else {
+            return Ok(());
+        };
+        Err(ExternalCopyError::UnknownVerdict {
+            name: self.name.clone(),
+            vm: vm.to_owned(),
+            newest: newest.point_id.clone(),
+            earlier: earlier.point_id,
+            warning: newest.change_warning.clone(),
+        })
+    }
+}
+
+/// The points whose roots warn of encryption, while no note says what has become of that. A hold on
+/// the point before them says that the alarm is still active. `points` are in the order of commits.
+fn without_expected_note(points: &[rpc::Point]) -> Vec<PointId> {
+    let mut follows_hold = BTreeMap::new();
+    let mut unknown = Vec::new();
+    for point in points {
+        let vm = vm_key("Point", point.vm.as_ref()).ok();
+        if point.change_warning.is_empty() {
+            let verdict = point.verdict.as_ref();
+            let is_held = verdict.is_some_and(|noted| !noted.hold.is_empty() && !noted.is_lock);
+            follows_hold.insert(vm, is_held);
+        } else if point.suspicion.is_empty() && follows_hold.get(&vm) != Some(&true) {
+            unknown.extend(point.point_id.parse::<PointId>());
+        }
+    }
+    unknown
 }
 
 /// Whether a folder has the folder of a fabric, as a target has, and no points of `point copy`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use outrider_control::FabricKeys;
+use outrider_control::protection::flaws::change_warning_of_copy;
 use outrider_control::settings::Settings;
 use outrider_process::identity::SigningKey;
 use outrider_process::secret::Secret;
@@ -257,7 +258,7 @@ impl FabricKeys for KeyRing {
         let described = rpc::Point {
             copies: Vec::new(),
             verdict: None,
-            change_warning: String::new(),
+            change_warning: change_warning_of_copy(state, point).unwrap_or_default(),
             unassessed: false,
             ..point_view(state, point)
         };

@@ -4,14 +4,16 @@
 
 mod queue;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use outrider_control::alarm_rules::unusual_change::MAX_FAILING_CHECK_MS;
+use outrider_control::unusual_change::lookahead::Lookahead;
 use outrider_control::unusual_change::{self, BackupFigures};
 use outrider_proto::answer::Answer;
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{PointId, VmKey};
 use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::points::{CommitProposal, Point};
 use outrider_state::{Change, State, levels};
@@ -113,18 +115,43 @@ pub(crate) async fn keep_concluding(leader: Arc<Leader>) {
 async fn conclude_pending(leader: &Leader) {
     let replica = leader.member().replica();
     let mut changes = replica.changes();
+    let mut lookaheads = BTreeMap::<PointId, Lookahead>::new();
     loop {
-        let vms: Vec<_> = replica.read(|state| state.changes.pending.keys().cloned().collect());
-        if vms.is_empty() && changes.changed().await.is_ok() {
+        let pending: BTreeMap<PointId, VmKey> = replica.read(|state| {
+            state.changes.pending.iter().map(|(vm, (point, _))| (*point, vm.clone())).collect()
+        });
+        lookaheads.retain(|point, _| pending.contains_key(point));
+
+        if pending.is_empty() && changes.changed().await.is_ok() {
             continue;
         }
         if leader.member().leads().is_some() && leader.keys().is_some() {
-            for vm in &vms {
+            for (point, vm) in &pending {
+                look_ahead(leader, vm, lookaheads.entry(*point).or_default()).await;
                 advance(leader, vm).await;
             }
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Raises the alarm for a backup that waits behind a blocked assessment.
+async fn look_ahead(leader: &Leader, vm: &VmKey, lookahead: &mut Lookahead) {
+    let compare = |earlier, point: &Point| {
+        let key = ComparisonKey { earlier, point: point.id, manifest: point.manifest };
+        leader.file_comparisons.ask(key, false)
+    };
+
+    let mut advanced = lookahead.clone();
+    let change = leader.member().replica().read(|state| advanced.advance(state, vm, compare));
+    if let Some(change) = change {
+        if let Err(error) = leader.propose(change).await {
+            tracing::debug!(%error, %vm, "the unusual change was not recorded; will retry");
+            return;
+        }
+        leader.request_state_backup();
+    }
+    *lookahead = advanced;
 }
 
 /// Records what has become of a VM's pending assessment, and of those that wait for it.

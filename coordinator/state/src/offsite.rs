@@ -167,6 +167,9 @@ pub struct OffsiteCopy {
     pub full: bool,
     /// Whether the point was complete beyond doubt when it was copied.
     pub good: bool,
+    /// Whether its root says that it may be encrypted, so that a note has to settle that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_change_warning: bool,
     /// Of all its records, shared ones included.
     pub stored_bytes: u64,
     /// 0: not locked.
@@ -365,6 +368,7 @@ impl OffsiteCopy {
             taken_ms,
             full: false,
             good: true,
+            has_change_warning: false,
             stored_bytes: 0,
             immutable_until_ms: 0,
             policies: BTreeSet::new(),
@@ -397,6 +401,7 @@ impl OffsiteCopy {
             vm_name: point.vm_name.clone(),
             full: point.kind == BackupKind::Full,
             good: state.is_good(point),
+            has_change_warning: state.copy_needs_warning(point),
             log: point.log_entry().filter(|_| state.keeps_logs()),
             policies: target.policies_due(&point.id),
             ancestry: point.ancestry.clone(),

@@ -1,7 +1,9 @@
-//! Texts by which version 0.1.0 marked facts that are fields now.
+//! Texts by which earlier versions marked facts that are fields now.
 //!
-//! They occur in stored data and in messages from that version, so they are formats: never reword
+//! They occur in stored data and in messages from those versions, so they are formats: never reword
 //! them. Each is read only as a fallback for its field.
+
+use crate::ids::VmKey;
 
 /// End of a recovery point's reason that names an omitted disk.
 pub(super) const OMITTED_DISK_SUFFIX: &str = "it is not part of this recovery point";
@@ -17,10 +19,37 @@ pub const LEASE_LOST_PREFIX: &str = "lost";
 /// Why a VM has no base, if it has not been read in full since the coordinators were recovered.
 pub const NO_BASE_AFTER_RECOVERY: &str =
     "the coordinators were recovered, and what the hosts did meanwhile is not known";
+/// Start and middle of a [`tracking_notice`].
+const TRACKING_NOTICE_PREFIX: &str = "change tracking of ";
+const TRACKING_NOTICE_INFIX: &str = " starts over: ";
+
+/// The warning that versions up to 0.4.0 store in each job that resets a VM's change tracking. It
+/// needs no attention, so later versions store none.
+#[must_use]
+pub fn tracking_notice(vm: &VmKey, why: &str) -> String {
+    format!("{TRACKING_NOTICE_PREFIX}{vm}{TRACKING_NOTICE_INFIX}{why}")
+}
+
+/// Whether a job's warning is a [`tracking_notice`].
+#[must_use]
+pub fn is_tracking_notice(warning: &str) -> bool {
+    let rest = warning.strip_prefix(TRACKING_NOTICE_PREFIX);
+    let parts = rest.and_then(|rest| rest.split_once(TRACKING_NOTICE_INFIX));
+    parts.is_some_and(|(vm, _)| vm.parse::<VmKey>().is_ok())
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_released_notice_about_a_vm_is_a_tracking_notice() {
+        let vm = "c1/9509d920-0000-4000-8000-000000000001";
+        let released = format!("change tracking of {vm} starts over: restore of web");
+        assert_eq!(tracking_notice(&vm.parse().unwrap(), "restore of web"), released);
+        assert!(is_tracking_notice(&released));
+        assert!(!is_tracking_notice("change tracking of web.vhdx starts over: it was off"));
+    }
 
     #[test]
     fn the_texts_are_those_that_were_released() {

@@ -109,7 +109,7 @@ fn show(notice: CopyNotice<'_>) {
         ),
         CopyNotice::UnknownVerdict(point) => eprintln!(
             "warning: recovery point {point} may be suspect: a note on it needs a newer kit, or \
-             is damaged or forged"
+             is missing, damaged or forged"
         ),
         CopyNotice::Unauthenticated(stored) => eprintln!(
             "warning: recovery point {}, copied {}, is left out: it needs a newer kit, or is forged",

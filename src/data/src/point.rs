@@ -24,6 +24,7 @@ use serde::Serialize;
 
 use super::connect::Connection;
 use super::without_coordinators::OfflineAccess;
+use crate::warnings::damage_label;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -156,18 +157,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 /// The kind of the point, with the remarks that matter most.
 fn remarks(kind: &str, p: &rpc::Point) -> String {
     let mut text = kind.to_owned();
-    if p.damage_unconfirmed {
-        text.insert_str(0, "UNREADABLE, ");
-    } else if !p.damage.is_empty() {
-        text.insert_str(0, "DAMAGED, ");
+    if !p.damage.is_empty() {
+        text = format!("{}, {text}", damage_label(p).to_uppercase());
     }
     if !p.suspicion.is_empty() {
         text.insert_str(0, "SUSPECT, ");
     }
-    match p.verdict.as_ref().map_or("", |verdict| &verdict.hold) {
-        "" => {}
-        hold if hold.starts_with("locked") => text.push_str(", locked"),
-        _ => text.push_str(", held"),
+    if let Some(verdict) = p.verdict.as_ref().filter(|verdict| !verdict.hold.is_empty()) {
+        text.push_str(if verdict.is_lock { ", locked" } else { ", held" });
     }
     match LogEntry::from_json(&p.log) {
         Some(LogEntry::Base(base)) => {
@@ -182,6 +179,8 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     }
     if p.unassessed {
         text.push_str(", not yet checked for unusual change");
+    } else if !p.change_warning.is_empty() {
+        text.push_str(", may be encrypted");
     }
     if p.tracking_unproven {
         text.push_str(", tracking unproven");
@@ -251,7 +250,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     println!("replicas    {}", reachable::text(&copies));
     println!("off-site    {}", super::targets::point_copies(p));
     if !p.damage.is_empty() {
-        println!("{:<11} {}", crate::warnings::damage_label(p), p.damage);
+        println!("{:<11} {}", damage_label(p), p.damage);
         println!("to do       {}", p.remedy);
     }
     if !p.suspicion.is_empty() {

@@ -48,7 +48,7 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     fabric.vm("erp", "alpha", 40 * MIB).await;
     done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
     done(&fabric, &["group", "retention", "set", "all", "--keep-last", "3"]);
-    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    let first = fabric.operator.backed_up("erp", BackupKind::Full).await;
 
     // As much ordinary data is not unusual.
     fabric.lab.guest_write(GuestWrite::at("erp", 0, 0, 20 * MIB, 2)).await.expect("written");
@@ -60,7 +60,7 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     for _ in 0..4 {
         later.push(fabric.operator.backed_up("erp", BackupKind::Incremental).await.point_id);
     }
-    let kept = [&clean.point_id, &later[1], &later[2], &later[3]];
+    let kept = [&first.point_id, &clean.point_id, &later[1], &later[2], &later[3]];
     wait_for_points(&fabric, &kept).await;
     assert!(fabric.alarm("unusual-change").await.what.contains(&clean.point_id));
     assert_restores_name_the_clean_point(&fabric, &clean.point_id, &later[3]);
@@ -73,14 +73,14 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     fabric.start_coordinator(0).await;
     fabric.settled().await;
     done(&fabric, &["fabric", "confirm-recovery"]);
-    assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 1);
+    assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 2);
     let change = fabric.operator.vm("erp").await.expect("known").unusual_change;
     assert_eq!(change.expect("not cleared").held_point_id, clean.point_id);
 
     done(&fabric, &["vm", "clear-change", "erp"]);
     assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
     assert!(done(&fabric, &["audit"]).to_string().contains("clear unusual change"));
-    wait_for_points(&fabric, &kept[1..]).await;
+    wait_for_points(&fabric, &kept[2..]).await;
     done(&fabric, &["point", "undelete", &clean.point_id]);
     fabric.assert_exports_exactly(&clean).await;
 }
@@ -203,4 +203,70 @@ async fn a_comparison_that_cannot_read_is_shown_and_keeps_all_points_until_it_is
     assert_eq!(done(&fabric, &["vm", "clear-change", "erp", "--dry-run"])["expiring"], 2);
     assert!(cli(&fabric, &["vm", "clear-change", "erp"]).stdout.starts_with("accepted"));
     wait_for_points(&fabric, &Vec::from_iter(&points[2..])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_in_an_old_point_does_not_hide_a_later_attack() {
+    let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    fabric.vm("erp", "alpha", 40 * MIB).await;
+    encrypt(&fabric, "erp", MIB).await;
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    fabric.lab.guest_write(GuestWrite::at("erp", 0, 0, 40 * MIB, 2)).await.expect("written");
+    let blocked = fabric.operator.backed_up("erp", BackupKind::Incremental).await.point_id;
+
+    // Other noise than before, which would repair the first point.
+    let attack = GuestWrite { incompressible: true, ..GuestWrite::at("erp", 0, 0, 30 * MIB, 3) };
+    fabric.lab.guest_write(attack).await.expect("written");
+    fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+
+    assert!(fabric.alarm("unusual-change").await.what.contains(&blocked));
+    assert_eq!(fabric.operator.vm("erp").await.expect("known").unassessed_point_id, blocked);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_target_that_lists_no_notes_does_not_pass_off_a_changed_point_as_clean() {
+    let mut fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let kit = fabric.recovery_kit().await;
+    let nas = fabric.dir().join("nas");
+    fabric.vm("erp", "alpha", 24 * MIB).await;
+    done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
+    done(&fabric, &["target", "add", "nas", text(&nas)]);
+    done(&fabric, &["target", "policy", "add", "p", "--group", "all", "--to", "nas"]);
+    let clean = fabric.operator.backed_up("erp", BackupKind::Full).await.point_id;
+    encrypt(&fabric, "erp", 20 * MIB).await;
+    let changed = fabric.operator.backed_up("erp", BackupKind::Incremental).await.point_id;
+    done(&fabric, &["target", "copy", "nas", "--wait"]);
+
+    let export = |fabric: &Fabric| {
+        let to = tempfile::tempdir_in(fabric.dir()).expect("a folder");
+        let from = ["--from", text(&nas), "--kit", text(&kit)];
+        cli(fabric, &[&["export", "--vm", "erp", "--to", text(to.path())], &from[..]].concat())
+    };
+    let takes_newest = async |fabric: &Fabric, warns: bool| {
+        eventually("the notes explain the newest point", async || {
+            let outcome = export(fabric);
+            let is_expected = outcome.code == Some(0)
+                && outcome.stderr.contains(&format!("using recovery point {changed}"))
+                && outcome.stderr.contains("may hold encrypted files") == warns;
+            if is_expected { Ok(()) } else { Err(format!("{outcome:?}")) }
+        })
+        .await;
+    };
+    takes_newest(&fabric, true).await;
+
+    let folder = fabric.dir().join("usb");
+    done(&fabric, &["point", "copy", "--vm", "erp", "--to", text(&folder)]);
+    let listed = cli(&fabric, &["point", "list", "--from", text(&folder), "--kit", text(&kit)]);
+    assert!(listed.stdout.contains("may be encrypted"), "{listed:?}");
+
+    done(&fabric, &["vm", "clear-change", "erp", "--expected"]);
+    takes_newest(&fabric, false).await;
+
+    fabric.storage[0].kill();
+    let repository = std::fs::read_dir(&nas).expect("a folder").flatten().next().expect("one");
+    std::fs::remove_dir_all(repository.path().join("notes")).expect("removed");
+    let outcome = export(&fabric);
+    let advice = format!("--point {clean}");
+    assert!(outcome.code != Some(0) && outcome.stderr.contains(&advice), "{outcome:?}");
 }

@@ -30,6 +30,9 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
                  are the off-site copies of both"
             );
         }
+        if state.is_unassessed(held) {
+            what = format!("{what}. Its own check has not finished, so open some of its files, too");
+        }
 
         let clear = format!("outrider vm clear-change {}", arguments.get(&held.vm));
         let on_disks = state.change_on_disks(&held.vm);

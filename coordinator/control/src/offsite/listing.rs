@@ -203,6 +203,7 @@ fn described(
         full: point.kind() == rpc::BackupKind::Full,
         good: !point.tracking_unproven && point.suspicion.is_empty(),
         log: LogEntry::from_json(&point.log).filter(|_| cx.state.keeps_logs()).map(Into::into),
+        has_change_warning: !point.change_warning.is_empty(),
         vm_name: point.vm_name,
         ..OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms)
     };

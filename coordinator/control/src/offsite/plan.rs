@@ -31,6 +31,9 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(600);
 const NOTES_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a maintenance waits for a pull, which may bring new holds.
 const PULL_HEAD_START: Duration = Duration::from_secs(15);
+/// How long after its commit a copy waits for the check for unusual change, so that few roots need
+/// a warning.
+const CHECK_HEAD_START_MS: u64 = 30_000;
 /// A time that is this far ahead was recorded by a wrong clock.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
 
@@ -273,6 +276,14 @@ impl Planner<'_> {
     }
 
     fn may_copy(&self, point: &Point) -> bool {
+        let state = self.cx.state;
+        if state.is_unassessed(point)
+            && state.assessment_failure(&point.vm).is_none()
+            && self.cx.now.unix_ms.abs_diff(point.committed_ms) < CHECK_HEAD_START_MS
+        {
+            return false;
+        }
+
         let copies = |job: &RunningJob, vm: &VmKey| job.copy.as_ref().is_some_and(|c| c.vm == *vm);
         let is_in_the_way =
             |job: &RunningJob| copies(job, &point.vm) || job.expired.contains(&point.id);

@@ -83,6 +83,23 @@ pub fn change_warning(state: &State, point: &Point) -> Option<String> {
     ))
 }
 
+/// The same for the root of an off-site copy, which is never rewritten.
+pub fn change_warning_of_copy(state: &State, point: &Point) -> Option<String> {
+    if !state.copy_needs_warning(point) {
+        return None;
+    }
+
+    Some(match state.change_before(point) {
+        Some((held, _)) => format!(
+            "This point was copied during an alarm about unusual change, and may hold encrypted \
+             files. The last one before the change is {}, of {}.",
+            held.id,
+            moment(held.taken_ms)
+        ),
+        None => "This point was copied before its check for encrypted files had ended.".to_owned(),
+    })
+}
+
 /// Why a request to create a VM from the point is refused.
 pub fn disks_only_refusal(point: &Point) -> Option<String> {
     let (why, id) = (point.vm_obstacle()?, point.id);

@@ -136,7 +136,9 @@ impl Guest {
 
     fn expire(&mut self) {
         let Self { w, vm } = self;
-        let points = w.state.history(vm).into_iter().map(|p| (p.id, CleanupTaskId::random()));
+        // Every policy keeps the newest three, however many earlier points are protected.
+        let older = w.state.history(vm).into_iter().rev().skip(3).rev();
+        let points = older.map(|point| (point.id, CleanupTaskId::random()));
         let (points, by, why) = (points.collect(), String::new(), String::new());
         let expire = RetentionChange::Delete { points, by, why, mode: DeleteMode::Expired };
         w.apply(Change::Retention(Box::new(expire)));
@@ -343,7 +345,8 @@ fn later_backups_end_no_pending_assessment_and_are_assessed_after_it() {
 
     assert_eq!(guest.w.state.unassessed_point(&guest.vm), None);
     assert_eq!(guest.held(), Some(clean));
-    assert!(!guest.w.state.points.contains_key(&first));
+    let is_listed = [first, encrypted].map(|id| guest.w.state.points.contains_key(&id));
+    assert_eq!(is_listed, [true, false], "retention applies again, but only after the held point");
 }
 
 #[test]

@@ -374,7 +374,12 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         host_clean: job.host_clean,
         point_id,
         backup_kind: backup_kind.into(),
-        warnings: job.warnings.iter().filter(|text| !is_tracking_notice(text)).cloned().collect(),
+        warnings: job
+            .warnings
+            .iter()
+            .filter(|text| !legacy::is_tracking_notice(text))
+            .cloned()
+            .collect(),
         error_code: if job.message.starts_with(legacy::VM_NOT_THERE_PREFIX) {
             error_code::VM_UNAVAILABLE.code.to_owned()
         } else {
@@ -403,12 +408,6 @@ pub(super) fn job_type(kind: JobKind) -> rpc::JobType {
         JobKind::Standby => rpc::JobType::Standby,
         JobKind::Failover => rpc::JobType::Failover,
     }
-}
-
-/// Whether this is the state's record that a restore has reset a VM's change tracking. It needs no
-/// attention: every restore in place does that, and the next backup says why it reads everything.
-fn is_tracking_notice(text: &str) -> bool {
-    text.starts_with("change tracking of ") && text.contains(" starts over: ")
 }
 
 fn omitted(point: &Point) -> Vec<rpc::OmittedDisk> {
@@ -486,15 +485,4 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
 
 pub(super) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_reset_of_change_tracking_by_a_restore_is_hidden() {
-        assert!(is_tracking_notice("change tracking of c1/9509d920 starts over: restore of web"));
-        assert!(!is_tracking_notice("change tracking of web.vhdx cannot be used: it is off"));
-    }
 }

@@ -28,6 +28,12 @@ pub struct PointVerdict {
     pub restore_clears: bool,
     /// Who holds it, and why. Empty: it is not held.
     pub hold: String,
+    /// Whether that hold is an operator's lock.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lock: bool,
+    /// Whether the check or the alarm during which it was copied has ended. Only notes have this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_change_settled: bool,
     /// Of its workload. It corrects the descriptions of all points of that workload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
@@ -49,6 +55,12 @@ impl State {
         self.members.level >= levels::COPY_VERDICTS
     }
 
+    /// Whether a copy that is made now must say in its root that the point may be encrypted. A target
+    /// may fail to list a note, and a reader must not take that for a clean point.
+    pub fn copy_needs_warning(&self, point: &Point) -> bool {
+        self.members.level >= levels::OPEN_ASSESSMENTS && self.may_be_encrypted(point)
+    }
+
     /// The verdict on a point of this fabric, also on one that only targets still have.
     pub fn verdict(&self, id: &PointId) -> PointVerdict {
         let suspicion = match self.stored_point(id) {
@@ -56,7 +68,10 @@ impl State {
             None => self.offsite.suspects.get(id).cloned().or_else(|| self.mismatch_verdict(id)),
         };
         let hold = self.copy_hold(id);
-        PointVerdict { hold: hold.unwrap_or_default(), ..suspicion.unwrap_or_default() }
+        let is_lock = self.members.level >= levels::OPEN_ASSESSMENTS
+            && hold.is_some()
+            && self.hold_of(id).is_none();
+        PointVerdict { hold: hold.unwrap_or_default(), is_lock, ..suspicion.unwrap_or_default() }
     }
 
     /// Why retention keeps the copies of a point: a hold, or a lock that singles it out. The lock
@@ -100,7 +115,10 @@ impl State {
             return PointVerdict { hold, ..self.verdict(id) };
         }
         match self.stored_point(id) {
-            None if is_found => PointVerdict { hold: noted().hold, ..self.verdict(id) },
+            None if is_found => {
+                let PointVerdict { hold, is_lock, .. } = noted();
+                PointVerdict { hold, is_lock, ..self.verdict(id) }
+            }
             _ => self.with_failing_check(id, self.verdict(id)),
         }
     }
@@ -140,6 +158,7 @@ impl State {
         let kept = kept.unwrap_or_default();
         let lineages = self.missing_lineages(repository);
         let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
+        let with_warning = repository.copies.iter().filter(|(_, copy)| copy.has_change_warning);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
             true => (repository
                 .notes
@@ -149,18 +168,21 @@ impl State {
                 .chain(lineages.keys()))
             .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
             .chain(self.held_points())
+            .chain(with_warning.map(|(id, _)| id))
             .chain(with_failing_check.map(|point| &point.id))
             .chain(self.test_restores.values().map(|test| &test.point))
             .collect(),
             false => repository.copies.keys().collect(),
         };
         let missing = |id: &PointId| {
-            repository.copies.get(id).filter(|it| it.is_identified() && !it.deleted)?;
+            let copy =
+                repository.copies.get(id).filter(|copy| copy.is_identified() && !copy.deleted)?;
             let mut verdict = self.copy_verdict(target, repository, id);
             if verdict.hold.is_empty() && kept.contains_key(id) {
                 "held because it may be the last clean copy".clone_into(&mut verdict.hold);
             }
             let noted = repository.notes.get(id).cloned().unwrap_or_default();
+            verdict.is_change_settled = copy.has_change_warning && self.is_change_settled(id, copy);
             verdict.lineage = lineages.get(id).cloned().or_else(|| noted.verdict.lineage.clone());
             verdict.tests.clone_from(&noted.verdict.tests);
             let checks = self.verifications.points.get(id).into_iter();
@@ -173,6 +195,14 @@ impl State {
             (noted.verdict != verdict).then_some((*id, NotedVerdict { revision, verdict }))
         };
         ids.into_iter().filter_map(missing).collect()
+    }
+
+    fn is_change_settled(&self, id: &PointId, copy: &OffsiteCopy) -> bool {
+        if let Some(point) = self.stored_point(id) {
+            return !self.may_be_encrypted(point);
+        }
+        let change = self.change_in(&copy.vm, copy.ancestry.as_deref());
+        change.is_none_or(|(held, _)| copy.taken_ms <= held.taken_ms)
     }
 
     /// The lineages that no note has, each with the newest copy of its workload.
@@ -349,12 +379,12 @@ impl From<&rpc::Point> for PointVerdict {
             .into_iter()
             .filter_map(test)
             .collect();
-        Self { suspicion: point.suspicion.clone(), restore_clears, hold, lineage: None, tests }
+        Self { suspicion: point.suspicion.clone(), restore_clears, hold, tests, ..Self::default() }
     }
 }
 
 impl From<PointVerdict> for rpc::PointVerdict {
-    fn from(PointVerdict { suspicion, restore_clears, hold, .. }: PointVerdict) -> Self {
-        Self { suspicion, restore_clears, hold }
+    fn from(PointVerdict { suspicion, restore_clears, hold, is_lock, .. }: PointVerdict) -> Self {
+        Self { suspicion, restore_clears, hold, is_lock }
     }
 }

@@ -5,19 +5,24 @@
 //! and each repository keep the last point that they have up to each boundary. If that one cannot be
 //! relied on, they also keep the last one that can, and the damaged ones in between, which a repair
 //! may bring back. Damage in one place never moves a boundary: the other places may be intact.
+//!
+//! Damage may be unnoticed, or happen tomorrow. So during an alarm, retention also keeps all that
+//! precedes its boundary. That set cannot grow, and an operator may delete from it.
 
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{PointId, VmKey};
 
-use super::Point;
 use super::ancestry::Ancestry;
+use super::{Point, order};
 use crate::offsite::{OffsiteCopy, Repository};
 use crate::{State, levels};
 
 /// Why a point or a copy may be the last clean one; the weakest reason first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CleanReason {
+    /// It precedes an unusual change, and the later clean ones may have unnoticed damage.
+    Fallback,
     /// An operator has held or locked a point, perhaps for that reason.
     Held,
     /// The VM has changed more than usual, but not enough for an alarm.
@@ -49,6 +54,11 @@ impl<'s> Boundary<'s> {
     fn at(point: &'s Point, reason: CleanReason) -> Self {
         Self { vms: [&point.vm, point.origin()], point: Some(point), unlisted: None, reason }
     }
+
+    /// The point whose ancestors all stay, if this is the boundary of an alarm.
+    fn alarmed_point(&self) -> Option<&'s Point> {
+        self.point.filter(|_| self.reason == CleanReason::UnusualChange)
+    }
 }
 
 impl State {
@@ -60,9 +70,18 @@ impl State {
                 || has_stand_ins && self.back_to_intact(last).iter().any(|kept| kept.id == point.id)
         };
 
-        let boundaries = self.boundaries(&point.vm).into_iter();
-        let keeping = boundaries.filter(|boundary| boundary.point.is_some_and(is_kept_for));
-        keeping.map(|boundary| boundary.reason).max()
+        let precedes = |last: &Point| {
+            order::is_later(last, point) && may_descend_from(last, point.ancestry.as_deref())
+        };
+        let reason_of = |boundary: &Boundary<'_>| {
+            if boundary.point.is_some_and(is_kept_for) {
+                return Some(boundary.reason);
+            }
+            let is_fallback = has_stand_ins && boundary.alarmed_point().is_some_and(precedes);
+            is_fallback.then_some(CleanReason::Fallback)
+        };
+
+        self.boundaries(&point.vm).iter().filter_map(reason_of).max()
     }
 
     /// The point to restore for a boundary: itself, or else the last intact one before it.
@@ -118,6 +137,17 @@ impl State {
         }
 
         let mut kept_copies = BTreeMap::new();
+        for boundary in &boundaries {
+            let Some(last) = boundary.alarmed_point() else { continue };
+            for (id, copy) in boundary.vms.into_iter().flat_map(|vm| &histories[vm]) {
+                if copy.taken_ms <= last.taken_ms
+                    && may_descend_from(last, copy.ancestry.as_deref())
+                {
+                    kept_copies.insert(*id, CleanReason::Fallback);
+                }
+            }
+        }
+
         for Boundary { vms, point, unlisted, reason } in boundaries {
             for history in vms.map(|vm| &histories[vm]) {
                 let of_point = point.map(|point| self.copies_kept_for(point, history, repository));
@@ -143,10 +173,7 @@ impl State {
     ) -> Vec<PointId> {
         let end = history.partition_point(|(_, copy)| copy.taken_ms <= boundary.taken_ms);
         let copies = &history[..end];
-        let is_ancestor = |copy: &OffsiteCopy| {
-            let both = boundary.ancestry.as_ref().zip(copy.ancestry.as_ref());
-            both.and_then(|(own, other)| own.descends_from(other)) != Some(false)
-        };
+        let is_ancestor = |copy: &OffsiteCopy| may_descend_from(boundary, copy.ancestry.as_deref());
         let is_reliable = |id: &PointId| self.is_reliable_copy(id, repository);
 
         let ancestors = copies.iter().rev().filter(|(_, copy)| is_ancestor(copy));
@@ -253,4 +280,10 @@ impl State {
         }
         boundaries
     }
+}
+
+/// Also true if either ancestry is unknown.
+fn may_descend_from(point: &Point, earlier: Option<&Ancestry>) -> bool {
+    let both = point.ancestry.as_deref().zip(earlier);
+    both.and_then(|(own, other)| own.descends_from(other)) != Some(false)
 }

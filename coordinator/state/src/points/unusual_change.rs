@@ -6,6 +6,7 @@
 //! differently still apply the same log. Where the guest's files have to be compared, the commit
 //! records a pending assessment instead, which stops the VM's retention and standby until it ends.
 //! Only a result or an operator ends it. Later backups of the VM are assessed after it, in order.
+//! If damage blocks it, one of them may raise its alarm ahead of its turn.
 
 mod branches;
 
@@ -147,6 +148,11 @@ impl State {
             || queued.is_some_and(|queued| queued.contains(&point.id))
     }
 
+    /// Whether a point is unassessed, or follows an unusual change that no operator has cleared.
+    pub fn may_be_encrypted(&self, point: &Point) -> bool {
+        self.is_unassessed(point) || self.change_before(point).is_some()
+    }
+
     /// The point of the VM's pending assessment, and those that wait for it.
     pub(super) fn unassessed_points(&self, vm: &VmKey) -> impl Iterator<Item = &Point> {
         let queued = self.changes.queued.get(vm).into_iter().flatten().copied();
@@ -188,7 +194,7 @@ impl State {
         now: u64,
     ) -> Outcome {
         if self.unassessed_point(vm) != Some(point) {
-            return Outcome::Done;
+            return self.note_queued_change(point, &assessment, now);
         }
         self.changes.pending.remove(vm);
         self.changes.failures.remove(vm);
@@ -205,6 +211,21 @@ impl State {
             if !later.is_empty() {
                 self.changes.queued.insert(vm.clone(), later.to_vec());
             }
+        }
+        Outcome::Done
+    }
+
+    /// Raises the alarm for a point that waits behind a pending assessment. The point stays unassessed,
+    /// and the VM's history stays as the pending assessment needs it.
+    fn note_queued_change(
+        &mut self,
+        point: PointId,
+        assessment: &ChangeAssessment,
+        now: u64,
+    ) -> Outcome {
+        let queued = self.points.get(&point).filter(|point| self.is_unassessed(point));
+        if let Some(Point { vm, ancestry, .. }) = queued.cloned() {
+            self.hold_if_unusual(&vm, ancestry.as_deref(), assessment, now);
         }
         Outcome::Done
     }
@@ -254,8 +275,19 @@ impl State {
         assessment: ChangeAssessment,
         now: u64,
     ) {
-        let ChangeAssessment { history, passed_limit_bytes, .. } = assessment;
-        if let (Some(rise), Some(limit_bytes)) = (history.rise, passed_limit_bytes)
+        self.hold_if_unusual(vm, ancestry, &assessment, now);
+        self.changes.histories.insert(vm.clone(), assessment.history);
+    }
+
+    fn hold_if_unusual(
+        &mut self,
+        vm: &VmKey,
+        ancestry: Option<&Ancestry>,
+        assessment: &ChangeAssessment,
+        now: u64,
+    ) {
+        if let Some(rise) = assessment.history.rise
+            && let Some(limit_bytes) = assessment.passed_limit_bytes
             && self.change_in(vm, ancestry).is_none()
             && let Some(held) = self.point_to_hold(vm, &rise, ancestry)
         {
@@ -280,7 +312,6 @@ impl State {
             };
             self.changes.unusual.insert(held.id, change);
         }
-        self.changes.histories.insert(vm.clone(), history);
     }
 
     /// An operator may have deleted the point before the rise.

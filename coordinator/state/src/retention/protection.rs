@@ -26,8 +26,8 @@ pub enum PointProtection {
     Read,
     /// The point's VM has moved to another realm, and no operator has confirmed that.
     Relocated,
-    /// The VM has changed more than usual since the point: not enough for an alarm, or the point
-    /// that the alarm holds is damaged.
+    /// The VM has changed more than usual since the point: not enough for an alarm, or the alarm
+    /// holds a later point.
     BeforeRise,
     /// A backup of the VM is still being checked for unusual change.
     AwaitsAssessment,

@@ -154,6 +154,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                     let (id, why) = (&imported.point_id, output::plain(&why));
                     eprintln!("warning: recovery point {id} is suspect: {why}");
                 }
+                if !source.change_warning.is_empty() {
+                    let warning = output::plain(&source.change_warning);
+                    eprintln!("warning: recovery point {}: {warning}", imported.point_id);
+                }
                 if let Some(verdict) = source.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
                     let (id, hold) = (&imported.point_id, output::plain(&verdict.hold));
                     eprintln!("note: {id} was {hold}; an import sets a hold, but no lock");
@@ -162,7 +166,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                     ok = false;
                     eprintln!(
                         "warning: recovery point {} may lack a mark as suspect, because a note on \
-                         it cannot be read; repeat the import when it can, or with the newest kit",
+                         it is missing or cannot be read; repeat the import later or with the \
+                         newest kit, or open some of its files before you rely on it",
                         imported.point_id
                     );
                 }

@@ -16,7 +16,7 @@ pub(crate) struct Args {
     /// The change was harmless: a change of this size raises no alarm for the next five weeks
     #[arg(long)]
     expected: bool,
-    /// Only show which recovery point is held, whether it would expire, and which would be marked
+    /// Only show which recovery point is held, how many would expire, and which would be marked
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -72,19 +72,11 @@ fn print_abandoned(point_ids: &[String], dry_run: bool) {
 }
 
 fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {
-    let expiring = reply.effect.as_ref().map_or(0, |effect| effect.expiring);
-    let fate = match expiring {
-        0 => "would not expire yet",
-        _ if expiring < reply.points.len() as u64 => "may expire at once",
-        _ => "would expire at once",
-    };
     for held in reply.points.iter().filter_map(|kept| kept.point.as_ref()) {
         let id = &held.point_id;
         let taken = output::time(held.taken_unix_ms);
         if dry_run {
-            println!(
-                "recovery point {id}, taken {taken}, is held, and {fate}; nothing was changed"
-            );
+            println!("recovery point {id}, taken {taken}, is held");
         } else {
             println!("cleared: retention applies again to recovery point {id}, taken {taken}");
         }
@@ -107,7 +99,13 @@ fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {
             reply.still_held_point_id
         );
     }
-    if !dry_run {
+    if dry_run {
+        let expiring = reply.effect.as_ref().map_or(0, |effect| effect.expiring);
+        println!(
+            "{expiring} recovery points from before the change would expire at once; nothing was \
+             changed"
+        );
+    } else {
         effect::print(reply.effect.as_ref());
     }
 }

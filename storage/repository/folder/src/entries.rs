@@ -27,7 +27,7 @@ pub(super) struct PointEntry {
     pub(super) point: PointId,
     pub(super) vm: VmKey,
     pub(super) vm_name: String,
-    /// These four are as in [`rpc::Point`].
+    /// These five are as in [`rpc::Point`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) log: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -36,6 +36,8 @@ pub(super) struct PointEntry {
     pub(super) lineage: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) suspicion: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) change_warning: String,
     /// As in [`rpc::PointVerdict`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restore_clears: bool,
@@ -180,6 +182,7 @@ impl PointEntry {
             log: point.log.clone(),
             lineage: point.lineage.clone(),
             suspicion: point.suspicion.clone(),
+            change_warning: point.change_warning.clone(),
             restore_clears: point.verdict.as_ref().is_some_and(|it| it.restore_clears),
             manifest: point.manifest_id.clone(),
             taken_unix_ms: point.taken_unix_ms,
@@ -225,6 +228,7 @@ impl From<&PointEntry> for rpc::Point {
             log: entry.log.clone(),
             lineage: entry.lineage.clone(),
             suspicion: entry.suspicion.clone(),
+            change_warning: entry.change_warning.clone(),
             verdict: entry
                 .restore_clears
                 .then(|| rpc::PointVerdict { restore_clears: true, ..Default::default() }),

@@ -161,6 +161,7 @@ impl FolderRepository {
             let restore_clears = point.verdict.as_ref().is_some_and(|it| it.restore_clears);
             if (entry.commit_number, &entry.vm, &entry.lineage) != (commit_number, &vm, &lineage)
                 || entry.suspicion != suspicion
+                || entry.change_warning != point.change_warning
             {
                 PointEntry {
                     commit_number,
@@ -168,6 +169,7 @@ impl FolderRepository {
                     taken_of,
                     lineage,
                     suspicion,
+                    change_warning: point.change_warning.clone(),
                     restore_clears,
                     ..entry.clone()
                 }

@@ -50,7 +50,7 @@ addTexts({
   "action.clearOf": ["Clear the unusual change of {vm}?", "Ungewöhnliche Änderung von {vm} aufheben?", "清除 {vm} 的异常变更？"],
   "action.clearMarks": ["Unless the change was expected, these recovery points are marked as suspect: {points}", "Falls die Änderung nicht erwartet war, werden diese Wiederherstellungspunkte als verdächtig markiert: {points}", "除非该变更在预期之内，否则这些恢复点将被标记为可疑：{points}"],
   "action.clearNote": ["Do this only when its files are intact or restored. Retention applies again to the last recovery point before the change.", "Nur wenn ihre Dateien intakt oder wiederhergestellt sind. Für den letzten Wiederherstellungspunkt vor der Änderung gilt wieder die Aufbewahrungsregel.", "仅在其文件完好或已恢复时才这样做。变更前的最后一个恢复点将重新受保留策略约束。"],
-  "action.clearExpires": ["That point expires at once.", "Dieser Punkt läuft sofort ab.", "该恢复点将立即过期。"],
+  "action.clearExpires": ["Points from before the change expire at once.", "Punkte von vor der Änderung laufen sofort ab.", "变化之前的恢复点将立即过期。"],
   "action.expected": ["The change was harmless: raise no alarm for changes of this size for five weeks", "Die Änderung war harmlos: fünf Wochen lang keinen Alarm für Änderungen dieser Größe auslösen", "此变更无害：五周内同等规模的变更不再告警"],
   "action.cleared": ["The unusual change is cleared.", "Die ungewöhnliche Änderung ist aufgehoben.", "异常变更已清除。"],
 });

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use outrider_proto::answer::Answer;
 use outrider_proto::ids::TargetId;
 use outrider_state::offsite::{Repository, TargetSettings};
 use outrider_state::points::last_clean::CleanReason;
@@ -200,4 +201,54 @@ fn the_next_intact_backup_is_compared_in_the_place_of_a_damaged_one() {
         let point = point_to_compare(&guest.w.state, &guest.vm).expect("pending");
         assert_eq!(point.id, points[compared], "{damaged} are damaged");
     }
+}
+
+#[test]
+fn nothing_from_before_an_alarm_expires_although_no_damage_is_known() {
+    let mut story = Story::new(0);
+    let clean = [(); 2].map(|()| story.guest.back_up(GIB, 0));
+    for point in clean {
+        store_copy(&mut story.guest.w, story.target, point);
+    }
+    let encrypted = story.guest.back_up(GIB, 30 * GIB);
+    for _ in 0..4 {
+        story.guest.back_up(GIB, 0);
+    }
+
+    let repository = story.repository().clone();
+    let state = &story.guest.w.state;
+    assert!(state.points.contains_key(&clean[0]) && !state.points.contains_key(&encrypted));
+    assert_eq!(state.last_clean_copies(&repository).get(&clean[0]), Some(&CleanReason::Fallback));
+
+    story.delete_point(clean[0]);
+    assert!(!story.guest.w.state.points.contains_key(&clean[0]), "an operator may delete it");
+}
+
+#[test]
+fn an_attack_behind_a_check_that_damage_blocks_raises_its_alarm() {
+    let mut guest = Guest::after_usual_days(10);
+    let vm = guest.vm.clone();
+    let points = guest.w.state.points.values().map(|point| (point.id, 1)).collect();
+    guest.w.apply(Change::Damage { node: "s1".into(), points });
+    let [blocked, clean, _] = [20 * GIB, GIB, 20 * GIB].map(|new| guest.back_up_unassessed(new));
+    let reason = "a chunk is lost".to_owned();
+    guest.w.apply(Change::AssessmentFailed { vm: vm.clone(), point: blocked, reason });
+
+    let mut lookahead = lookahead::Lookahead::default();
+    for _ in 0..3 {
+        let outage = lookahead.advance(&guest.w.state, &vm, |_, _| Some(Answer::unknown("down")));
+        assert_eq!(outage, None);
+    }
+    let files = FileChanges { encrypted_bytes: 20 * GIB, ..Default::default() };
+    let alarm = lookahead.advance(&guest.w.state, &vm, |_, _| Some(Answer::Yes(files)));
+    guest.w.apply(alarm.expect("an outage skips no backup"));
+    assert_eq!((guest.held(), guest.w.state.unassessed_point(&vm)), (Some(clean), Some(blocked)));
+
+    // After a repair, the checks end in their order.
+    guest.w.apply(Change::Damage { node: "s1".into(), points: Vec::new() });
+    for _ in 0..3 {
+        guest.end_assessment(Some(FileChanges::default()));
+    }
+    let rise = guest.w.state.changes.histories[&vm].rise;
+    assert_eq!((guest.held(), rise.map(|rise| rise.after)), (Some(clean), Some(clean)));
 }

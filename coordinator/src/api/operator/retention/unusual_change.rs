@@ -26,9 +26,12 @@ impl OperatorService {
         let marked_point_ids = marked.iter().map(ToString::to_string).collect();
         let still_held_point_id = still_held.map(|id| id.to_string()).unwrap_or_default();
 
+        let kept = state.points.of(&vm).filter(|point| state.last_clean_reason(point).is_some());
+        let kept_points = Vec::from_iter(kept.map(|point| point.id));
+
         let change = Change::ClearUnusualChange { vm, expected };
         state.apply(Command { at_ms: self.now(), change: change.clone() });
-        let effect = effects::of_points(&state, &released, self.now());
+        let effect = effects::of_points(&state, &kept_points, self.now());
         if dry_run {
             let shown = rpc::KeptPoints { effect: Some(effect), ..self.shown(&released) };
             return Ok(rpc::KeptPoints { marked_point_ids, still_held_point_id, ..shown });

@@ -199,6 +199,7 @@ impl Repository {
     fn store(&mut self, id: PointId, mut copy: OffsiteCopy) {
         if let Some(known) = self.copies.get(&id) {
             copy.sequence = known.sequence;
+            copy.has_change_warning |= known.has_change_warning;
             copy.commit_number = copy.commit_number.max(known.commit_number);
             copy.policies.extend(known.policies.iter().cloned());
         }

@@ -86,4 +86,5 @@ fn an_operators_lock_keeps_a_copy_and_that_of_a_group_does_not() {
     s.w.state.lock_points(&points[..1], "ann", s.w.now + 9 * HOUR_MS, s.w.now + 1);
     assert_eq!(s.expired(), [points[1]].into());
     assert!(s.missing_notes()[0].1.verdict.hold.starts_with("locked by ann until"));
+    assert!(s.missing_notes()[0].1.verdict.is_lock);
 }
