@@ -189,10 +189,20 @@ async fn run_agent(
     let identity = Arc::new(Identity::load(&config.identity_dir)?);
     let peer = identity.peer();
     if peer.role != Role::Node || peer.name != config.name {
+        let advice = if peer.role == Role::Node {
+            format!(
+                "if that is this host, write name = {:?} in its configuration, in exactly that \
+                 letter case; otherwise issue a certificate for this host",
+                peer.name
+            )
+        } else {
+            "set `identity_dir` to the folder with this host's certificate".to_owned()
+        };
         return Err(NodeError::WrongIdentity {
             dir: config.identity_dir.display().to_string(),
             found: peer.to_string(),
             expected: config.name.clone(),
+            advice,
         });
     }
     let fabric = fabric_of(&config)?;

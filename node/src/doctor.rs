@@ -23,8 +23,21 @@ pub async fn examine(config: &Config, backends: &dyn Backends) -> Vec<Finding> {
     out.push(found);
     if let Some(identity) = identity {
         let coordinators = known_coordinators(&config.coordinators, &config.identity_dir).await;
-        out.extend(doctor::any_coordinator(&coordinators, &identity).await);
+        let answers = doctor::any_coordinator(&coordinators, &identity).await;
+        out.extend(answers.into_iter().map(explain_other_fabric));
         out.extend(storage_paths::storage(config, coordinators, identity).await);
     }
     out
+}
+
+/// TLS reports an unknown CA in one of two ways, depending on whether it has the name of ours.
+fn explain_other_fabric(mut finding: Finding) -> Finding {
+    if ["UnknownIssuer", "BadSignature"].iter().any(|error| finding.detail.contains(error)) {
+        finding.detail = String::from(
+            "answers with a certificate that is not from this host's fabric: check the address. If \
+             you have built a new fabric there, run `outrider node uninstall`, and then \
+             `outrider node install --join TOKEN`",
+        );
+    }
+    finding
 }

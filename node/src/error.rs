@@ -14,8 +14,8 @@ pub enum NodeError {
     Identity(#[from] IdentityError),
     /// The certificate belongs to another identity.
     #[error(
-        "the certificate in {dir} was issued to {found}, but this agent is configured as agent/{expected}; set `name` to \
-         the certificate's name, or issue a certificate for this host"
+        "the certificate in {dir} was issued to {found}, but this agent is configured as \
+         node/{expected}; {advice}"
     )]
     WrongIdentity {
         /// Path of the folder.
@@ -24,6 +24,8 @@ pub enum NodeError {
         found: String,
         /// Configured name.
         expected: String,
+        /// What to do.
+        advice: String,
     },
     /// The stored generation of the fabric cannot be used.
     #[error(transparent)]

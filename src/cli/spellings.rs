@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 
+use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 
 use super::Cli;
@@ -37,9 +38,43 @@ pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(line).or_else(|error| {
         // Clap reads a name such as `-host` as `-h`.
         let wants_help = !error.use_stderr() && line.iter().any(|it| it == "-h" || it == "--help");
-        let line = if wants_help { line.to_vec() } else { explicit(&expanded(line)) };
-        Cli::from_arg_matches(&super::help::command().try_get_matches_from(line)?)
+        let rewritten = if wants_help { line.to_vec() } else { explicit(&expanded(line)) };
+
+        match super::help::command().try_get_matches_from(&rewritten) {
+            Ok(matches) => Cli::from_arg_matches(&matches),
+            Err(error) if wants_help && error.kind() == ErrorKind::DisplayHelp => Err(error),
+            Err(error) => Err(refuse_powershell_option(line, &rewritten).unwrap_or(error)),
+        }
     })
+}
+
+/// Clap reads `-VM` as `-V`, prints the version and exits with 0, which a script takes for success.
+fn refuse_powershell_option(line: &[OsString], rewritten: &[OsString]) -> Option<clap::Error> {
+    let words = line.iter().skip(1).take_while(|word| *word != "--");
+    // The value in `--vm -host` has been joined to its option.
+    let words = words.filter(|word| rewritten.contains(word)).filter_map(|word| word.to_str());
+    let mistake = words
+        .filter_map(|word| word.strip_prefix('-'))
+        .find(|name| name.len() > 1 && name.starts_with(char::is_alphabetic))?;
+    let name = mistake.split([':', '=']).next()?;
+
+    let mut root = super::help::command();
+    root.build();
+    let command = rewritten
+        .iter()
+        .skip(1)
+        .fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let known = command
+        .get_arguments()
+        .map(|arg| arg.get_long().unwrap_or(arg.get_id().as_str()))
+        .find(|long| long.replace('-', "").eq_ignore_ascii_case(&name.replace('-', "")));
+
+    let advice = match known {
+        Some(long) => format!("write --{long}"),
+        None => "options begin with two hyphens, and --help lists them".to_owned(),
+    };
+    let message = format!("-{name} is not an option; {advice}\n");
+    Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
 
 fn expanded(line: &[OsString]) -> Vec<OsString> {
@@ -164,8 +199,6 @@ fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
 
 #[cfg(test)]
 mod tests {
-    use clap::error::ErrorKind;
-
     use super::*;
 
     fn parsed(line: &str) -> Result<String, ErrorKind> {

@@ -4,4 +4,5 @@ pub(crate) mod bad_input;
 pub(crate) mod conventions;
 pub(crate) mod demo;
 pub(crate) mod disk;
+mod messages;
 mod windows_habits;

@@ -150,7 +150,8 @@ struct Planner<'a> {
     earlier: EarlierJobs<'a>,
     volumes: Volumes<'a>,
     /// The VMs that exist and that the caller may see, by name.
-    vms_by_name: BTreeMap<&'a str, Vec<(&'a VmKey, &'a Vm)>>,
+    /// The keys are in lower case.
+    vms_by_name: BTreeMap<String, Vec<(&'a VmKey, &'a Vm)>>,
     /// For each name that new VMs want in one place, the intent that gets it.
     name_owners: BTreeMap<obstacles::NameClaim<'a>, &'a RestoreIntent>,
     /// Hosts with the folders that VMs of this plan get.
@@ -162,7 +163,7 @@ impl<'a> Planner<'a> {
         let mut vms_by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (key, vm) in &inputs.state.vms {
             if vm.gone_since_ms.is_none() && inputs.may_mention(key) {
-                vms_by_name.entry(vm.name.as_str()).or_default().push((key, vm));
+                vms_by_name.entry(vm.name.to_lowercase()).or_default().push((key, vm));
             }
         }
 
@@ -215,7 +216,8 @@ impl<'a> Planner<'a> {
         vm.host = self.choose_host(intent)?;
 
         // The job follows its VM, which may migrate to the host of any namesake in its realm.
-        let with_name = self.vms_by_name.get(intent.name.as_str()).into_iter().flatten();
+        let with_name = self.vms_by_name.get(&intent.name.to_lowercase()).into_iter().flatten();
+        let with_name = with_name.filter(|(_, vm)| vm.name == intent.name);
         let namesakes = with_name.filter(|(key, _)| key.realm == intent.instance.realm).count();
         let mut restore = job::parameters(state, intent, &vm.host, namesakes)?;
 
@@ -243,9 +245,9 @@ impl<'a> Planner<'a> {
 
     /// The existing VMs of this name on a host.
     fn vms_named(&self, name: &str, host: &str) -> Vec<(&'a VmKey, &'a Vm)> {
-        let namesakes = self.vms_by_name.get(name).into_iter().flatten().copied();
+        let namesakes = self.vms_by_name.get(&name.to_lowercase()).into_iter().flatten().copied();
 
-        namesakes.filter(|(_, vm)| vm.host.as_deref() == Some(host)).collect()
+        namesakes.filter(|(_, vm)| vm.name == name && vm.host.as_deref() == Some(host)).collect()
     }
 }
 

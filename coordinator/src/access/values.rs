@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_proto::ids::PointId;
 use outrider_state::access::users::UserChange;
 use outrider_state::retention::{RetentionChange, moment};
 use outrider_state::{Change, Command, State};
@@ -19,8 +20,12 @@ const MAX_LINES: usize = 100;
 const MAX_VALUE_CHARS: usize = 300;
 /// Of a longer list, only the items that came and went are shown.
 const MAX_WHOLE_LIST: usize = 5;
-/// Keys of a group that do not resemble the option of `outrider group edit` that sets them.
-const OPTION_NAMES: [(&str, &str); 12] = [
+/// Keys of a group that do not resemble the option of `outrider group edit` that sets them, or
+/// that say too little without the option's help.
+const OPTION_NAMES: [(&str, &str); 15] = [
+    ("name_patterns", "match"),
+    ("minimum", "minimum consistency"),
+    ("checkpoints", "user checkpoints kept as"),
     ("prove.every", "test-restore-every"),
     ("prove.after_backup", "test-restore-after-backup"),
     ("prove.host", "test-restore-host"),
@@ -103,13 +108,15 @@ impl Settings {
             all.add(&object, "capacity_bytes", node.capacity_bytes);
         }
         for (id, hold) in &state.retention.holds {
-            all.add(&format!("points/{id}"), "held_because", &hold.why);
+            if other.retention.holds.get(id).is_none_or(|other| other.why != hold.why) {
+                all.add(&point_name(*id, [state, other]), "hold", &hold.why);
+            }
         }
         let (locks, other_locks) = (&state.retention.locks, &other.retention.locks);
         if !locks.ptr_eq(other_locks) {
             for (id, lock) in locks.iter().filter(|(id, lock)| other_locks.get(*id) != Some(*lock))
             {
-                all.add(&format!("points/{id}"), "locked_until", moment(lock.until_ms));
+                all.add(&point_name(*id, [state, other]), "locked_until", moment(lock.until_ms));
             }
         }
         all
@@ -162,6 +169,16 @@ impl Settings {
             _ => _ = self.0.insert((object.to_owned(), key.to_owned()), Setting::Plain(value)),
         }
     }
+}
+
+/// The name does not depend on the order of the states, of which one may lack the point.
+fn point_name(id: PointId, states: [&State; 2]) -> String {
+    let points = states.into_iter().filter_map(|state| state.points.get(&id));
+    let names = points.map(|point| {
+        let taken = moment(point.taken_ms);
+        format!("point {:.8} of {}, taken {taken},", id.to_string(), point.vm_name)
+    });
+    names.min().unwrap_or_else(|| format!("point {id}"))
 }
 
 fn json(value: impl Serialize) -> Value {

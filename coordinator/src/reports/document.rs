@@ -14,7 +14,7 @@ use outrider_settings::value::period;
 
 pub const MEDIA_TYPE: &str = "text/html; charset=utf-8";
 const MAX_SUMMARY_ITEMS: usize = 10;
-const EVENTS_TITLE: &str = "Events, which by themselves are not gaps";
+const EVENTS_TITLE: &str = "Other events";
 const STYLE: &str = "body{font:14px/1.4 system-ui,sans-serif;margin:2em}table{border-collapse:collapse;width:100%}\
 th,td{border-bottom:1px solid #ccc;padding:.3em .6em;text-align:left;vertical-align:top;white-space:pre-line}\
 tr{break-inside:avoid}@page{size:landscape}";
@@ -39,7 +39,7 @@ fn verdict(report: &ProtectionReport) -> String {
         (gaps @ 1.., _) => format!("Not fully protected: {} had gaps.", share(gaps)),
         (_, missed @ 1..) => format!("No gaps, but {missed} missed a recovery objective."),
         _ if newer > 0 => {
-            format!("No gaps, but {} had protection for only a part of the period.", share(newer))
+            format!("No gaps. Protection began during this period for {}.", share(newer))
         }
         _ => format!("Protected throughout: {}.", share(throughout)),
     }
@@ -303,7 +303,7 @@ fn restore(restore: &ReportedRestore) -> [String; 5] {
 
 fn change(entry: &AuditEntry) -> [String; 7] {
     let AuditEntry { number, unix_ms, by, action, object, values, refused, .. } = entry.clone();
-    [number.to_string(), time(unix_ms), by, action, object, values, refused]
+    [number.to_string(), time(unix_ms), text::audit_actor(by), action, object, values, refused]
 }
 
 fn lines(texts: &[String], otherwise: &str) -> String {

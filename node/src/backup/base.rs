@@ -121,8 +121,8 @@ pub fn plan_base(known: BaseInputs<'_>, disks: &[DiskFacts]) -> BasePlan {
 /// Why there is no usable base. Shown with the recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoBaseReason {
-    /// This is the first backup, or the last hand-over did not happen.
-    #[error("first backup of this VM, or its change tracking was reset")]
+    /// The VM has no recovery point.
+    #[error("first backup of this VM")]
     Unbound,
     /// The coordinator knows the reason.
     #[error("there is no base to start from: {0}")]

@@ -290,6 +290,7 @@ pub struct ProtectionSample {
     pub protected: usize,
     /// On a schedule, but not protected at some time since the sample before.
     pub at_risk: usize,
+    /// Without a schedule, or waiting for a first backup that is not overdue.
     pub unscheduled: usize,
 }
 

@@ -9,6 +9,41 @@ pub fn vm_key(vm: Option<&rpc::VmKey>) -> String {
         .unwrap_or_default()
 }
 
+/// The slot of a Hyper-V disk as `SCSI 0` or `IDE 0:1`. Other slots are readable as they are.
+#[must_use]
+pub fn slot(slot: &str) -> String {
+    const IDE_CONTROLLER: &str = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
+
+    match Vec::from_iter(slot.split('\\'))[..] {
+        [guid, controller, location, "L" | "D"] if guid.eq_ignore_ascii_case(IDE_CONTROLLER) => {
+            format!("IDE {controller}:{location}")
+        }
+        [guid, _, location, "L" | "D"] if guid.len() == IDE_CONTROLLER.len() => {
+            format!("SCSI {location}")
+        }
+        _ => slot.to_owned(),
+    }
+}
+
+/// Who made an audit entry. The stored name cannot change, because the entries' hashes cover it.
+#[must_use]
+pub fn audit_actor(by: String) -> String {
+    if by == "the leader" { "Outrider (automatic)".to_owned() } else { by }
+}
+
+/// The warning for a group's new name, if only its letter case tells it from another group.
+pub fn similar_group_warning<'n>(
+    name: &str,
+    mut others: impl Iterator<Item = &'n str>,
+) -> Option<String> {
+    let other =
+        others.find(|other| *other != name && other.to_lowercase() == name.to_lowercase())?;
+    Some(format!(
+        "{name:?} and {other:?} are separate groups whose names differ only in letter case; to \
+         change the existing group, write its name as {other:?}"
+    ))
+}
+
 /// Empty if the kind is unknown.
 #[must_use]
 pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {

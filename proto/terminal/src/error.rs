@@ -228,10 +228,19 @@ impl CommandError {
         );
         let mut failure = sources(failure, status.source());
         if unreachable {
+            // Each layer of the connection adds its own words for the same failure.
+            for line in std::iter::once(&mut failure.what).chain(&mut failure.because) {
+                let message = line.replace("transport error: ", "");
+                let mut layers = Vec::from_iter(message.split(": "));
+                layers.dedup();
+                *line = layers.join(": ");
+            }
+
             failure = failure.during("no coordinator could be reached").hint(
-                "Check --coordinators, that a quorum of the coordinators is running, and that --identity was issued \
-                 by this fabric. If their site is lost, `outrider node standby` on a standby \
-                 host starts its VMs without them.",
+                "Check that the coordinator's service is running on the backup server (on two, if \
+                 you have three). Then check the address and the identity in OUTRIDER_CONFIG, or \
+                 in --coordinators and --identity. If the server is lost, follow \
+                 docs/guides/lost.md; `outrider node standby` starts standby VMs without it.",
             );
         }
         failure
@@ -315,9 +324,10 @@ mod tests {
              VM's host.\ncode: OUT-C-0005"
         );
         assert_eq!(failure.exit(), Exit::Refused);
-        let unreachable = CommandError::from(Status::unavailable("tcp connect error"));
+        let layers = "transport error: tcp connect error: tcp connect error: refused";
+        let unreachable = CommandError::from(Status::unavailable(layers));
         assert_eq!(unreachable.exit(), Exit::Failed);
-        assert!(unreachable.to_string().contains("because: tcp connect error"));
+        assert!(unreachable.to_string().contains("because: tcp connect error: refused"));
     }
 
     #[test]

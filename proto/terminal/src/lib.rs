@@ -10,6 +10,10 @@ mod table;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
 pub use error::{Classifier, CommandError, ErrorReport, Exit, INTERRUPTED, set_classifier};
 
 /// The result of a command: its exit code, or the error to report.
@@ -28,4 +32,37 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         Err(error) => error.to_string(),
     };
     Err(format!("{problem}; write for example 15m or 4h"))
+}
+
+/// Parses a time with an offset, or with the name of its zone as [`output::time`] prints it.
+/// `None` for any other text.
+///
+/// # Errors
+/// The name is neither `UTC` nor that of the local zone. Names such as `CST` have several meanings.
+pub fn time_with_zone(text: &str) -> Result<Option<Timestamp>, String> {
+    if let Ok(time) = text.parse() {
+        return Ok(Some(time));
+    }
+
+    let text = outrider_proto::time_window::with_24_hour_clock(text);
+    let Some((civil, name)) = text.rsplit_once(' ') else { return Ok(None) };
+    let Ok(civil) = civil.parse::<DateTime>() else { return Ok(None) };
+    if name.starts_with(['+', '-']) || name == "UTC" {
+        return Ok(format!("{civil}{}", name.replace("UTC", "Z")).parse().ok());
+    }
+    if !name.starts_with(char::is_alphabetic) {
+        return Ok(None);
+    }
+
+    // An hour occurs twice when summer time ends, and the name says which one is meant.
+    let zone = TimeZone::system();
+    let ambiguous = zone.to_ambiguous_timestamp(civil);
+    let mut times = [ambiguous.earlier(), ambiguous.later()].into_iter().flatten();
+    let time = times.find(|time| zone.to_offset_info(*time).abbreviation() == name);
+    time.map(Some).ok_or_else(|| {
+        format!(
+            "{name} is not this machine's time zone on that day; write UTC, or an offset such as \
+             -05:00"
+        )
+    })
 }

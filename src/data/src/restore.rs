@@ -137,7 +137,7 @@ enum Check {
 /// Parses a time in the past into milliseconds since 1970. Times without a zone are local.
 pub fn past(text: &str) -> Result<u64, String> {
     let millis = |n: i64| u64::try_from(n).map_err(|_| "this time is before 1970".to_owned());
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
+    if let Some(time) = outrider_terminal::time_with_zone(text)? {
         return millis(time.as_millisecond());
     }
     // Also reads a date, as its first moment.

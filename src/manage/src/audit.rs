@@ -64,6 +64,7 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let mut rows = Vec::new();
     for entry in log.entries {
         let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
+        let by = outrider_api::text::audit_actor(by);
         // A narrow terminal drops the last columns.
         let action = if refused.is_empty() { action } else { format!("REFUSED: {action}") };
         rows.push([number.to_string(), output::time(unix_ms), by, action, object, from]);

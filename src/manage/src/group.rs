@@ -22,6 +22,7 @@ use options::GroupOptions;
 use shown::changed;
 
 const PREVIEW_DAYS: u32 = 30;
+const MAX_NAMED_VMS: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -147,11 +148,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 ))
                 .hint("Name its VMs with --vm, or a pattern with --match '*'."));
             }
-            options.settings.name = Some(name);
+            options.settings.name = Some(name.clone());
             let changes = options.into_changes(None, None)?;
             let rule = keep.rule(None)?;
             let request = rpc::ChangeGroupRequest { changes: Some(changes), ..Default::default() };
             let operator = connection.open()?;
+            if !json {
+                warn_of_similar_name(&operator, &name, "").await?;
+            }
             if dry_run {
                 return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
             }
@@ -173,6 +177,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             changed(&reply, json);
             if !json {
+                shown::runs(&group);
                 eprintln!("it keeps {}", retention::describe(rule));
                 if rule.is_none() {
                     eprintln!(
@@ -182,9 +187,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 }
             }
             if !json && group.vms.is_empty() {
-                eprintln!(
-                    "created, but no VM matches now: VMs that match later are backed up. See `outrider vm list`"
-                );
+                explain_empty_group(&operator, &group).await;
             } else if !json {
                 eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
             }
@@ -226,6 +229,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                     "note: a VM whose chunk size changes is read and stored in full by its next backup, and shares no data with recovery points of another size"
                 );
             }
+            if !json && let Some(name) = &name {
+                warn_of_similar_name(&operator, name, &known.group_id).await?;
+            }
             (options.settings.name, options.settings.remove_vms) = (name, removed);
             options.settings.only_for = only_for.or(like_group).unwrap_or_default();
             let changes = options.into_changes(Some(&known), policy)?;
@@ -259,6 +265,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 (reply.unchanged, reply.retention) = (false, set.effect);
             }
             changed(&reply, json);
+            if !json && let Some(group) = &reply.group {
+                shown::runs(group);
+            }
             if rule.is_some() && !json {
                 eprintln!("it keeps {}", retention::describe(rule));
             }
@@ -335,6 +344,59 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// `own_id` is that of the group that gets the name; empty for a new group.
+async fn warn_of_similar_name(
+    operator: &Operator,
+    name: &str,
+    own_id: &str,
+) -> Result<(), CommandError> {
+    let groups = operator.groups().await?;
+    let others = groups.iter().filter(|group| group.group_id != own_id);
+    let names = others.map(|group| group.name.as_str());
+
+    if let Some(warning) = outrider_api::text::similar_group_warning(name, names) {
+        eprintln!("warning: {warning}");
+    }
+    Ok(())
+}
+
+/// Names the matching VMs that other groups keep, by previewing the command that would move them.
+/// The group exists by now, so a failed preview does not fail the command.
+async fn explain_empty_group(operator: &Operator, group: &rpc::Group) {
+    eprintln!("created, but it has no VM now; it takes each matching VM that no earlier group has");
+
+    let later_rank = group.rank.saturating_add(1);
+    for other in operator.groups().await.unwrap_or_default() {
+        if other.vms.is_empty() || other.rank > group.rank {
+            continue;
+        }
+
+        let request = rpc::ChangeGroupRequest {
+            group: other.group_id,
+            changes: Some(rpc::GroupChanges { rank: Some(later_rank), ..Default::default() }),
+            preview: true,
+            ..Default::default()
+        };
+        let Ok(preview) = operator.change_group(request).await else { continue };
+        let matching = preview.moves.iter().filter(|vm| vm.to == group.name);
+        let mut names = Vec::from_iter(matching.map(|vm| vm.name.as_str()));
+        if names.len() > MAX_NAMED_VMS {
+            names.truncate(MAX_NAMED_VMS);
+            names.push("and more");
+        }
+
+        if !names.is_empty() {
+            eprintln!(
+                "warning: matching VMs stay in group {:?}, which comes first: {}. Move them with \
+                 `outrider group edit {} --order {later_rank}`",
+                other.name,
+                output::plain(&names.join(", ")),
+                quote(&other.name)
+            );
+        }
+    }
 }
 
 /// Creates or changes a group, after a warning about the off-site copies that this stops.

@@ -216,7 +216,8 @@ fn print_issued(
     if let Some((path, storage)) = kit {
         kit::advise(path, storage);
     }
-    let commands: Vec<_> = issued.iter().filter_map(IssuedIdentity::command).collect();
+    let command_of = if cfg!(windows) { windows_command } else { IssuedIdentity::command };
+    let commands: Vec<_> = issued.iter().filter_map(command_of).collect();
     if !commands.is_empty() {
         eprintln!(
             "\nNext. To run a member on another machine, copy its identity folder there first: it holds all that the member needs.\n"
@@ -224,6 +225,23 @@ fn print_issued(
         for command in commands {
             eprintln!("  {command}");
         }
+    }
+}
+
+/// The next step in PowerShell, where servers run as Windows services.
+fn windows_command(issued: &IssuedIdentity) -> Option<String> {
+    let literal = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', "''"));
+    let config = literal(issued.config.as_deref()?);
+    let folder = literal(&issued.identity);
+
+    match issued.role {
+        Role::Coordinator => Some(format!("outrider service install coordinator --from {folder}")),
+        Role::Storage => Some(format!(
+            "# First set data_dir, the folder for the backups, in {config}.\n  \
+             outrider service install storage --from {folder}"
+        )),
+        Role::Operator => Some(format!("$env:OUTRIDER_CONFIG = {config}")),
+        _ => issued.command(),
     }
 }
 

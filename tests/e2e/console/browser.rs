@@ -120,7 +120,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     browser.shows("The workload can be restored").await;
     picture(&browser, "overview");
     browser.press("Restore").await;
-    browser.shows("restored on alpha").await;
+    browser.shows("restored” on alpha").await;
     picture(&browser, "restore");
     is_open_to_all(&browser, "restore");
     browser.click("//button[@type='submit'][not(@disabled)]").await;

@@ -160,7 +160,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
 
     browser.visit("restore/web/instant");
     browser.fill("name", "web now").await;
-    browser.shows("web now on alpha").await;
+    browser.shows("Creates VM “web now” on alpha").await;
     browser.press("Start the VM now").await;
     browser.press("Discard the VM").await;
     fabric.seen("web now").await;

@@ -306,3 +306,6 @@ export function field(label, input) {
 /** The old and new values of an audit entry, one setting a line. */
 export const changedValues = (/** @type {Api.AuditEntry} */ entry) =>
   entry.values && entry.values.split("\n").map((line) => h("span", { class: "next" }, line));
+
+/** Who made an audit entry. */
+export const actor = (/** @type {Api.AuditEntry} */ entry) => (entry.by === "the leader" ? t("automatic") : entry.by);

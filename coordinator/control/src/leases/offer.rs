@@ -68,7 +68,7 @@ pub(super) fn describe(
             .map(wire::cleanup_task)
             .collect(),
         binding: state.bases.get(&job.vm).filter(|_| is_trusted).map(|base| (&base.binding).into()),
-        no_base: state.missing_base_reasons.get(&job.vm).cloned().unwrap_or_default(),
+        no_base: missing_base_reason(state, job, is_trusted),
         expected_change: churn::expected(state, &job.vm),
         work: Some(work),
         stop_after_ms: BackupWindows::new(state).time_left(job, cx.now.unix_ms),
@@ -76,6 +76,19 @@ pub(super) fn describe(
         layout: None,
         beat: 0,
     }
+}
+
+/// Empty if the host gets a base, or if this is the VM's first backup.
+fn missing_base_reason(state: &State, job: &Job, is_trusted: bool) -> String {
+    if let Some(reason) = state.missing_base_reasons.get(&job.vm) {
+        return reason.clone();
+    }
+
+    let has_base = is_trusted && state.bases.contains_key(&job.vm);
+    if has_base || !matches!(job.work, Work::Backup { .. }) || state.history(&job.vm).is_empty() {
+        return String::new();
+    }
+    "change tracking does not reach back to the VM's last recovery point".to_owned()
 }
 
 /// Any host may have to restore a point. The release of a storage node is known only while it is attached.

@@ -394,7 +394,9 @@ impl<'s> ProtectionEvaluator<'s> {
             return Finding::new(Condition::Off, why, next)
                 .alarm_if(is_missed, AlarmCode::BackupStopped);
         }
-        let forget = format!("run `outrider vm forget {id}` to take it off the list");
+
+        let vm = subject.argument();
+        let forget = format!("run `outrider vm forget {vm}` to take it off the list");
         if self.state.is_restored_copy(key) && self.state.points.of(key).next().is_none() {
             return Finding::new(
                 Condition::Restored,
@@ -402,13 +404,17 @@ impl<'s> ProtectionEvaluator<'s> {
                 forget,
             );
         }
+
+        // Without these options a VM returns turned off, with a new GUID and no cluster role.
+        let options = if key.profile().has_definition { " --keep-guid --power-on" } else { "" };
+        let restore = format!("restore it with `outrider restore --vm {vm}{options} --wait`");
         let next = match (moved, subject.newest) {
             (Some(moved), _) => moved,
             _ if self.state.standbys.vms.get(key).is_some_and(Standby::is_ready) => format!(
-                "start its standby with `outrider standby failover --unplanned --vm {id}`, \
-                 restore it with `outrider restore --vm {id}`, or {forget}"
+                "start its standby with `outrider standby failover --unplanned --vm {vm}`, \
+                 {restore}, or {forget}"
             ),
-            (None, Some(_)) => format!("restore it with `outrider restore --vm {id}`, or {forget}"),
+            (None, Some(_)) => format!("{restore}, or {forget}"),
             (None, None) => forget,
         };
         Finding::new(Condition::Gone, format!("has been on no host for {passed}; {newest}"), next)

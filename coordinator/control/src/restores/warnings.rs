@@ -36,6 +36,14 @@ impl Planner<'_> {
             return;
         }
 
+        if intent.purpose == RestorePurpose::Recover
+            && intent.spec.selection == Selection::Only
+            && intent.instance.profile().has_definition
+            && !restore.options.keep_guid
+        {
+            remarks.push("Under its new GUID, the VM may get new dynamic MAC addresses.".into());
+        }
+
         if let Continuation::Workload(workload) = &restore.options.continues {
             let replaces_vm = intent.purpose == RestorePurpose::Replace(intent.instance.clone());
             let succession = state.preview_succession(workload, intent.point.id, replaces_vm);
@@ -161,12 +169,13 @@ impl Planner<'_> {
             return None;
         }
 
-        let namesakes = self.vms_by_name.get(restore.name.as_str())?;
+        // Hyper-V and its clusters ignore letter case.
+        let namesakes = self.vms_by_name.get(&restore.name.to_lowercase())?;
         let mut others = namesakes.iter().filter(|(key, _)| key.guid != intent.instance.guid);
-        let host = others.find_map(|(_, vm)| vm.host.as_ref())?;
+        let (host, name) = others.find_map(|(_, vm)| Some((vm.host.as_ref()?, &vm.name)))?;
         Some(format!(
-            "Host {host} has a VM named {:?}, too. Choose another name, or commands will need ids.",
-            restore.name
+            "Host {host} has a VM named {name:?}, too. Choose another name, or commands may need \
+             ids."
         ))
     }
 

@@ -38,8 +38,8 @@ impl HyperV {
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
         self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;
         self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
-        if !new.keep_guid && !new.takes_over && new.test_network.is_none() {
-            adjustments.extend(release_addresses(planned, &parts, beside).await?);
+        if beside && !new.keep_guid && !new.takes_over && new.test_network.is_none() {
+            adjustments.extend(release_addresses(planned, &parts).await?);
         }
         set_folders(planned, new, &mut adjustments).await?;
         Ok(adjustments)
@@ -211,29 +211,23 @@ pub(super) async fn set_disks(
 async fn release_addresses(
     planned: &PlannedVm<'_>,
     parts: &[Object],
-    beside: bool,
 ) -> Result<Vec<String>, HypervisorError> {
-    let mut outcome = "it may get another one".to_owned();
-    if beside {
-        let cleared = adapters::without_dynamic_addresses(parts);
-        let change = planned.provider.modify_devices(
-            planned.lease,
-            "clear dynamic addresses",
-            &cleared,
-            &["Address"],
-        );
-        outcome = match unless_lease_lost(change.await)? {
-            // A copy is expected to have its own address.
-            Ok(()) => return Ok(Vec::new()),
-            Err(e) => format!(
-                "it may keep it, as the original does ({e}); compare them after the first start"
-            ),
-        };
-    }
+    let cleared = adapters::without_dynamic_addresses(parts);
+    let change = planned.provider.modify_devices(
+        planned.lease,
+        "clear dynamic addresses",
+        &cleared,
+        &["Address"],
+    );
+    let Err(error) = unless_lease_lost(change.await)? else { return Ok(Vec::new()) };
+
     let note = |port: &Object| {
         let name = port.str("ElementName").unwrap_or_default();
         let mac = adapters::dynamic_address(port)?;
-        Some(format!("the adapter {name:?} had the dynamic address {mac}: {outcome}"))
+        Some(format!(
+            "the adapter {name:?} may keep the original's dynamic MAC address {mac} ({error}); \
+             compare the two VMs' addresses after the first start"
+        ))
     };
     Ok(parts.iter().filter_map(note).collect())
 }

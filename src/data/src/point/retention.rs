@@ -170,7 +170,7 @@ fn explained(answer: &rpc::KeptPoints, json: bool) -> CommandResult {
 /// Parses a point in time into milliseconds since 1970.
 fn moment(text: &str) -> Result<u64, String> {
     let millis = |n: i64| u64::try_from(n).map_err(|_| "this time is before 1970".to_owned());
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
+    if let Some(time) = outrider_terminal::time_with_zone(text)? {
         return millis(time.as_millisecond());
     }
     if let Ok(date) = text.parse::<jiff::civil::Date>() {

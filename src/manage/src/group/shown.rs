@@ -53,6 +53,16 @@ pub(super) fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
     super::effect::print(reply.retention.as_ref());
 }
 
+/// Shows the schedule with its time zone, and the next run.
+pub(super) fn runs(group: &rpc::Group) {
+    let next = match (group.paused_by.as_str(), group.next_run_unix_ms) {
+        ("", 0) => String::new(),
+        ("", next_ms) => format!("; its next run is at {}", output::time(next_ms)),
+        (by, _) => format!(", but {by} has paused it"),
+    };
+    eprintln!("it runs {}{next}", schedule(group));
+}
+
 pub(super) fn planned_deletion(reply: &rpc::ChangeGroupReply, json: bool) {
     let Some(group) = &reply.group else { return };
     if json {
@@ -164,7 +174,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
         ]
     });
     match workloads(&group.vms).count() {
-        0 => println!("no VM matches now"),
+        0 => println!("no VM matches now, except any that an earlier group has (see --order)"),
         count => println!(
             "{count} {}\n\n{}",
             if count == 1 { "VM" } else { "VMs" },

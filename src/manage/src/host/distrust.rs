@@ -58,7 +58,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 }
 
 /// Reads a moment in the past as Unix milliseconds. A date stands for the start of that day.
-fn past(text: &str) -> Result<u64, &'static str> {
+fn past(text: &str) -> Result<u64, String> {
     let local = || {
         Some(
             outrider_proto::time_window::with_24_hour_clock(text)
@@ -70,7 +70,7 @@ fn past(text: &str) -> Result<u64, &'static str> {
         )
     };
     let ago = || Timestamp::now().checked_sub(duration(text).ok()?).ok();
-    let time = text.parse::<Timestamp>().ok().or_else(local).or_else(ago);
+    let time = outrider_terminal::time_with_zone(text)?.or_else(local).or_else(ago);
     let time = time.ok_or(
         "write how long ago (3days), a date (2027-01-31), or a time (2027-01-31T18:00:00Z)",
     )?;

@@ -115,7 +115,10 @@ fn progress(job: &rpc::Job, now_ms: u64) -> String {
 
 /// The result of a successful job, with its warnings.
 pub(super) fn result(job: &rpc::Job) -> Vec<String> {
-    let name = output::plain(&job.vm_name);
+    let creates_vm =
+        matches!(job.job_type(), rpc::JobType::Restore | rpc::JobType::InstantRecovery)
+            && !job.target_name.is_empty();
+    let name = output::plain(if creates_vm { &job.target_name } else { &job.vm_name });
     let mut lines = match (job.kind.as_str(), job.point_id.is_empty()) {
         ("backup", false) => vec![format!("{name}: recovery point {}", point(job))],
         _ => vec![format!("{name}: {} {}", job.kind, job.state)],

@@ -12,7 +12,7 @@ use crate::connect::Connection;
 pub(crate) struct Args {
     /// Name or id
     vm: String,
-    /// Its id, slot or number, as `outrider vm disks` shows them
+    /// Its number or id, as `outrider vm disks` shows them
     disk: String,
     #[command(flatten)]
     connection: Connection,
@@ -53,7 +53,7 @@ pub(super) fn show(vm: &rpc::Vm, json: bool) {
             output::or_dash(&disk.disk_id),
             output::bytes(disk.size_bytes),
             backup.to_owned(),
-            disk.slot.clone(),
+            outrider_api::text::slot(&disk.slot),
         ]
     });
     let table = output::table(["disk", "id", "size", "backup", "slot"], rows.collect());

@@ -6,7 +6,9 @@ use outrider_coordinator::reports::history::is_reported;
 use outrider_coordinator::reports::recorder;
 use outrider_proto::ids::VmKey;
 use outrider_state::conditions::ConditionHistory;
-use outrider_state::conditions::ProtectionClass::{AtRisk, Protected, Unlisted, Unscheduled};
+use outrider_state::conditions::ProtectionClass::{
+    AtRisk, Pending, Protected, Unlisted, Unscheduled,
+};
 use outrider_state::inventory::vms::Vm;
 
 use super::{DAY_MS, HOUR_MS};
@@ -51,7 +53,7 @@ fn samples(history: &ConditionHistory, horizon_ms: u64, now_ms: u64) -> Vec<Prot
             let classes = within.map(|(_, verdict)| verdict.class);
             match classes.reduce(|worst, next| if worst == AtRisk { worst } else { next }) {
                 None | Some(Unlisted) => {}
-                Some(Unscheduled) => sample.unscheduled += 1,
+                Some(Unscheduled | Pending) => sample.unscheduled += 1,
                 Some(Protected) if !is_outage => sample.protected += 1,
                 Some(_) => sample.at_risk += 1,
             }
@@ -121,5 +123,16 @@ mod tests {
         let ages = point_ages(&vms, world.now);
         let filled = ages.iter().filter(|class| class.protected + class.at_risk > 0);
         assert_eq!(filled.map(|class| class.below_ms).collect::<Vec<_>>(), [Some(12 * HOUR_MS)]);
+    }
+
+    #[test]
+    fn a_vm_whose_first_backup_is_not_overdue_is_neither_at_risk_nor_protected() {
+        let verdict = ProtectionVerdict { class: Pending, ..Default::default() };
+        let mut history = ConditionHistory { last_ms: 600, ..Default::default() };
+        history.vms.insert(World::new().vm(1, "hv1"), vec![(0, verdict)]);
+
+        for sample in samples(&history, 0, 600) {
+            assert_eq!((sample.protected, sample.at_risk, sample.unscheduled), (0, 0, 1));
+        }
     }
 }

@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { searchBox } from "../filters.js";
 import { instant } from "../format.js";
-import { LADDER, action, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
+import { LADDER, action, actor, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
@@ -161,7 +161,7 @@ export const audit = definePage({
         table(
           [
             { title: t("when"), sort: (entry) => entry.number, cell: (entry) => h("time", { datetime: new Date(entry.unix_ms).toISOString() }, instant(entry.unix_ms)) },
-            { title: t("who"), main: true, sort: (entry) => entry.by, cell: (entry) => entry.by },
+            { title: t("who"), main: true, sort: actor, cell: actor },
             { title: t("action"), sort: (entry) => entry.action, cell: (entry) => entry.action },
             { title: t("object"), text: true, cell: (entry) => [prose(entry.object), changedValues(entry), entry.refused && h("span", { class: "next" }, badge("warn", t("refusedBecause", { why: entry.refused })))] },
             { title: t("from"), cell: (entry) => entry.from },

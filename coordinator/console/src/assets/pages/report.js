@@ -5,7 +5,7 @@ import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
-import { badge, card, changedValues, condition, failure, field, kindTag, pageTitle, tabs, vmName } from "../parts.js";
+import { actor, badge, card, changedValues, condition, failure, field, kindTag, pageTitle, tabs, vmName } from "../parts.js";
 import { definePage } from "../routes.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
@@ -162,7 +162,7 @@ function changeSection(/** @type {Api.ProtectionReport} */ { changes, changes_fr
   /** @type {Column<Api.AuditEntry>[]} */
   const columns = [
     { title: t("when"), cell: (one) => moment(one.unix_ms) },
-    { title: t("who"), main: true, cell: (one) => one.by },
+    { title: t("who"), main: true, cell: actor },
     { title: t("action"), cell: (one) => one.action },
     { title: t("object"), text: true, cell: (one) => [one.object, changedValues(one), one.refused && h("span", { class: "next" }, badge("warn", one.refused))] },
   ];

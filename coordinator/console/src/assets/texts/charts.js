@@ -3,9 +3,9 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
-  "chart.sample": ["{time}: {good} protected, {bad} at risk, {other} without a schedule", "{time}: {good} geschützt, {bad} gefährdet, {other} ohne Zeitplan", "{time}：{good} 台受保护，{bad} 台有风险，{other} 台无计划"],
+  "chart.sample": ["{time}: {good} protected, {bad} at risk, {other} new or without a schedule", "{time}: {good} geschützt, {bad} gefährdet, {other} neu oder ohne Zeitplan", "{time}：{good} 台受保护，{bad} 台有风险，{other} 台新增或无计划"],
   "chart.atRisk": ["At risk", "Gefährdet", "有风险"],
-  "chart.unscheduled": ["No schedule", "Ohne Zeitplan", "无计划"],
+  "chart.unscheduled": ["New or no schedule", "Neu oder ohne Zeitplan", "新增或无计划"],
   "chart.unprotected": ["Not protected", "Nicht geschützt", "未受保护"],
   "chart.days": ["{n} d", "{n} T", "{n} 天"],
   "chart.older": ["older", "älter", "更早"],

@@ -94,6 +94,8 @@ addTexts({
   previous: ["Previous", "Zurück", "上一页"],
   next: ["Next", "Weiter", "下一页"],
   calendar: ["Recovery points by day", "Wiederherstellungspunkte nach Tagen", "按日期查看恢复点"],
+  automatic: ["Outrider (automatic)", "Outrider (automatisch)", "Outrider（自动）"],
+  pointCount: ["{n} {n|point|points}", "{n} {n|Punkt|Punkte}", "{n} 个"],
   pointsOn: ["{day}: {n} {n|recovery point|recovery points}", "{day}: {n} {n|Wiederherstellungspunkt|Wiederherstellungspunkte}", "{day}：{n} 个恢复点"],
   "workload.machine": ["machine", "Rechner", "计算机"],
   "workload.stream": ["stream", "Datenstrom", "数据流"],

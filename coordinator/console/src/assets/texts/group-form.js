@@ -84,7 +84,7 @@ addTexts({
   "field.skip_secrets": ["Leave libvirt secrets out of recovery points", "libvirt-Secrets nicht in Wiederherstellungspunkten speichern", "不在恢复点中保存 libvirt 密钥"],
   "field.require_all_disks": ["Fail if a disk cannot be backed up", "Fehlschlagen, wenn ein Datenträger nicht gesichert werden kann", "任一磁盘无法备份即失败"],
   "field.accept_incomplete": ["No alarm if a disk is left out, or only disks can be restored", "Kein Alarm, wenn ein Datenträger fehlt oder nur Datenträger wiederherstellbar sind", "缺少磁盘或只能恢复磁盘时不告警"],
-  "field.truncate_logs": ["Let applications in guests truncate their logs", "Anwendungen in Gästen dürfen ihre Protokolle kürzen", "允许客户机应用截断日志"],
+  "field.truncate_logs": ["Let applications in guests truncate their logs (ignored on Windows Server 2016 hosts)", "Anwendungen in Gästen dürfen ihre Protokolle kürzen (auf Hosts mit Windows Server 2016 ohne Wirkung)", "允许客户机应用截断日志（Windows Server 2016 主机会忽略此项）"],
   "field.no_quiesce": ["Do not quiesce guests", "Gäste nicht zur Ruhe bringen", "不静默客户机"],
   "field.allow_offline": ["Allow a running VM to be put into the saved state briefly", "Eine laufende VM darf kurz in den gespeicherten Zustand versetzt werden", "可短暂保存运行中的虚拟机"],
   "field.no_change_tracking": ["Read everything each time", "Jedes Mal alles lesen", "每次都完整读取"],

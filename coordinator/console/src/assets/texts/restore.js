@@ -75,7 +75,7 @@ addTexts({
   powerOn: ["Start it afterwards", "Danach starten", "恢复后启动"],
   connect: ["Connect it to the network", "Mit dem Netzwerk verbinden", "连接到网络"],
   plan: ["Plan", "Plan", "计划"],
-  planFor: ["{name} on {host}, {bytes} on disk", "{name} auf {host}, {bytes} auf Datenträgern", "{host} 上的 {name}，磁盘 {bytes}"],
+  planFor: ["Creates VM “{name}” on {host}, {bytes} on disk", "Erstellt die VM „{name}“ auf {host}, {bytes} auf Datenträgern", "将在 {host} 上创建虚拟机“{name}”，磁盘 {bytes}"],
   planReplaces: ["{name} on {host} is replaced", "{name} auf {host} wird ersetzt", "{host} 上的 {name} 将被替换"],
   planTime: ["Takes about {time}, as the last restores did", "Dauert etwa {time}, wie die letzten Wiederherstellungen", "按最近的恢复速度，大约需要 {time}"],
   planChecks: ["The host checks version, network and space before it writes anything.", "Der Host prüft Version, Netzwerk und Platz, bevor er etwas schreibt.", "主机在写入之前会检查版本、网络和空间。"],

@@ -37,6 +37,12 @@ impl Application<'_> {
         old.iter_mut().for_each(|old| old.settings.add_vms.clear());
         let action = self.begin("group", &new.name, old.as_ref(), &new)?;
         left_out.into_iter().for_each(|warning| self.warn(warning));
+        let group_names = before.groups.values().map(|group| group.name.as_str());
+        if existing.is_none()
+            && let Some(warning) = outrider_api::text::similar_group_warning(&new.name, group_names)
+        {
+            self.warn(warning);
+        }
         let own = old.iter().flat_map(|old| old.vm_policies.keys());
         for vm in own.filter(|vm| !new.vm_policies.contains_key(*vm)) {
             self.warn(format!(
