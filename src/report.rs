@@ -79,6 +79,10 @@ fn classify_setup(report: CommandError, error: &SetupError) -> CommandError {
 fn classify_join(report: CommandError, error: &JoinError) -> CommandError {
     match error {
         JoinError::Refused { code: Some(code), .. } => report.with_code(code),
+        JoinError::Occupied { .. } => report.with_exit(Exit::Refused).hint(
+            "To move a host to a new fabric, run `outrider node uninstall`, which changes no VM, \
+             and join again. If its agent was set up by hand, stop it and rename that folder.",
+        ),
         error if outrider_setup::join::is_refusal(error) => report.with_exit(Exit::Refused),
         _ => report,
     }

@@ -276,7 +276,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
         );
     }
     for disk in &p.disks {
-        println!("disk        {} {}", disk.slot, bytes(disk.size_bytes));
+        println!("disk        {} {}", text::slot(&disk.slot), bytes(disk.size_bytes));
     }
     let missing = text::missing_disks(p);
     for reason in &p.reasons {
