@@ -170,6 +170,8 @@ pub enum StandbyEvent {
     Tamper,
     /// The next update of any standby fails after its first write to the disk.
     TearUpdate,
+    /// The hypervisor refuses the next start of either side of any VM.
+    RefuseStart,
 }
 
 /// A fault of a machine or of the network. It lasts until a step ends it.

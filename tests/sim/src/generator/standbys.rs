@@ -7,7 +7,7 @@ use rand::Rng;
 
 use super::Generator;
 use crate::story::StandbyEvent::{
-    self, BackUp, FailOverLocally, Operate, Tamper, TearUpdate, Write,
+    self, BackUp, FailOverLocally, Operate, RefuseStart, Tamper, TearUpdate, Write,
 };
 use crate::story::{Command, Fault, Step, Story, VmEvent};
 
@@ -31,6 +31,10 @@ impl Generator {
                     self.steps
                         .extend([Step::Wait(1000), Step::Standby(vm, Operate(UnplannedFailover))]);
                     vec![Write, BackUp, back]
+                }
+                5 => {
+                    self.steps.push(Step::Standby(vm, RefuseStart));
+                    vec![Operate(PlannedFailover), Operate(PlannedFailover), back]
                 }
                 _ => vec![Operate(PlannedFailover), BackUp, back],
             };

@@ -27,6 +27,7 @@ pub(super) struct StandbyFacts {
     /// Disks that were written to behind Outrider's back, with the number of their VM.
     pub(super) unsaved: BTreeMap<PathBuf, usize>,
     pub(super) tears: bool,
+    pub(super) refuses_start: bool,
     pub(super) last_started: BTreeMap<usize, Side>,
     /// The places of originals that a failback has written to since they last ran.
     pub(super) overwritten: BTreeSet<usize>,
@@ -89,6 +90,7 @@ impl World {
         match event {
             StandbyEvent::BackUp => self.back_up(format!("vm{vm}")).await?,
             StandbyEvent::TearUpdate => self.vms.facts().tears = true,
+            StandbyEvent::RefuseStart => self.vms.facts().refuses_start = true,
             StandbyEvent::Write => self.vms.for_sides(vm, |it| {
                 if it.is_running {
                     it.write();

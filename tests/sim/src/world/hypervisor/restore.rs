@@ -180,6 +180,7 @@ impl RestoreTarget for Host {
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.mutate(lease, || {
+            self.admit_start(self.place_of(vm)?)?;
             self.judge_start(self.place_of(vm)?);
             self.set_power(vm, true)
         })

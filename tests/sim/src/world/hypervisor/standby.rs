@@ -9,7 +9,7 @@ use outrider_disk::{DiskError, DiskInfo, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest,
-    HypervisorError, NewDisk, RestoreTarget, StandbyHost,
+    HypervisorError, NewDisk, RestoreTarget, RetryHint, StandbyHost,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::StandbyOperation;
@@ -46,6 +46,23 @@ impl Host {
         self.vms.instances.lock().push(vm);
         self.vms.place(place, Some(&self.name));
         DefinedVm { vm: guid, adjustments: Vec::new() }
+    }
+
+    pub(super) fn admit_start(&self, place: usize) -> Result<(), HypervisorError> {
+        let vm = self.vms.get(place);
+        let is_switch = self.vms.standbys.is_some() && vm.side != Side::Idle && !vm.is_running;
+        if !is_switch || !std::mem::take(&mut self.vms.facts().refuses_start) {
+            return Ok(());
+        }
+
+        Err(HypervisorError::Refused {
+            doing: "start a VM".to_owned(),
+            code: 1,
+            reason: "not enough memory".to_owned(),
+            remedy: "check the host",
+            retry: RetryHint::Never,
+            guest_failure: false,
+        })
     }
 
     pub(super) fn judge_start(&self, place: usize) {
