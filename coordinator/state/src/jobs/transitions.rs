@@ -1,6 +1,7 @@
 //! State transitions of jobs: created, leased, lost, ended.
 
 use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
+use outrider_proto::model::legacy;
 
 use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, RestoreOptions, Work};
 use crate::jobs::cleanup::CleanupTask;
@@ -340,7 +341,7 @@ impl State {
             }
             // This needs no attention, but members of older releases record it.
             if self.members.level < crate::levels::RESTORE_PLANS {
-                job.warnings.push(format!("change tracking of {key} starts over: {why}"));
+                job.warnings.push(legacy::tracking_notice(key, why));
             }
         }
         Outcome::Incarnation(incarnation)
