@@ -224,7 +224,7 @@ backup_options! {
         allow_offline,
         /// Do not quiesce guests; backups are crash-consistent
         no_quiesce,
-        /// Let writers in guests truncate their logs; breaks log backups made inside the guest
+        /// Let writers in guests truncate their logs; breaks log backups made inside the guest. Windows Server 2016 hosts ignore this option
         truncate_logs,
         /// Fail when a disk cannot be captured, instead of leaving it out with a warning
         require_all_disks,
