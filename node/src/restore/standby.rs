@@ -166,7 +166,7 @@ async fn carry_out(
     let result = match work.action() {
         Update | Verify | Resync => Box::pin(standby.update(context, reader, work)).await,
         Test => Box::pin(standby.test(work)).await,
-        Activate => Box::pin(standby.activate(options)).await,
+        Activate => Box::pin(standby.activate(work.name.clone(), options)).await,
         Deactivate => standby.deactivate().await.map(|()| String::new()),
         ConfirmIdle => standby.confirm_idle().await.map(|()| String::new()),
         Release => return standby.release().await.map(|()| String::new()),

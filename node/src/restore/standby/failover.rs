@@ -81,7 +81,12 @@ impl OpenStandby<'_> {
     }
 
     /// Registers it with the name and the networks of the original, and starts it. It can be repeated.
-    pub(super) async fn activate(&mut self, options: StandbyOptions) -> Result<String, JobError> {
+    /// The original may have got that `name` after the last update.
+    pub(super) async fn activate(
+        &mut self,
+        name: String,
+        options: StandbyOptions,
+    ) -> Result<String, JobError> {
         self.recover().await?;
         let vm = match self.record.guid.filter(|_| self.record.phase == Phase::FailedOver) {
             Some(vm) => vm,
@@ -99,7 +104,12 @@ impl OpenStandby<'_> {
                     ));
                 }
                 self.unregister().await?;
-                self.save(|it| (it.phase, it.guid) = (Phase::Activating, None)).await?;
+                self.save(|record| {
+                    record.phase = Phase::Activating;
+                    record.guid = None;
+                    record.name = name;
+                })
+                .await?;
                 let defined = self.define(self.record.disk_paths(), true, None).await?;
                 self.notes.extend(defined.adjustments);
                 let contents = self.record.contents.as_ref();

@@ -99,7 +99,8 @@ impl LocalStandbys {
         let mut standby = self.open(file, &lease).await?.ok_or_else(|| {
             JobError::HostUnsuitable(format!("this host has no standby of VM {vm}"))
         })?;
-        let seen = Box::pin(standby.activate(options)).await?;
+        let name = standby.record.name.clone();
+        let seen = Box::pin(standby.activate(name, options)).await?;
         Ok((standby.record.report(), [vec![seen], standby.notes].concat()))
     }
 
