@@ -80,6 +80,7 @@ impl MadeUp {
                 relocated_to: None,
                 restored_from: None,
                 returned_ms: None,
+                moved_back_ms: None,
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

@@ -120,7 +120,7 @@ fn omitted_with_gaps(
     let shown_ids: BTreeSet<&str> = records.iter().map(|record| record.vm.as_str()).collect();
 
     let mut omitted = Vec::new();
-    for key in history.vms.keys().filter(|key| state.workload_of(key) == *key) {
+    for key in history.vms.keys() {
         let id = key.to_string();
         if shown_ids.contains(id.as_str()) {
             continue;

@@ -206,14 +206,12 @@ impl ConditionHistory {
         }
     }
 
-    /// Lays the gaps of a successor's own verdicts over those that it has inherited.
+    /// Lays the gaps of a successor's own verdicts over those that it has inherited. Before these
+    /// begin, all its own verdicts stay.
     pub(crate) fn keep_gaps(&mut self, vm: &VmKey, own: &[(u64, ProtectionVerdict)], now_ms: u64) {
         let is_gap = |verdict: &&ProtectionVerdict| {
             verdict.class == ProtectionClass::AtRisk && !verdict.is_excused
         };
-        if !own.iter().any(|(_, verdict)| is_gap(&verdict)) {
-            return;
-        }
 
         let Some(inherited) = self.vms.get_mut(vm) else { return };
         let changes = inherited.iter().chain(own).map(|(at_ms, _)| *at_ms);
@@ -221,8 +219,12 @@ impl ConditionHistory {
 
         let mut merged = Vec::new();
         for at_ms in times {
-            let own_gap = verdict_at(own, at_ms).filter(is_gap).filter(|_| at_ms < now_ms);
-            if let Some(verdict) = own_gap.or_else(|| verdict_at(inherited, at_ms)) {
+            let own_verdict = verdict_at(own, at_ms);
+            let own_gap = own_verdict.filter(is_gap).filter(|_| at_ms < now_ms);
+            let inherited_verdict = verdict_at(inherited, at_ms);
+
+            let verdict = own_gap.or(inherited_verdict).or(own_verdict);
+            if let Some(verdict) = verdict {
                 merged.push((at_ms, verdict.clone()));
             }
         }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{VmKey, VmRole};
+use outrider_proto::shell::quote;
 use outrider_proto::status::status;
 use outrider_state::State;
 use outrider_state::inventory::vms::is_placed;
@@ -37,11 +38,29 @@ pub(super) fn unworkable(state: &State, key: &VmKey) -> Option<Status> {
     } else if !is_placed(key) {
         "is a test failover, which is thrown away after the test; back up the VM itself"
     } else if vm.duplicate {
-        "is a duplicate of a VM in another realm; back that one up, or remove one of the two"
+        &duplicate_reason(state, key)
     } else {
         return None;
     };
     Some(Status::failed_precondition(format!("VM {} ({key}) {reason}", vm.name)))
+}
+
+/// After a move, the duplicate has the current data, so a backup of the other VM would not help.
+fn duplicate_reason(state: &State, key: &VmKey) -> String {
+    let reason = "is not backed up, because a VM in another realm had its id first; if they are \
+                  different VMs, import this one with a new id";
+    let Some((twin, _)) = state.followed_twin(key) else { return reason.to_owned() };
+
+    let remedy = if state.failover_refusal(&twin).is_some() {
+        "first end the failover, which `outrider standby list` shows".to_owned()
+    } else {
+        format!(
+            "turn that VM off and run `outrider vm inherit {} --from {}`",
+            quote(key),
+            quote(&twin)
+        )
+    };
+    format!("{reason}; if it takes the place of the VM in {:?}, {remedy}", twin.realm)
 }
 
 /// The VM of a point is no longer on any host.

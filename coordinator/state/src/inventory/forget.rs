@@ -5,6 +5,7 @@ use outrider_proto::ids::{GroupId, VmIncarnation, VmKey};
 use outrider_proto::shell::quote;
 
 use super::vms::Vm;
+use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Restore, Work};
 use crate::parts::rules::pass_on;
 use crate::parts::{Handover, StatePart};
@@ -26,7 +27,10 @@ impl State {
         if let Some(refusal) = self.stays_on_the_list(key) {
             return refusal.into();
         }
-        if self.cleanup_tasks.values().any(|duty| duty.vm == *key) {
+        // The reference point of an absent VM has gone with it. Its task stays, in case it returns.
+        let is_harmless =
+            |task: &CleanupTask| self.requires_evidence() && task.removes_base() && !task.is_open();
+        if self.cleanup_tasks.values().any(|task| task.vm == *key && !is_harmless(task)) {
             return kept(key, ORPHANS_REASON).into();
         }
         if let Some(log) = self.log_key(key).filter(|_| self.keeps_logs()) {

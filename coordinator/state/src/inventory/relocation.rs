@@ -31,12 +31,27 @@ impl State {
             return None;
         }
         let continues = |new: &Vm| {
-            new.is_workable()
-                && new.first_seen_ms.saturating_add(MAX_REPORT_OVERLAP_MS) >= gone_ms
-                && self.had_disks_of(key, old, new)
+            new.is_workable() && has_arrived_since(new, gone_ms) && self.had_disks_of(key, old, new)
         };
         let (target, _) = self.elsewhere(key).find(|(_, new)| continues(new))?;
         (self.tracks_workloads() || self.group_of(key).is_some()).then_some(target)
+    }
+
+    /// Whether the GUID of a VM that is gone has appeared in another realm since.
+    pub(super) fn has_been_elsewhere(&self, key: &VmKey) -> bool {
+        let Some(gone_ms) = self.vms.get(key).and_then(|vm| vm.gone_since_ms) else { return false };
+
+        self.elsewhere(key).any(|(_, other)| has_arrived_since(other, gone_ms))
+    }
+
+    /// The gone VM of another realm that seems to have become this one, and still has its history.
+    pub fn relocation_source(&self, key: &VmKey) -> Option<VmKey> {
+        let has_moved_here = |(other_key, other): &(VmKey, &Vm)| {
+            other.relocated_to.as_ref() == Some(&key.realm)
+                || self.relocation_target(other_key).as_ref() == Some(key)
+        };
+
+        self.elsewhere(key).find(has_moved_here).map(|(source, _)| source)
     }
 
     /// A host that loses a VM's files before the VM reports its disks without identifiers. The newest
@@ -111,6 +126,12 @@ impl State {
             new.paused = new.paused.take().or(paused);
         }
     }
+}
+
+fn has_arrived_since(vm: &Vm, since_ms: u64) -> bool {
+    let arrived_ms = vm.moved_back_ms.unwrap_or(vm.first_seen_ms);
+
+    arrived_ms.saturating_add(MAX_REPORT_OVERLAP_MS) >= since_ms
 }
 
 /// Pass-through disks have no identifier.

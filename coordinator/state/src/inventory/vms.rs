@@ -61,6 +61,9 @@ pub struct Vm {
     /// When a host last reported it again after it was gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned_ms: Option<u64>,
+    /// When it last returned after another realm had shown its GUID in the meantime.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_back_ms: Option<u64>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -194,6 +197,11 @@ impl State {
         })
     }
 
+    /// The VM of another realm that is backed up in the place of this duplicate.
+    pub fn followed_twin<'a>(&'a self, duplicate: &'a VmKey) -> Option<(VmKey, &'a Vm)> {
+        self.elsewhere(duplicate).find(|(_, vm)| !vm.duplicate && vm.gone_since_ms.is_none())
+    }
+
     pub(crate) fn vm_seen(&mut self, mut s: VmReport, now: u64) -> Outcome {
         self.note_standby_side(&mut s, now);
         let incarnation = self.first_incarnation(&s.vm);
@@ -218,6 +226,7 @@ impl State {
             relocated_to: None,
             restored_from: None,
             returned_ms: None,
+            moved_back_ms: None,
         });
         vm.name = s.name;
         vm.state = s.state;
@@ -234,11 +243,15 @@ impl State {
     /// Places a VM on a host. If it moved, the lease of its job ends, and the same job is leased to
     /// the new host.
     pub(crate) fn vm_placed(&mut self, key: &VmKey, host: &str, now: u64) -> Outcome {
+        let has_moved_back = self.has_been_elsewhere(key);
         let Some(vm) = self.vms.get_mut(key) else {
             return Refusal::UnknownVm(key.clone()).into();
         };
         if vm.gone_since_ms.take().is_some() && self.members.level >= levels::SUCCESSION {
             vm.returned_ms = Some(now);
+            if has_moved_back {
+                vm.moved_back_ms = Some(now);
+            }
         }
         vm.relocated_to = None;
         vm.duplicate = false;

@@ -15,7 +15,9 @@ impl State {
     /// what `to` has from before its end.
     pub(crate) fn keep_until_accepted(&mut self, from: &VmKey, to: &VmKey) {
         let inherited = self.dated_points_and_copies(from);
-        let end_ms = inherited.iter().map(|(_, taken_ms)| *taken_ms).max();
+        // Retention orders points by their commits, and backups of one run overtake each other.
+        let commits_ms = self.points.of(from).map(|point| point.committed_ms);
+        let end_ms = inherited.iter().map(|(_, taken_ms)| *taken_ms).chain(commits_ms).max();
 
         let mut own = self.dated_points_and_copies(to);
         own.retain(|(_, taken_ms)| Some(*taken_ms) <= end_ms);

@@ -64,6 +64,12 @@ impl State {
             self.conditions.keep_gaps(to, &own_verdicts, now);
         }
 
+        // Points that stay behind in a branch have still settled their runs.
+        let newest_ms = self.latest(to).map_or(0, |point| point.taken_ms);
+        if let Some(obligation) = self.conditions.obligations.get_mut(to) {
+            obligation.newest_ms = obligation.newest_ms.min(newest_ms);
+        }
+
         self.keep_in_group(to, group);
         self.move_copies(from, to, follows);
         self.workloads.link(from, to);

@@ -13,12 +13,13 @@ impl ProtectionEvaluator<'_> {
     /// A duplicate is not backed up, so one that runs is an alarm if it or its twin is in a group.
     pub(super) fn running_duplicate(&self, subject: &Subject<'_>) -> Option<Finding> {
         let Subject { key, vm, .. } = *subject;
-        if !vm.duplicate || !self.runs(key, vm) || self.is_being_restored(key) {
+        // The loss of its cluster must not end the alarm: its data is in no backup.
+        let may_run = vm.state == "running";
+        if !vm.duplicate || !may_run || self.is_being_restored(key) {
             return None;
         }
 
-        let is_followed = |other: &Vm| !other.duplicate && other.gone_since_ms.is_none();
-        let (twin_key, twin) = self.state.elsewhere(key).find(|(_, other)| is_followed(other))?;
+        let (twin_key, twin) = self.state.followed_twin(key)?;
         subject.group.or_else(|| self.roster.group_of(&twin_key, twin))?;
 
         let (twin_state, next) = if self.runs(&twin_key, twin) {
@@ -29,6 +30,10 @@ impl ProtectionEvaluator<'_> {
             let next = "turn off the one that is out of date; if this is another VM, import it \
                         with a new id";
             ("runs, too", next.to_owned())
+        } else if !self.is_reachable(key, vm) {
+            let next = "no host of its realm answers: start their agents, or remove hosts that \
+                        are lost for good with `outrider host remove`";
+            ("does not run", next.to_owned())
         } else if self.state.failover_refusal(&twin_key).is_some() {
             // No VM can inherit from a side of a failover.
             let next = "if it takes the place of that VM, first end the failover, which `outrider \
