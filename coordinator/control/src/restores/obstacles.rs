@@ -152,7 +152,9 @@ impl<'a> Planner<'a> {
         ];
         findings.obstacles.extend(obstacles.into_iter().flatten());
 
-        if let Some(obstacle) = self.moved_obstacle(intent) {
+        if let Some(obstacle) =
+            self.moved_obstacle(intent).or_else(|| self.outdated_obstacle(intent))
+        {
             // A request for one VM goes on, because the other VM may only be a clone.
             if intent.spec.selection == Selection::Only {
                 findings.warnings.push(obstacle.clone());
@@ -181,10 +183,7 @@ impl<'a> Planner<'a> {
             hosts.any(|(name, _)| answers(state, live, name))
         };
         let (key, moved) = state.elsewhere(instance).find(|(key, vm)| {
-            is_running(vm)
-                && is_reachable(key)
-                && state.workload_id(key) != intent.workload
-                && self.inputs.may_mention(key)
+            is_running(vm) && is_reachable(key) && self.inputs.may_mention(key)
         })?;
 
         Some(format!(
@@ -196,6 +195,26 @@ impl<'a> Planner<'a> {
             quote(&key),
             quote(instance)
         ))
+    }
+
+    /// A VM that has moved back lists only the points from before it left, until its history follows.
+    fn outdated_obstacle(&self, intent: &RestoreIntent) -> Option<String> {
+        let state = self.inputs.state;
+        let instance = &intent.instance;
+        let source =
+            state.relocation_source(instance).filter(|key| self.inputs.may_mention(key))?;
+
+        let seems_latest = state.latest(instance)?.id == intent.point.id;
+        let is_outdated = order::is_later(state.latest(&source)?, &intent.point);
+        (seems_latest && is_outdated).then(|| {
+            format!(
+                "the VM has later recovery points from its time in {:?}: to restore one of those, \
+                 first run `outrider vm inherit {} --from {}`",
+                source.realm,
+                quote(instance),
+                quote(&source)
+            )
+        })
     }
 
     /// The VM on the restore's host that has its name or its GUID.

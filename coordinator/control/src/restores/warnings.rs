@@ -61,6 +61,7 @@ impl Planner<'_> {
             self.original_stays(intent, restore),
             self.namesake(intent, restore),
             self.duplicate(intent, restore),
+            open_failover(state, intent),
             lost_role(state, intent, restore),
             role_of_copy(state, restore),
             changed_guid(intent, restore),
@@ -213,6 +214,17 @@ impl Planner<'_> {
         });
         warnings.collect()
     }
+}
+
+fn open_failover(state: &State, intent: &RestoreIntent) -> Option<String> {
+    let is_in_failover = state.failover_refusal(&intent.instance).is_some();
+
+    (intent.purpose == RestorePurpose::Recover && is_in_failover).then(|| {
+        "The lost VM is in a failover, so the restored VM gets neither its history nor its place \
+         in its group. Protect it with `outrider group edit GROUP --vm NAME`, and end the \
+         failover, which `outrider standby list` shows."
+            .to_owned()
+    })
 }
 
 /// A role is deleted before its VM, so the inventory cannot tell whether a lost VM had one.
