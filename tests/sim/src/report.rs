@@ -41,6 +41,7 @@ pub(crate) const WORKLOAD_STATES: &[&str] = &[
 /// What only years of administration reach.
 pub(crate) const YEAR_STATES: &[&str] = &[
     "a backup was cancelled",
+    "a lost VM failed over",
     "a replica took over",
     "a restore was cancelled",
     "a VM failed back",

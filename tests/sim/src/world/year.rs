@@ -16,6 +16,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 
 pub(super) use self::clusters::ClusterFacts;
+use self::clusters::data_of;
 use super::World;
 use super::rpc::method;
 use crate::story::Step;
@@ -83,6 +84,7 @@ impl Staff {
             YearStep::Move { vm, host, keeps_old } => self.move_vm(vm, &host, keeps_old)?,
             YearStep::Replicate { vm, host } => self.replicate(vm, &host)?,
             YearStep::FailOverReplica { vm } => self.fail_over_replica(vm)?,
+            YearStep::Grow { vm } => self.grow(vm)?,
             YearStep::Encrypt { vm } => self.encrypt(vm)?,
             YearStep::DeleteLeftovers { vm } => self.delete_leftovers(vm),
             YearStep::Lose(place) => self.lose(&place).await,
@@ -103,6 +105,7 @@ impl Staff {
             YearStep::Restore(restore) => self.restore(restore).await?,
             YearStep::EnableStandby { vm, host } => self.enable_standby(vm, host).await?,
             YearStep::FailOver { vm } => self.switch(vm, Switch::Failover).await?,
+            YearStep::FailOverUnplanned { vm } => self.switch(vm, Switch::Unplanned).await?,
             YearStep::FailBack { vm } => self.switch(vm, Switch::Failback).await?,
             YearStep::RestartCoordinator => self.restart_coordinator().await,
             YearStep::FollowAdvice => self.follow_advice().await,
@@ -148,7 +151,7 @@ impl Staff {
             id: point.point_id,
             taken_ms: point.taken_unix_ms,
             serial: checkpoints[&id].instance,
-            data: checkpoints[&id].disk[0],
+            data: data_of(&checkpoints[&id].disk),
             is_suspect: !point.suspicion.is_empty(),
         }
     }

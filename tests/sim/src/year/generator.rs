@@ -47,6 +47,7 @@ const OPTIONAL: &[Action] = &[
     Generator::migrate,
     Generator::move_vm,
     Generator::replicate,
+    Generator::grow,
     Generator::encrypt,
     Generator::lose,
     Generator::fill_volumes,
@@ -325,6 +326,11 @@ impl Generator {
         self.push(YearStep::Replicate { vm, host: host.to_owned() })
     }
 
+    fn grow(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        self.push(YearStep::Grow { vm })
+    }
+
     /// Half of the attacks are noticed and undone in the next morning.
     fn encrypt(&mut self) -> Option<()> {
         let vm = self.existing_vm()?;
@@ -491,11 +497,23 @@ impl Generator {
         let (vm, host) = self.vm_and_other_site()?;
         self.push(YearStep::EnableStandby { vm, host: host.to_owned() });
         self.push(YearStep::BackUp { vm });
-        self.push(YearStep::FailOver { vm });
+
+        let home = self.vm(vm).cluster?;
+        let is_disaster = self.lost.is_empty() && self.one_in(3);
+        if is_disaster {
+            self.push(YearStep::Lose(home.to_owned()));
+            self.push(YearStep::FailOverUnplanned { vm });
+        } else {
+            self.push(YearStep::FailOver { vm });
+        }
 
         let meanwhile =
             self.any(&[Self::hours as Action, Self::nights, Self::back_up, Self::encrypt]);
         meanwhile(self);
+        if is_disaster {
+            self.push(YearStep::Regain(home.to_owned()));
+        }
+
         if self.one_in(5) {
             self.vm(vm).cluster = cluster_of(host);
             return Some(());

@@ -8,6 +8,7 @@
 mod attacks;
 mod backups;
 mod orders;
+mod report;
 mod restores;
 mod switches;
 
@@ -15,8 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::attacks::Attack;
 pub(crate) use self::attacks::{ENCRYPTED, is_encrypted};
-pub(crate) use self::backups::{KEEP_LAST, ReportRow};
+pub(crate) use self::backups::KEEP_LAST;
 pub(crate) use self::orders::Order;
+use self::report::IdleNight;
+pub(crate) use self::report::{Gap, ReportRow};
 pub(crate) use self::restores::{Intent, Interruption, RestoreResult, Wish};
 pub(crate) use self::switches::{Switch, SwitchResult};
 
@@ -106,10 +109,7 @@ struct Vm {
     named_at: u64,
     /// The moment since which no working host has it.
     lost_at: Option<u64>,
-    /// Whether a night has passed without a backup, for whatever reason.
-    has_idle_night: bool,
-    /// Whether that happened while it existed and a group had it.
-    has_missed_backup: bool,
+    idle_nights: Vec<IdleNight>,
     /// The id of the point that has last overwritten it.
     restored_point: Option<String>,
     attack: Attack,
@@ -118,6 +118,8 @@ struct Vm {
 struct KnownPoint {
     point: Point,
     vm: VmNumber,
+    /// The VM that had moved away from the instance, and whose newest data this point therefore has.
+    moved_vm: Option<VmNumber>,
     is_listed: bool,
     /// Whether it is the last point of a lost VM that was restored from an earlier one.
     is_abandoned: bool,
@@ -224,6 +226,11 @@ impl Oracle {
         self.vms.contains_key(&number)
     }
 
+    /// Whether an instance of any VM but `except` has had this id.
+    pub(crate) fn is_id_taken(&self, id: &str, except: VmNumber) -> bool {
+        self.vms.range(..FIRST_LEFTOVER).any(|(number, vm)| *number != except && vm.has_had_id(id))
+    }
+
     /// The instance of a VM, if a working host has it.
     pub(crate) fn instance(&self, number: VmNumber) -> Option<Instance> {
         self.undeleted_instance(number).filter(|instance| instance.is_reachable)
@@ -289,7 +296,9 @@ impl Oracle {
     /// The listed points of a VM and of those that it has inherited from, newest first.
     fn history(&self, number: VmNumber) -> impl Iterator<Item = &Point> {
         let listed = self.points.iter().rev().filter(|known| known.is_listed);
-        listed.filter(move |known| self.last_heir(known.vm) == number).map(|known| &known.point)
+        listed
+            .filter(move |known| self.last_heir(known.moved_vm.unwrap_or(known.vm)) == number)
+            .map(|known| &known.point)
     }
 
     fn label(&self, number: VmNumber) -> String {

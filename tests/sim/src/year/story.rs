@@ -78,6 +78,8 @@ pub enum YearStep {
     Replicate { vm: VmNumber, host: String },
     /// A VM's replica takes over. Unless the old side is lost, that becomes the replica.
     FailOverReplica { vm: VmNumber },
+    /// A VM's disk is expanded, and its guest writes to the new part.
+    Grow { vm: VmNumber },
     /// Ransomware encrypts a VM's files.
     Encrypt { vm: VmNumber },
     /// What moves and recoveries have left of a VM is deleted.
@@ -112,6 +114,8 @@ pub enum YearStep {
     EnableStandby { vm: VmNumber, host: String },
     /// `outrider standby failover --planned`.
     FailOver { vm: VmNumber },
+    /// `outrider standby failover --unplanned`, for a VM that is lost.
+    FailOverUnplanned { vm: VmNumber },
     /// `outrider standby failback`.
     FailBack { vm: VmNumber },
     /// The coordinator is off for eight minutes.

@@ -45,7 +45,7 @@ impl Staff {
         for alarm in &alarms {
             self.tell(format!("alarm {}: {}", alarm.code, alarm.what));
         }
-        self.oracle.judge_night(evening_ms, &alarms);
+        self.oracle.judge_night(&(evening_ms..self.world.clocks.true_ms()), &alarms);
     }
 
     /// It takes two surveys to prove that a VM is gone, so this makes two jumps.

@@ -1,6 +1,7 @@
 //! What guests and administrators do on the two clusters.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use outrider_hypervisor::{InventoryEvent, ReplicaRole};
@@ -15,6 +16,9 @@ use crate::year::story::{cluster_of, hosts_of};
 
 /// How long it takes people to notice that hosts have failed.
 const REACTION_TIME: Duration = Duration::from_secs(600);
+
+/// The least time before a deletion. A clone whose original is deleted in the same moment would be a move.
+const DELETION_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(in crate::world) struct ClusterFacts {
@@ -101,18 +105,17 @@ impl Vms {
         let vm = &mut self.instances.lock()[serial];
         if vm.is_running && vm.host.as_ref().is_some_and(|host| !self.is_down(host)) {
             let encryption = vm.disk[0] & ENCRYPTED;
-            vm.disk = self.new_data();
-            vm.disk[0] |= encryption;
+            vm.disk[0] = self.new_block() | encryption;
             vm.writes.push(0);
         }
     }
 
-    /// A disk of one block, which no guest has written before.
-    fn new_data(&self) -> Vec<u64> {
+    /// A content that no guest has written before.
+    fn new_block(&self) -> u64 {
         let mut facts = self.cluster_facts();
         facts.writes += 1;
         // The bit that marks a patchable block stays clear.
-        vec![facts.writes * 2 * PATCHABLE]
+        facts.writes * 2 * PATCHABLE
     }
 
     fn start_new(
@@ -173,6 +176,13 @@ impl Vms {
     }
 }
 
+/// The number by which the oracle knows the whole content of a disk.
+pub(super) fn data_of(disk: &[u64]) -> u64 {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(disk);
+
+    (hash & !ENCRYPTED) | (disk[0] & ENCRYPTED)
+}
+
 fn new_ids() -> (VmGuid, DiskId) {
     let guid = VmGuid::random();
     (guid, DiskId(guid.0))
@@ -194,7 +204,7 @@ impl Staff {
             serial,
             id: VmKey { role, ..vms.key_on(host, vm.definition.guid) }.to_string(),
             name: vm.name.clone(),
-            data: vm.disk[0],
+            data: data_of(&vm.disk),
             is_running: vm.is_running,
             has_checkpoint: !vm.checkpoints.is_empty(),
             is_reachable: !vms.is_down(host),
@@ -207,7 +217,8 @@ impl Staff {
         }
 
         let vms = &self.world.vms;
-        let instance = self.instance(vms.start_new(name, host, new_ids(), vms.new_data())?)?;
+        let instance =
+            self.instance(vms.start_new(name, host, new_ids(), vec![vms.new_block()])?)?;
         self.tell(format!("it is the new VM {vm}, {}", instance.id));
         self.oracle.add_vm(vm, instance, Origin::Created, None);
         Some(())
@@ -235,6 +246,7 @@ impl Staff {
     }
 
     pub(super) fn delete(&self, vm: VmNumber) -> Option<()> {
+        self.world.skip(DELETION_DELAY);
         self.world.vms.place(self.oracle.instance(vm)?.serial, None);
         Some(())
     }
@@ -260,6 +272,9 @@ impl Staff {
             vms.get(self.oracle.instance(vm).filter(|_| !self.oracle.has_vm(copy))?.serial);
         let own_ids = (original.definition.guid, original.definition.disk_id);
         let ids = if keeps_id { own_ids } else { new_ids() };
+        if self.would_impersonate(copy, host, ids.0) {
+            return None;
+        }
 
         let instance = self.instance(vms.start_new(name, host, ids, original.disk)?)?;
         self.tell(format!("it is VM {copy}, a clone of VM {vm}, {}", instance.id));
@@ -272,6 +287,10 @@ impl Staff {
         let serial = self.oracle.instance(vm)?.serial;
         let old = vms.get(serial);
         let ids = (old.definition.guid, old.definition.disk_id);
+        if self.would_impersonate(vm, host, ids.0) {
+            return None;
+        }
+
         let instance = self.instance(vms.start_new(old.name, host, ids, old.disk)?)?;
 
         self.tell(format!("it is VM {vm}, imported as {}; the old one is off", instance.id));
@@ -285,9 +304,18 @@ impl Staff {
         Some(())
     }
 
+    /// Nothing tells a VM from a deleted one whose GUID, disks and cluster it has.
+    fn would_impersonate(&self, vm: VmNumber, host: &str, guid: VmGuid) -> bool {
+        self.oracle.is_id_taken(&self.world.vms.key_on(host, guid).to_string(), vm)
+    }
+
     pub(super) fn replicate(&mut self, vm: VmNumber, host: &str) -> Option<()> {
         let vms = &self.world.vms;
         let primary = vms.get(self.oracle.instance(vm)?.serial);
+        if self.would_impersonate(vm, host, primary.definition.guid) {
+            return None;
+        }
+
         let replica = self.instance(vms.add_replica(primary, host)?)?;
 
         self.tell(format!("it is the replica of VM {vm}, {}", replica.id));
@@ -325,6 +353,18 @@ impl Staff {
         if let Some(replica) = reversed.and_then(|serial| self.instance(serial)) {
             self.oracle.add_leftover(replica, Some(vm));
         }
+        Some(())
+    }
+
+    pub(super) fn grow(&self, vm: VmNumber) -> Option<()> {
+        let instance = self.oracle.instance(vm).filter(|instance| instance.is_running)?;
+        self.tell(format!("the disk of VM {vm} grows"));
+
+        let block = self.world.vms.new_block();
+        self.world.vms.edit(instance.serial, |vm| {
+            vm.writes.push(vm.disk.len());
+            vm.disk.push(block);
+        });
         Some(())
     }
 

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::Staff;
 use crate::oracle::retention::KeepRule;
 use crate::world::rpc::method;
-use crate::year::oracle::{Alarm, KEEP_LAST, Order, ReportRow, VmNumber, is_encrypted};
+use crate::year::oracle::{Alarm, Gap, KEEP_LAST, Order, ReportRow, VmNumber, is_encrypted};
 use crate::year::story::{GROUPS, PointChoice, Restore};
 
 const FIRST_RUN_HOUR: u8 = 22;
@@ -60,18 +60,18 @@ impl Staff {
 
     pub(super) async fn protect(&mut self, vm: VmNumber, group: String) -> Option<()> {
         let order = Order::Protect { group, vm: self.existing_argument(vm)? };
-        self.give(&order, Some(vm)).await.ok()
+        self.give_and_heed(&order, vm).await
     }
 
     pub(super) async fn back_up(&mut self, vm: VmNumber) -> Option<()> {
         self.world.vms.let_guest_write(self.oracle.instance(vm)?.serial);
         let order = Order::BackUp { vm: self.existing_argument(vm)? };
-        self.give(&order, Some(vm)).await.ok()
+        self.give_and_heed(&order, vm).await
     }
 
     pub(super) async fn pause_vm(&mut self, vm: VmNumber, paused: bool) -> Option<()> {
         let order = Order::PauseVm { vm: self.existing_argument(vm)?, paused };
-        self.give(&order, Some(vm)).await.ok()
+        self.give_and_heed(&order, vm).await
     }
 
     pub(super) async fn forget(&mut self, vm: VmNumber) -> Option<()> {
@@ -80,7 +80,7 @@ impl Staff {
         }
 
         let order = Order::Forget { vm: self.oracle.safe_argument(vm) };
-        self.give(&order, Some(vm)).await.ok()
+        self.give_and_heed(&order, vm).await
     }
 
     pub(super) async fn inherit(&mut self, vm: VmNumber, from: VmNumber) -> Option<()> {
@@ -156,9 +156,12 @@ impl Staff {
 
         let mut rows = Vec::new();
         for vm in report.vms {
-            let gap_causes: Vec<_> = vm.gaps.into_iter().map(|gap| gap.cause).collect();
-            self.tell(format!("report: {} ({}) has the gaps {gap_causes:?}", vm.name, vm.vm));
-            rows.push(ReportRow { id: vm.vm, gap_causes });
+            let gaps = vm.gaps.into_iter();
+            let gaps: Vec<_> = gaps
+                .map(|gap| Gap { cause: gap.cause, time_ms: gap.from_unix_ms..gap.to_unix_ms })
+                .collect();
+            self.tell(format!("report: {} ({}) has the gaps {gaps:?}", vm.name, vm.vm));
+            rows.push(ReportRow { id: vm.vm, gaps });
         }
         self.oracle.judge_report(&rows);
         Some(())
@@ -166,6 +169,25 @@ impl Staff {
 
     fn existing_argument(&self, vm: VmNumber) -> Option<String> {
         self.oracle.instance(vm).map(|_| self.oracle.safe_argument(vm))
+    }
+
+    /// If the order is refused, runs the command that the refusal advises, and gives it again.
+    async fn give_and_heed(&mut self, order: &Order, vm: VmNumber) -> Option<()> {
+        let Err(refusal) = self.give(order, Some(vm)).await else { return Some(()) };
+        let problem = Alarm {
+            code: "refusal".to_owned(),
+            id: self.oracle.id(vm),
+            what: order.to_string(),
+            next: refusal,
+        };
+
+        let (remedy, _) = self.oracle.advice(&problem)?;
+        if !self.follow(&problem, &remedy, Some(vm)).await {
+            return None;
+        }
+
+        let answer = self.give(order, Some(vm)).await;
+        answer.map_err(|refusal| self.oracle.judge_repeated_refusal(refusal)).ok()
     }
 
     /// Tries again an hour later, because a refusal may only ask for patience.

@@ -21,9 +21,38 @@ struct Plan {
 }
 
 impl Plan {
-    fn add(&mut self, obstacles: Vec<String>, outline: Option<rpc::RestoreOutline>) {
+    fn add(
+        &mut self,
+        obstacles: Vec<String>,
+        remarks: Vec<String>,
+        outline: Option<rpc::RestoreOutline>,
+    ) {
         self.obstacles.extend(obstacles);
+        // The operator wants the VM itself back, and this warning announces a mere copy.
+        self.obstacles.extend(remarks.into_iter().filter(|text| text.contains("is in a failover")));
         self.passes_history |= outline.is_some_and(|outline| !outline.continues.is_empty());
+    }
+}
+
+/// What an operator does about a refused restore.
+#[derive(Clone, Copy, PartialEq)]
+enum Remedy {
+    UseIds,
+    FreeSpace,
+    ChooseName,
+}
+
+impl Remedy {
+    fn advised_by(refusal: &str, purpose: Purpose) -> Option<Self> {
+        if refusal.contains("instead of the name") {
+            Some(Self::UseIds)
+        } else if refusal.contains("free space there") {
+            Some(Self::FreeSpace)
+        } else if refusal.contains("--name") && matches!(purpose, Purpose::Copy(_)) {
+            Some(Self::ChooseName)
+        } else {
+            None
+        }
     }
 }
 
@@ -47,18 +76,11 @@ impl Staff {
         let first = self.oracle.instance(wishes[0].vm).filter(|_| restore.migrates);
         self.world.vms.cluster_facts().migrates_in_restore = first.map(|vm| vm.serial);
 
-        // If the names are refused, for example as ambiguous, the operator looks the ids up.
-        let names = wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
-        let ids = wishes.iter().map(|wish| self.oracle.id(wish.vm)).collect();
-        let mut command = command_line(&restore, &wishes, names);
-        let mut plan = self.dry_run(&command).await;
-        let with_ids = command_line(&restore, &wishes, ids);
-        if plan.is_none() && with_ids != command {
-            command = with_ids;
-            plan = self.dry_run(&command).await;
+        let (command, plan) = self.accepted_command(&mut restore, &wishes).await?;
+        if let Intent::Copy(_, name) = &mut intent {
+            name.clone_from(&restore.name);
         }
-
-        if plan?.passes_history && matches!(intent, Intent::Copy(..)) {
+        if plan.passes_history && matches!(intent, Intent::Copy(..)) {
             self.tell("  the plan says that it continues the history".to_owned());
             intent = Intent::RecoverDisconnected;
         }
@@ -70,7 +92,7 @@ impl Staff {
         }
 
         // A VM may be overwritten again. Nothing else may happen twice.
-        if self.dry_run(&command).await.is_some() {
+        if self.dry_run(&command).await.is_ok() {
             let result = self.run(&command, restore.course).await;
             self.has_given_up = if intent == Intent::Overwrite {
                 !self.oracle.judge_restore(&intent, &wishes, &result)
@@ -99,29 +121,65 @@ impl Staff {
         Some(wishes.collect::<Vec<_>>()).filter(|wishes| !wishes.is_empty())
     }
 
-    /// `None` if the plan has an obstacle.
-    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Option<Plan> {
+    /// Does what the refusals of the dry run advise, until it shows no obstacle.
+    async fn accepted_command(
+        &mut self,
+        restore: &mut Restore,
+        wishes: &[Wish],
+    ) -> Option<(rpc::RestoresRequest, Plan)> {
+        let mut arguments: Vec<_> =
+            wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
+        let mut tried_remedies = Vec::new();
+        loop {
+            let command = command_line(restore, wishes, arguments.clone());
+            let refusal = match self.dry_run(&command).await {
+                Ok(plan) => return Some((command, plan)),
+                Err(refusal) => refusal,
+            };
+
+            let ids: Vec<_> = wishes.iter().map(|wish| self.oracle.id(wish.vm)).collect();
+            // Without any advice, the operator still suspects the names.
+            let fallback = (arguments != ids).then_some(Remedy::UseIds);
+            let remedy = Remedy::advised_by(&refusal, restore.purpose).or(fallback)?;
+            if tried_remedies.contains(&remedy) {
+                self.oracle.judge_repeated_refusal(refusal);
+                return None;
+            }
+
+            tried_remedies.push(remedy);
+            match remedy {
+                Remedy::UseIds => arguments = ids,
+                Remedy::FreeSpace => self.fill_volumes(false),
+                Remedy::ChooseName => {
+                    restore.name = Some(format!("drill-{}", self.world.vms.instances.lock().len()));
+                }
+            }
+        }
+    }
+
+    /// The error is the text of the refusal, or of the plan's obstacles.
+    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Result<Plan, String> {
         self.tell(format!("operator: {}", describe(command)));
         let refusal = match self.plan(command).await {
-            Ok(plan) if plan.obstacles.is_empty() => return Some(plan),
+            Ok(plan) if plan.obstacles.is_empty() => return Ok(plan),
             Ok(plan) => plan.obstacles.join("; "),
             Err(refusal) => refusal.message().to_owned(),
         };
 
         self.tell(format!("  refused: {refusal}"));
-        None
+        Err(refusal)
     }
 
     async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
         let mut plan = Plan::default();
         if let Some(request) = single_request(command) {
             let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
-            plan.add(vm.obstacles, vm.outline);
+            plan.add(vm.obstacles, vm.remarks, vm.outline);
         } else {
             let request = command.clone();
             let all = self.world.ask(method!(RestoresClient::plan_restores), request).await?;
             for vm in all.restores {
-                plan.add(vm.obstacles, vm.outline);
+                plan.add(vm.obstacles, vm.remarks, vm.outline);
             }
         }
         Ok(plan)

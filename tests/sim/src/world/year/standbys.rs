@@ -1,4 +1,4 @@
-//! `outrider standby`: planned failovers and failbacks.
+//! `outrider standby`: failovers and failbacks.
 
 use outrider_proto::rpc::standbys_client::StandbysClient;
 use outrider_proto::rpc::{self, StandbyOperation};
@@ -7,6 +7,7 @@ use tonic::Status;
 
 use super::Staff;
 use super::calendar::PATIENCE;
+use super::clusters::data_of;
 use crate::world::rpc::method;
 use crate::year::oracle::{Switch, SwitchResult, VmNumber};
 
@@ -26,11 +27,13 @@ impl Staff {
         self.world.vms.let_guest_write(old_serial);
         let before = self.instances();
         let first_new_serial = self.world.vms.instances.lock().len();
+        let standbys = self.standbys().await;
 
         let answer = self.operate_standby(vm, switch).await;
         match (&answer, switch) {
             (Err(failure), _) => self.tell(format!("  failed: {}", failure.message())),
             (Ok(()), Switch::Failover) => self.world.recorder.reach("a VM failed over"),
+            (Ok(()), Switch::Unplanned) => self.world.recorder.reach("a lost VM failed over"),
             (Ok(()), Switch::Failback) => self.world.recorder.reach("a VM failed back"),
         }
 
@@ -39,11 +42,21 @@ impl Staff {
         points.retain(|point| point.serial < first_new_serial);
         self.oracle.see_points(&points);
 
+        // A failback does not shrink an original that had outgrown its standby.
+        let mut last_disk = self.world.vms.get(old_serial).disk;
+        if let Some(original) =
+            self.oracle.previous_instance(vm).filter(|_| switch == Switch::Failback)
+        {
+            let original_disk = self.world.vms.get(original.serial).disk;
+            last_disk.extend(original_disk.into_iter().skip(last_disk.len()));
+        }
+
         let result = SwitchResult {
             has_succeeded: answer.is_ok(),
             before,
             after: self.instances(),
-            last_data: self.world.vms.get(old_serial).disk[0],
+            last_data: data_of(&last_disk),
+            standby_points: standbys.into_iter().map(|standby| standby.point_id).collect(),
         };
         self.has_given_up = !self.oracle.judge_switch(vm, switch, &result);
         Some(())
@@ -53,6 +66,7 @@ impl Staff {
     async fn operate_standby(&self, vm: VmNumber, switch: Switch) -> Result<(), Status> {
         let (operation, command) = match switch {
             Switch::Failover => (StandbyOperation::PlannedFailover, "failover --planned"),
+            Switch::Unplanned => (StandbyOperation::UnplannedFailover, "failover --unplanned"),
             Switch::Failback => (StandbyOperation::Failback, "failback"),
         };
         let argument = self.oracle.safe_argument(vm);
@@ -70,10 +84,8 @@ impl Staff {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
             self.wait_for_jobs().await;
-            let request = rpc::ListStandbysRequest::default();
-            let list = self.world.ask(method!(StandbysClient::list_standbys), request).await?;
-            let mut results =
-                list.standbys.into_iter().filter_map(|standby| standby.last_operation);
+            let standbys = self.standbys().await;
+            let mut results = standbys.into_iter().filter_map(|standby| standby.last_operation);
             match results.find(|result| result.id == id) {
                 Some(result) if result.failure.is_empty() => return Ok(()),
                 Some(result) => return Err(Status::aborted(result.failure)),
@@ -81,5 +93,11 @@ impl Staff {
             }
         }
         Err(Status::deadline_exceeded("it does not end"))
+    }
+
+    async fn standbys(&self) -> Vec<rpc::Standby> {
+        let request = rpc::ListStandbysRequest::default();
+        let listing = self.world.ask(method!(StandbysClient::list_standbys), request).await;
+        listing.expect("the coordinator runs").standbys
     }
 }

@@ -1,16 +1,11 @@
-//! Demands that VMs are backed up, that their points stay, and that alarms and the report say so.
+//! Demands that VMs are backed up, that their points stay, and that alarms say so.
 
-use super::{Alarm, KnownPoint, Oracle, Origin, Point, Vm, VmNumber};
+use std::ops::Range;
+
+use super::{Alarm, IdleNight, KnownPoint, Oracle, Origin, Point, Vm, VmNumber};
 
 /// The retention policy of all groups.
 pub(crate) const KEEP_LAST: u32 = 3;
-
-/// A VM in the protection report.
-pub(crate) struct ReportRow {
-    pub(crate) id: String,
-    /// One for each gap.
-    pub(crate) gap_causes: Vec<String>,
-}
 
 impl Oracle {
     /// Takes in all points that operators are shown now.
@@ -31,6 +26,7 @@ impl Oracle {
             self.points.push(KnownPoint {
                 point: point.clone(),
                 vm,
+                moved_vm: self.moved_without_backup(vm),
                 is_listed: true,
                 is_abandoned: false,
             });
@@ -45,6 +41,18 @@ impl Oracle {
             }
         }
         self.judge_clean_points();
+    }
+
+    /// The VM that has left this leftover in a move, and has not been backed up in its new place.
+    fn moved_without_backup(&self, leftover: VmNumber) -> Option<VmNumber> {
+        let serial = self.vms[&leftover].current().serial;
+        let number = self.vms[&leftover].source?;
+        let vm = &self.vms[&number];
+        let [.., former, current] = &vm.instances[..] else { return None };
+
+        let has_moved = matches!(vm.origin, Origin::Imported | Origin::Replicated);
+        let is_backed_up = self.points.iter().any(|known| known.point.serial == current.serial);
+        (has_moved && former.serial == serial && !is_backed_up).then_some(number)
     }
 
     /// Only a VM's own backups may displace its points. No operator accepts anything else.
@@ -75,10 +83,11 @@ impl Oracle {
         self.violate(kind, format!("a point of {label} expired, which has {later} later ones"));
     }
 
-    /// Each group had one run since `evening_ms`, and the operator now reads the alarms.
-    pub(crate) fn judge_night(&mut self, evening_ms: u64, alarms: &[Alarm]) {
+    /// Each group had one run in this time, and the operator now reads the alarms.
+    pub(crate) fn judge_night(&mut self, night_ms: &Range<u64>, alarms: &[Alarm]) {
         for number in Vec::from_iter(self.vms.keys().copied()) {
-            let mut new_points = self.points.iter().filter(|new| new.point.taken_ms >= evening_ms);
+            let mut new_points =
+                self.points.iter().filter(|new| new.point.taken_ms >= night_ms.start);
             let is_backed_up = new_points.any(|new| new.vm == number);
             self.judge_checkpoint(number, alarms);
 
@@ -95,9 +104,7 @@ impl Oracle {
                 self.demand_alarm(number, alarms);
             }
 
-            let vm = self.vm_mut(number);
-            vm.has_idle_night = true;
-            vm.has_missed_backup |= is_owed;
+            self.vm_mut(number).idle_nights.push(IdleNight { time_ms: night_ms.clone(), is_owed });
         }
     }
 
@@ -145,35 +152,12 @@ impl Oracle {
         }
     }
 
-    /// The report has a gap for each VM that has missed a backup, and for no other.
-    pub(crate) fn judge_report(&mut self, rows: &[ReportRow]) {
-        for row in rows {
-            if self.has_idle_night(&row.id) {
-                continue;
-            }
-            for cause in &row.gap_causes {
-                let text = format!("{} was backed up in every night, and has a gap", row.id);
-                self.violate(&format!("false-gap-{cause}"), text);
-            }
-        }
-
-        let has_gap = |number: &VmNumber| {
-            let mut with_gaps = rows.iter().filter(|row| !row.gap_causes.is_empty());
-            with_gaps.any(|row| self.sharing_history(&row.id).contains(number))
-        };
-        let missed = self.vms.iter().filter(|(_, vm)| vm.has_missed_backup);
-        if let Some(number) = missed.map(|(number, _)| *number).find(|number| !has_gap(number)) {
-            let text = format!("{} has missed a backup, and has no gap", self.label(number));
-            self.violate("gap-missing", text);
-        }
-    }
-
     fn has_idle_night(&self, id: &str) -> bool {
-        self.sharing_history(id).iter().any(|number| self.vms[number].has_idle_night)
+        self.sharing_history(id).iter().any(|number| !self.vms[number].idle_nights.is_empty())
     }
 
     /// The VMs that have had this id, with those that an inheritance has joined to them.
-    fn sharing_history(&self, id: &str) -> Vec<VmNumber> {
+    pub(super) fn sharing_history(&self, id: &str) -> Vec<VmNumber> {
         let owners = self.vms.iter().filter(|(_, vm)| vm.has_had_id(id));
         let heirs: Vec<_> = owners.map(|(number, _)| self.last_heir(*number)).collect();
         self.vms.keys().copied().filter(|number| heirs.contains(&self.last_heir(*number))).collect()

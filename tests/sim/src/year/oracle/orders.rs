@@ -157,7 +157,8 @@ impl Oracle {
     /// The first command in an alarm's advice that fits what really happened, and the VM whose
     /// current instance the alarm is about.
     pub(crate) fn advice(&self, alarm: &Alarm) -> Option<(Order, Option<VmNumber>)> {
-        let mut with_id = self.vms.iter().filter(|(_, vm)| vm.current().id == alarm.id);
+        let mut with_id =
+            self.vms.iter().filter(|(_, vm)| vm.current().id == alarm.id && !vm.is_taken_back);
         let existing = with_id.clone().find(|(_, vm)| !vm.is_deleted);
         let subject = existing.or_else(|| with_id.next_back());
 
@@ -172,6 +173,11 @@ impl Oracle {
         let quoted = alarm.next.split('`').skip(1).step_by(2);
         let order = quoted.filter_map(Order::parse).find(fits)?;
         Some((order, subject.map(|(number, _)| *number)))
+    }
+
+    /// The operator has done what a refusal advised, and is refused again for the same reason.
+    pub(crate) fn judge_repeated_refusal(&mut self, refusal: String) {
+        self.violate("refusal-outlasts-advice", refusal);
     }
 
     /// Advice is accepted, and ends its alarm.

@@ -69,11 +69,8 @@ impl Oracle {
 
     /// The VMs that a restore of a group should bring back, if they are lost.
     pub(crate) fn members(&self, group: &str) -> Vec<VmNumber> {
-        let members = self.vms.iter().filter(|(number, vm)| {
-            self.group_of(vm) == Some(group)
-                && vm.origin != Origin::Leftover
-                && !vm.is_forgotten
-                && !self.has_yielded_name(**number)
+        let members = self.vms.iter().filter(|(_, vm)| {
+            self.group_of(vm) == Some(group) && vm.origin != Origin::Leftover && !vm.is_forgotten
         });
         members.map(|(number, _)| *number).collect()
     }
@@ -161,9 +158,18 @@ impl Oracle {
 
         // A group also brings back members that nobody has missed.
         for new in new_instances {
-            self.add_leftover(new, None);
+            match self.lost_owner(&new) {
+                Some(number) => self.continue_vm(number, new, self.vms[&number].origin),
+                None => self.add_leftover(new, None),
+            }
         }
         self.violations.len() == harmless
+    }
+
+    /// The lost VM that has a point with the data of this instance.
+    fn lost_owner(&self, instance: &Instance) -> Option<VmNumber> {
+        let with_data = self.points.iter().rev().filter(|known| known.point.data == instance.data);
+        with_data.map(|known| self.last_heir(known.vm)).find(|number| !self.vms[number].is_there())
     }
 
     /// The command was repeated at once. Returns whether the VMs are as they were.
@@ -209,7 +215,7 @@ impl Oracle {
             self.violate("overwrite-starts-second-vm", text);
         } else if origin == Origin::Recovered && vm.is_there() {
             self.violate("copy-takes-history", format!("{label} still exists"));
-        } else if new.name != vm.current().name {
+        } else if new.name != vm.current().name && !vm.is_forgotten {
             self.violate("restore-reverts-name", format!("{label} is now called {}", new.name));
         } else if must_run && !new.is_running {
             self.violate("restore-leaves-vm-off", format!("{label} was not started"));
@@ -235,6 +241,8 @@ impl Oracle {
         let mut results =
             new_instances.iter().filter(|new| result.is_for_one_vm || new.name == *name);
         let has_data = |instance: &Instance| instance.data == wish.point.data;
+        let is_source =
+            |instance: &Instance| instance.serial == wish.point.serial && instance.is_reachable;
         // A repeated command for several VMs leaves out those that it has restored already.
         let finishes_earlier = !result.is_for_one_vm
             && self.unfinished_restore.contains(&wish.point.id)
@@ -250,6 +258,10 @@ impl Oracle {
             match intent {
                 Intent::Overwrite if has_data(current) || finishes_earlier => return,
                 Intent::Overwrite => ("overwrite-does-nothing", "still has its damaged data"),
+                // The instance that a move has left behind has all that was ever backed up.
+                Intent::Recover if !result.is_for_one_vm && result.after.iter().any(is_source) => {
+                    return;
+                }
                 Intent::Recover | Intent::RecoverDisconnected => {
                     ("restore-skips-lost-vm", "is still lost")
                 }

@@ -1,4 +1,5 @@
-//! Demands that a planned failover or a failback loses nothing, and leaves exactly one side running.
+//! Demands that a switch leaves exactly one side running. A planned failover or a failback loses
+//! nothing, and an unplanned failover starts the point that the standby was shown to hold.
 
 use super::{Instance, Oracle, Origin, VmNumber};
 
@@ -6,6 +7,8 @@ use super::{Instance, Oracle, Origin, VmNumber};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Switch {
     Failover,
+    /// A failover after the loss of the original.
+    Unplanned,
     Failback,
 }
 
@@ -16,14 +19,24 @@ pub(crate) struct SwitchResult {
     pub(crate) after: Vec<Instance>,
     /// What the old side wrote last, which may have been during its shutdown.
     pub(crate) last_data: u64,
+    /// The ids of the points that the standbys were shown to hold before the switch.
+    pub(crate) standby_points: Vec<String>,
 }
 
 impl Oracle {
     /// The running instance of a VM, if it is the side that this switch leaves.
     pub(crate) fn side_to_leave(&self, number: VmNumber, switch: Switch) -> Option<Instance> {
-        let instance = self.instance(number).filter(|instance| instance.is_running)?;
+        let instance = self.undeleted_instance(number).filter(|instance| instance.is_running)?;
+        if instance.is_reachable == (switch == Switch::Unplanned) {
+            return None;
+        }
+
         let is_failed_over = self.vms[&number].origin == Origin::FailedOver;
         (is_failed_over == (switch == Switch::Failback)).then_some(instance)
+    }
+
+    pub(crate) fn previous_instance(&self, number: VmNumber) -> Option<&Instance> {
+        self.vms[&number].instances.iter().nth_back(1)
     }
 
     /// Returns whether it is still clear which instance is which VM.
@@ -50,19 +63,31 @@ impl Oracle {
         let mut others = result.before.iter().filter(|instance| !is_side(instance));
         let has_changed_other = others.any(|instance| !result.after.contains(instance));
 
+        let is_planned = switch != Switch::Unplanned;
+        let is_announced = |new: &Instance| {
+            let own = self.points.iter().filter(|known| self.last_heir(known.vm) == number);
+            let mut held = own.filter(|known| result.standby_points.contains(&known.point.id));
+            held.any(|known| known.point.data == new.data)
+        };
+
         let (kind, text) = match new {
             None if result.has_succeeded => ("switch-starts-nothing", "has no new side that runs"),
             None if !old_side_runs => ("switch-leaves-vm-off", "is off"),
             None => return true,
-            Some(_) if old_side_runs => ("switch-runs-both-sides", "runs twice"),
-            Some(new) if new.data != result.last_data => ("switch-loses-data", "lacks a write"),
-            Some(new) if switch == Switch::Failover && new.name != old.name => {
+            Some(_) if is_planned && old_side_runs => ("switch-runs-both-sides", "runs twice"),
+            Some(new) if !is_planned && !is_announced(new) => {
+                ("switch-takes-other-point", "has data that was not announced")
+            }
+            Some(new) if is_planned && new.data != result.last_data => {
+                ("switch-loses-data", "lacks a write")
+            }
+            Some(new) if switch != Switch::Failback && new.name != old.name => {
                 ("switch-reverts-name", "has another name")
             }
             Some(_) if has_changed_other => ("switch-changes-other-vm", "is not all that changed"),
             Some(new) => {
                 let origin = match switch {
-                    Switch::Failover => Origin::FailedOver,
+                    Switch::Failover | Switch::Unplanned => Origin::FailedOver,
                     Switch::Failback => Origin::FailedBack,
                 };
                 self.continue_vm(number, new.clone(), origin);

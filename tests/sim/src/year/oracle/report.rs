@@ -1,0 +1,72 @@
+//! Demands that the report has a gap exactly where a backup was missed.
+
+use std::ops::Range;
+
+use super::{Oracle, VmNumber};
+
+/// A gap ends when the coordinator has noticed the next point, and not when that was taken.
+const MAX_NOTICE_DELAY_MS: u64 = 60_000;
+
+/// A VM in the protection report.
+pub(crate) struct ReportRow {
+    pub(crate) id: String,
+    pub(crate) gaps: Vec<Gap>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Gap {
+    pub(crate) cause: String,
+    pub(crate) time_ms: Range<u64>,
+}
+
+/// A night that has passed without a backup of a VM, for whatever reason.
+pub(super) struct IdleNight {
+    pub(super) time_ms: Range<u64>,
+    /// Whether the VM was running, and a group had it.
+    pub(super) is_owed: bool,
+}
+
+impl Oracle {
+    pub(crate) fn judge_report(&mut self, rows: &[ReportRow]) {
+        for row in rows {
+            let vms = self.sharing_history(&row.id);
+            for gap in &row.gaps {
+                if !vms.iter().any(|number| self.lacked_backup(*number, &gap.time_ms)) {
+                    let text = format!("{} lacked no backup in {:?}", row.id, gap.time_ms);
+                    self.violate(&format!("false-gap-{}", gap.cause), text);
+                }
+            }
+        }
+
+        for number in Vec::from_iter(self.vms.keys().copied()) {
+            if let Some(night_ms) = self.unreported_night(number, rows) {
+                let text = format!("{} has missed the backup in {night_ms:?}", self.label(number));
+                self.violate("gap-missing", text);
+            }
+        }
+    }
+
+    /// Whether all of this time lies between an idle night of the VM and its next backup.
+    fn lacked_backup(&self, number: VmNumber, time_ms: &Range<u64>) -> bool {
+        let mut evenings = self.vms[&number].idle_nights.iter().map(|night| night.time_ms.start);
+        let Some(evening_ms) = evenings.rfind(|evening_ms| *evening_ms <= time_ms.start) else {
+            return false;
+        };
+
+        let without_backup = evening_ms..time_ms.end - MAX_NOTICE_DELAY_MS;
+        let mut own_points = self.points.iter().filter(|known| known.vm == number);
+        own_points.all(|known| !without_backup.contains(&known.point.taken_ms))
+    }
+
+    /// The first night in which the VM has missed a backup, and has no gap.
+    fn unreported_night(&self, number: VmNumber, rows: &[ReportRow]) -> Option<Range<u64>> {
+        let own_rows = rows.iter().filter(|row| self.sharing_history(&row.id).contains(&number));
+        let gaps: Vec<_> = own_rows.flat_map(|row| &row.gaps).map(|gap| &gap.time_ms).collect();
+        let has_gap = |night: &Range<u64>| {
+            gaps.iter().any(|gap| gap.start < night.end && night.start < gap.end)
+        };
+
+        let missed_nights = self.vms[&number].idle_nights.iter().filter(|night| night.is_owed);
+        missed_nights.map(|night| night.time_ms.clone()).find(|night| !has_gap(night))
+    }
+}
