@@ -232,6 +232,17 @@ impl ConditionHistory {
         *inherited = merged;
     }
 
+    /// A successor goes on owing its own run if it was backed up last, or has owed the runs in the
+    /// place of its predecessor.
+    pub(crate) fn keep_owed_run(&mut self, vm: &VmKey, own: Option<Obligation>) {
+        let Some(own) = own.filter(|own| own.run.is_some()) else { return };
+        let Some(inherited) = self.obligations.get_mut(vm) else { return };
+
+        if inherited.run.is_none() || own.newest_ms > inherited.newest_ms {
+            *inherited = own;
+        }
+    }
+
     fn record_obligations(&mut self, changed: Vec<(VmKey, Option<Obligation>)>, at_ms: u64) {
         for (vm, obligation) in changed {
             self.obligations_since_ms.get_or_insert(at_ms);

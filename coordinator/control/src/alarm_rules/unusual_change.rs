@@ -25,9 +25,10 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         );
         let intact = state.last_intact(held).id;
         if intact != held.id {
+let flaw = if held.tracking_unproven { "was taken after a crash of its host, and may lack some writes" } else { "is damaged or suspect" };
             what = format!(
-                "{what}. It is damaged or suspect, so recovery point {intact} is kept, too, and so \
-                 are the off-site copies of both"
+                "{what}. It {flaw}, so recovery point {intact} is kept, too, and so are the \
+                 off-site copies of both"
             );
         }
         if state.is_unassessed(held) {

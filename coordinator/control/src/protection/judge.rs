@@ -254,7 +254,10 @@ impl<'s> ProtectionEvaluator<'s> {
         let workload =
             ScheduledWorkload { state: self.state, key, vm, group, newest_ms, committed_ms };
         subject.obligation = workload.obligation(self.now_ms);
-        subject.obligation.run.take_if(|_| self.has_stand_in(key, vm));
+        subject
+            .obligation
+            .run
+            .take_if(|_| self.has_stand_in(key, vm) || self.is_abandoned_import(key, vm));
         subject
     }
 
@@ -268,6 +271,17 @@ impl<'s> ProtectionEvaluator<'s> {
         };
 
         vm.relocated_to.is_some() || self.state.relocation_target(key).is_some_and(is_scheduled)
+    }
+
+    /// Whether a VM went before its first backup, and its history is still that of another realm.
+    fn is_abandoned_import(&self, key: &VmKey, vm: &Vm) -> bool {
+        if vm.gone_since_ms.is_none() || self.state.points.of(key).next().is_some() {
+            return false;
+        }
+
+        let mut former_instances = self.state.workloads.former().map(|(former, _)| former);
+        self.state.elsewhere(key).any(|(twin, _)| self.state.latest(&twin).is_some())
+            || former_instances.any(|former| former.guid == key.guid && former.realm != key.realm)
     }
 
     /// What speaks against a restore of the newest point, the worst first.

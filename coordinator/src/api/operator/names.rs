@@ -220,6 +220,10 @@ pub(super) fn vm_to_forget(state: &State, text: &str) -> Result<VmKey, NameError
     let text: &str = &vm_spelling(state, text)?;
     let mut gone = vms(state, text);
     gone.retain(|key| !is_there(state, key));
+    if gone.iter().any(is_primary) {
+        gone.retain(is_primary);
+    }
+
     match one("VM", text, gone)? {
         Some(vm) => Ok(vm),
         None => vm(state, text),
@@ -317,13 +321,17 @@ pub(super) fn vm_to_restore(state: &State, text: &str) -> Result<VmKey, NameErro
     let key = vm_with_points(state, text)?;
     let Some(vm) = state.vms.get(&key).filter(|vm| vm.name == text) else { return Ok(key) };
 
+    let is_lost = |other_key: &VmKey, other: &Vm| {
+        other.gone_since_ms.is_some_and(|gone_ms| gone_ms > vm.first_seen_ms)
+            && state.latest(other_key).is_some()
+    };
+    // A duplicate may be a VM that has moved, and whose points are still listed under another name.
     let is_rival = |(other_key, other): &(&VmKey, &Vm)| {
         other.name == text
-            && other.gone_since_ms.is_some_and(|gone_ms| gone_ms > vm.first_seen_ms)
+            && (other.duplicate || is_lost(other_key, other))
             && is_primary(other_key)
             && other_key.guid != key.guid
             && state.workload_id(other_key) != state.workload_id(&key)
-            && state.latest(other_key).is_some()
     };
     let rivals = Vec::from_iter(state.vms.iter().filter(is_rival).map(|(rival, _)| rival));
     if rivals.is_empty() || state.latest(&key).is_none() {
@@ -331,9 +339,10 @@ pub(super) fn vm_to_restore(state: &State, text: &str) -> Result<VmKey, NameErro
     }
 
     let mut ids = vec![with_latest_point(state, &key)];
-    ids.extend(
-        rivals.into_iter().map(|rival| format!("the lost {}", with_latest_point(state, rival))),
-    );
+    for rival in rivals {
+        let prefix = if is_there(state, rival) { "" } else { "the lost " };
+        ids.push(format!("{prefix}{}", with_latest_point(state, rival)));
+    }
     Err(NameError::Ambiguous { what: "VM", name: text.to_owned(), ids })
 }
 

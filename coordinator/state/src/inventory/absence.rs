@@ -109,14 +109,18 @@ impl State {
             let duty = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
-        for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
-            duty.suspended_since_ms.get_or_insert(now);
-        }
+        self.suspend_cleanup_tasks(key, now);
         self.failed_cleanups.remove(key);
         if self.keeps_places() {
             self.yield_to_restored(key, now);
         }
         Outcome::Done
+    }
+
+    pub(crate) fn suspend_cleanup_tasks(&mut self, key: &VmKey, now: u64) {
+        for task in self.cleanup_tasks.values_mut().filter(|task| task.vm == *key) {
+            task.suspended_since_ms.get_or_insert(now);
+        }
     }
 
     fn end_what_waits(&mut self, key: &VmKey, now: u64) {

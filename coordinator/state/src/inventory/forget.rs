@@ -27,12 +27,13 @@ impl State {
         if let Some(refusal) = self.stays_on_the_list(key) {
             return refusal.into();
         }
-        // The reference point of an absent VM has gone with it. Its task stays, in case it returns.
-        let is_harmless =
-            |task: &CleanupTask| self.requires_evidence() && task.removes_base() && !task.is_open();
+        // The reference point has gone with the VM. Its task is suspended, in case the VM returns.
+        let is_harmless = |task: &CleanupTask| self.requires_evidence() && task.removes_base();
         if self.cleanup_tasks.values().any(|task| task.vm == *key && !is_harmless(task)) {
             return kept(key, ORPHANS_REASON).into();
         }
+        self.suspend_cleanup_tasks(key, now);
+
         if let Some(log) = self.log_key(key).filter(|_| self.keeps_logs()) {
             self.retire(&log, now);
         }

@@ -59,9 +59,11 @@ impl State {
         }
 
         let own_verdicts = self.conditions.vms.get(to).cloned().unwrap_or_default();
+        let own_obligation = self.conditions.obligations.get(to).copied();
         self.pass_on(handover);
         if self.requires_evidence() && !overwrites {
             self.conditions.keep_gaps(to, &own_verdicts, now);
+            self.conditions.keep_owed_run(to, own_obligation);
         }
 
         // Points that stay behind in a branch have still settled their runs.
@@ -127,9 +129,7 @@ impl State {
             let task = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
             self.cleanup_tasks.insert(task.id, task);
         }
-        for task in self.cleanup_tasks.values_mut().filter(|task| task.vm == *key) {
-            task.suspended_since_ms.get_or_insert(now);
-        }
+        self.suspend_cleanup_tasks(key, now);
         self.take_off_the_list(key);
     }
 
