@@ -152,6 +152,8 @@ impl Staff {
             taken_ms: point.taken_unix_ms,
             serial: checkpoints[&id].instance,
             data: data_of(&checkpoints[&id].disk),
+            is_unproven: point.tracking_unproven,
+            vm_name: point.vm_name,
             is_suspect: !point.suspicion.is_empty(),
         }
     }

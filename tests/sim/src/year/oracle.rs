@@ -60,6 +60,9 @@ pub(crate) struct Point {
     pub(crate) serial: usize,
     pub(crate) data: u64,
     pub(crate) is_suspect: bool,
+    /// Whether it is shown as taken after a crash of its host.
+    pub(crate) is_unproven: bool,
+    pub(crate) vm_name: String,
 }
 
 /// An alarm about a VM.

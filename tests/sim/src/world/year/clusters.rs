@@ -110,6 +110,16 @@ impl Vms {
         }
     }
 
+    /// The model's disks have no holes, so a guest uses new space at once.
+    pub(super) fn fill_blank_blocks(&self, serial: usize) {
+        let vm = &mut self.instances.lock()[serial];
+        for (block, content) in vm.disk.iter_mut().enumerate().filter(|(_, content)| **content == 0)
+        {
+            *content = self.new_block();
+            vm.writes.push(block);
+        }
+    }
+
     /// A content that no guest has written before.
     fn new_block(&self) -> u64 {
         let mut facts = self.cluster_facts();

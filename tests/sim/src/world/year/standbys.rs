@@ -42,13 +42,13 @@ impl Staff {
         points.retain(|point| point.serial < first_new_serial);
         self.oracle.see_points(&points);
 
-        // A failback does not shrink an original that had outgrown its standby.
+        // A failback fills the rest of an original that had outgrown its standby with zeros.
         let mut last_disk = self.world.vms.get(old_serial).disk;
         if let Some(original) =
             self.oracle.previous_instance(vm).filter(|_| switch == Switch::Failback)
         {
-            let original_disk = self.world.vms.get(original.serial).disk;
-            last_disk.extend(original_disk.into_iter().skip(last_disk.len()));
+            let blocks = self.world.vms.get(original.serial).disk.len();
+            last_disk.resize(blocks.max(last_disk.len()), 0);
         }
 
         let result = SwitchResult {
@@ -59,6 +59,7 @@ impl Staff {
             standby_points: standbys.into_iter().map(|standby| standby.point_id).collect(),
         };
         self.has_given_up = !self.oracle.judge_switch(vm, switch, &result);
+        self.world.vms.fill_blank_blocks(self.oracle.undeleted_instance(vm)?.serial);
         Some(())
     }
 

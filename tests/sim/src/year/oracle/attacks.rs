@@ -53,7 +53,10 @@ impl Oracle {
 
     /// What `--before-change` has to restore.
     pub(crate) fn wish_before_attack(&self, number: VmNumber) -> Option<Wish> {
-        let (_, point) = self.active_attacks().find(|(attacked, _)| *attacked == number)?;
+        let (_, last_clean) = self.active_attacks().find(|(attacked, _)| *attacked == number)?;
+        let mut clean_points = self.history(number).skip_while(|point| point.id != last_clean.id);
+        let point = clean_points.find(|point| !point.is_unproven).unwrap_or(last_clean);
+
         Some(Wish { vm: number, point: point.clone() })
     }
 

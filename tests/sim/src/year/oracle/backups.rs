@@ -14,7 +14,7 @@ impl Oracle {
         oldest_first.sort_by_key(|point| point.taken_ms);
         for point in oldest_first {
             if let Some(known) = self.points.iter_mut().find(|known| known.point.id == point.id) {
-                known.point.is_suspect = point.is_suspect;
+                known.point = point.clone();
                 continue;
             }
 

@@ -160,7 +160,9 @@ impl Oracle {
         let mut with_id =
             self.vms.iter().filter(|(_, vm)| vm.current().id == alarm.id && !vm.is_taken_back);
         let existing = with_id.clone().find(|(_, vm)| !vm.is_deleted);
-        let subject = existing.or_else(|| with_id.next_back());
+        let subject = existing
+            .or_else(|| with_id.next_back())
+            .or_else(|| self.vms.iter().find(|(_, vm)| vm.is_deleted && vm.has_had_id(&alarm.id)));
 
         let fits = |order: &Order| match order {
             Order::Forget { .. } => existing.is_none(),

@@ -69,18 +69,26 @@ impl Oracle {
 
     /// The VMs that a restore of a group should bring back, if they are lost.
     pub(crate) fn members(&self, group: &str) -> Vec<VmNumber> {
-        let members = self.vms.iter().filter(|(_, vm)| {
-            self.group_of(vm) == Some(group) && vm.origin != Origin::Leftover && !vm.is_forgotten
+        let members = self.vms.iter().filter(|(number, vm)| {
+            self.group_of(vm) == Some(group)
+                && vm.origin != Origin::Leftover
+                && !vm.is_forgotten
+                && !self.has_yielded_name(**number)
         });
         members.map(|(number, _)| *number).collect()
     }
 
     /// What an operator types to restore a VM: its name, unless that means another VM by now.
     pub(crate) fn restore_argument(&self, number: VmNumber) -> String {
-        if self.has_yielded_name(number) {
+        // Of a forgotten VM, operators are shown only the points.
+        let vm = &self.vms[&number];
+        let is_shown = !vm.is_forgotten
+            || self.history(number).any(|point| point.vm_name == vm.current().name);
+
+        if self.has_yielded_name(number) || !is_shown {
             self.id(number)
         } else {
-            self.vms[&number].current().name.clone()
+            vm.current().name.clone()
         }
     }
 
