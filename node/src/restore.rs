@@ -206,6 +206,7 @@ async fn restore_vm(
 /// The phases that change the host. Each records its progress, and can be repeated after a crash.
 async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid, JobError> {
     let mode = restore.request.mode;
+    restore.follow_original(original);
 
     let vm = if let Some(vm) = restore.progress.made {
         restore.resume_registered(vm).await?;
@@ -231,7 +232,7 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
         host_record::vm_defined(restore.context, &restore.target.folder).await;
     }
     restore.reattach_excluded(vm).await?;
-    restore.warn_of_twin().await?;
+    restore.warn_of_twin(vm).await?;
 
     match mode {
         RestoreMode::Full | RestoreMode::Test => restore.start(vm).await?,

@@ -9,6 +9,7 @@ pub(crate) mod files_by_hosts;
 pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
 mod kept_disks;
+mod neighbours;
 mod replacement;
 #[cfg(target_os = "linux")]
 pub(crate) mod served_disks;

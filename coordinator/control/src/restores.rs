@@ -43,6 +43,7 @@ use self::skips::EarlierJobs;
 pub use self::skips::LEFT_ALONE;
 use self::space::Volumes;
 pub use self::space::{DiskSpace, claims_before, place_single_disk};
+pub use self::warnings::running_stand_in;
 use crate::schedule::LeaderFacts;
 use crate::test_restores::only_reads;
 

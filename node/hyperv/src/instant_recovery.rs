@@ -27,7 +27,7 @@ use outrider_export::iscsi::{self, IscsiServer, IscsiTarget};
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    ExportGuard, ExportedDisk, HypervisorError, InstantRecovery, PowerState, RestoreTarget, VmDisk,
+    ExportGuard, ExportedDisk, HypervisorError, InstantRecovery, PowerState, VmDisk,
     image_extension, new_image,
 };
 use outrider_proto::ids::{JobId, VmGuid};
@@ -184,6 +184,11 @@ impl InstantRecovery for HyperV {
         }
     }
 
+    async fn awaits_restart(&self, lease: &Lease, vm: VmGuid) -> Result<bool, HypervisorError> {
+        let export = self.active_export(lease).await?;
+        Ok(read(&export.folder).await?.restarts && self.power(vm).await? == PowerState::Off)
+    }
+
     async fn end_export(&self, lease: &Lease) -> Result<(), HypervisorError> {
         // The initiator logs out first, so that it does not try to reconnect.
         let disconnected = self.initiator(lease).disconnect().await;
@@ -244,7 +249,7 @@ impl HyperV {
         export.ok_or_else(|| export_error("the disks are not served"))
     }
 
-    /// Waits until the VM is off, gives it its complete images, and starts it again if it ran.
+    /// Waits until the VM is off, and gives it its complete images.
     async fn exchange_at_shutdown(
         &self,
         lease: &Lease,
@@ -261,13 +266,13 @@ impl HyperV {
                 write(&export.folder, &record).await?;
             }
             lease.report_wait(
-                "its disks are copied: shut the VM down once (Stop-VM). Outrider then attaches the disk files and starts it again",
+                "its disks are copied: shut the VM down once (Stop-VM). Outrider then attaches \
+                 the disk files and starts it again, unless its original runs on the same network",
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         lease.report_wait("");
-        self.attach_files(lease, vm, export).await?;
-        if record.restarts { self.start_vm(lease, vm).await } else { Ok(()) }
+        self.attach_files(lease, vm, export).await
     }
 
     /// Replaces the pass-through disks of a VM that is off with their complete images.

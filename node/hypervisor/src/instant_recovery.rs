@@ -53,6 +53,11 @@ pub trait InstantRecovery: Send + Sync {
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError>;
 
+    /// Whether the VM is off after [`Self::hydrate`] has asked the operator to shut it down.
+    async fn awaits_restart(&self, _lease: &Lease, _vm: VmGuid) -> Result<bool, HypervisorError> {
+        Ok(false)
+    }
+
     /// Stops a copy that goes on by itself after [`Self::hydrate`] was dropped. The next call of
     /// that resumes it.
     async fn pause_hydration(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {

@@ -87,6 +87,8 @@ pub struct OriginalVm {
     pub guid: VmGuid,
     /// Whether it ran on the host of this restore.
     pub ran_here: bool,
+    /// Whether the coordinators know that it runs, or that another VM runs in its place.
+    pub is_running: bool,
 }
 
 /// A checkpoint that is restored with its VM.

@@ -34,7 +34,7 @@ pub(crate) struct VmRestore<'a> {
     pub(crate) on_shared_volume: bool,
     /// Whether the disks are complete, and only the import was refused.
     pub(crate) is_import_refused: bool,
-    /// Whether the restored VM has migrated before it could be started.
+    /// Whether the restored VM was left off, because it has migrated or its original runs.
     pub(crate) has_left_unstarted: bool,
     /// Stops the writing of the disks when the VM that is replaced has moved.
     pub(crate) pause: Arc<Pause>,

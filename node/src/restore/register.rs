@@ -24,16 +24,32 @@ use outrider_proto::rpc::{
 };
 
 use super::VmRestore;
-use super::write::takeover::until_answered;
+use super::write::takeover::{self, until_answered};
 use crate::job::JobError;
 
 impl VmRestore<'_> {
+    /// A restore in place may have given the original another GUID than that in the recovery point.
+    pub(super) fn follow_original(&mut self, instance: &VmKey) {
+        if let Some(original) = &mut self.new.original
+            && !self.request.keeps_guid()
+            && self.target.replaces != Some(original.guid)
+        {
+            original.guid = instance.guid;
+        }
+    }
+
     /// Registers the restored VM, as a new one or in the place of an old one.
     pub(super) async fn register(&mut self, original: &VmKey) -> Result<VmGuid, JobError> {
         let context = self.context;
         context.phase("defining the VM");
         context.lease.wait_to_mutate().await?;
         planned_vms::remove(&context.hypervisor, &context.lease, &self.target.folder).await?;
+
+        if let Some(original) = &mut self.new.original
+            && self.target.replaces.is_none()
+        {
+            original.is_running = !takeover::status(context).await?.running_original.is_empty();
+        }
 
         // The host is checked again, because writing the disks may have taken hours.
         let drift = Box::pin(self.follow_drift()).await?;

@@ -10,6 +10,7 @@ pub(crate) mod boot;
 pub(crate) mod instant_recovery;
 pub(crate) mod screenshots;
 
+use outrider_hypervisor::PowerState;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::SwitchChoice;
 
@@ -21,7 +22,19 @@ use crate::job::JobError;
 impl VmRestore<'_> {
     /// Warns if the VM is about to start on the network of its running original. The plan knew only
     /// whether that ran before the disks were written.
-    pub(super) async fn warn_of_twin(&mut self) -> Result<(), JobError> {
+    pub(super) async fn warn_of_twin(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        if let Some(twin) = self.running_twin(vm).await? {
+            self.warnings.push(format!(
+                "VM {twin:?} is running with the same computer name and static IP addresses: if \
+                 both are on one network, turn one of them off or disconnect it; --disconnect \
+                 avoids this"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The name of the original or of its stand-in, if that runs on a network that `vm` would join.
+    async fn running_twin(&self, vm: VmGuid) -> Result<Option<String>, JobError> {
         let networks = &self.request.networks;
         let choices = networks
             .choices
@@ -32,18 +45,20 @@ impl VmRestore<'_> {
         let joins_network =
             self.request.starts_vm() && !networks.disconnect && keeps_a_switch != Some(false);
         if !joins_network || self.target.replaces.is_some() {
-            return Ok(());
+            return Ok(None);
         }
 
-        let original = takeover::status(self.context).await?.running_original;
-        if !original.is_empty() {
-            self.warnings.push(format!(
-                "its original, VM {original:?}, is running with the same computer name and static \
-                 IP addresses: if both are on one network, turn one of them off or disconnect it; \
-                 --disconnect avoids this"
-            ));
+        // The coordinators learn of a start on this host only a moment later.
+        if let Some(original) = self.new.original.filter(|original| original.guid != vm)
+            && let Ok(state) = self.context.hypervisor.vm(original.guid).await
+            && state.vm.power == PowerState::Running
+            && !self.request.is_test()
+        {
+            return Ok(Some(state.vm.name));
         }
-        Ok(())
+
+        let name = takeover::status(self.context).await?.running_original;
+        Ok((!name.is_empty()).then_some(name))
     }
 
     pub(super) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {

@@ -34,7 +34,7 @@ async fn held(fabric: &Fabric, hold: u64) {
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the call is made");
 }
 
-async fn asks_for_a_shutdown(fabric: &Fabric, job: &str) {
+pub(super) async fn asks_for_a_shutdown(fabric: &Fabric, job: &str) {
     waits_with(fabric, job, "shut the VM down once").await;
 }
 

@@ -33,7 +33,7 @@ pub enum PointQuestion {
 /// What a host has read in a recovery point.
 #[derive(Debug, Clone, Default)]
 pub struct PointFacts {
-    /// The disks with the space that they take. Empty if they were not measured.
+    /// The disks with the space that they take, and their former volumes. Empty if not measured.
     pub disks: Vec<rpc::DiskPlace>,
     /// The files that a failed restore of this point has left. The next one takes them over.
     pub kept_disks: Vec<rpc::DiskPlace>,

@@ -141,12 +141,13 @@ impl<'a> EarlierJobs<'a> {
         }
 
         self.running_restore(intent)
+            .or_else(|| self.abandoned_restore(intent))
             .or_else(|| self.finished_restore(intent))
             .or_else(|| self.not_a_vm(intent))
             .or_else(|| self.existing_vm(intent))
     }
 
-    fn jobs_of(&self, intent: &RestoreIntent) -> &[(&'a Job, &'a Restore)] {
+    pub(super) fn jobs_of(&self, intent: &RestoreIntent) -> &[(&'a Job, &'a Restore)] {
         self.by_workload.get(&intent.workload).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -200,6 +201,31 @@ impl<'a> EarlierJobs<'a> {
             )
         };
         Some(Skip { step: Step::UnderWay(id), host, reason })
+    }
+
+    /// A job that has failed or was cancelled may have left its VM, which may be in service by now.
+    fn abandoned_restore(&self, intent: &RestoreIntent) -> Option<Skip> {
+        if !intent.spec.options.overwrite || intent.spec.selection == Selection::Only {
+            return None;
+        }
+
+        let (job, restore) = self.jobs_of(intent).iter().find(|(job, restore)| {
+            let is_same_vm = |vm| vm == intent.existing_vm() || restore.name == intent.name;
+            job.restored_vm.as_ref().is_some_and(is_same_vm)
+        })?;
+
+        let is_repeated = restore.point == intent.point.id || is_backed_up_since(intent, job);
+        let is_abandoned = job.has_ended() && !has_completed(job) && self.is_recent(job);
+        if !is_repeated || !is_abandoned || !self.has_its_vm(intent, job, restore) {
+            return None;
+        }
+
+        let reason = format!(
+            "job {} did not complete, but has restored it, so it may hold new data: start it if it \
+             is off, or restore it alone to replace it again",
+            job.id
+        );
+        Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason })
     }
 
     /// A VM that is replaced may have been damaged again since, so there only the jobs of an
@@ -398,7 +424,7 @@ fn is_in_place(intent: &RestoreIntent) -> bool {
 fn is_backed_up_since(intent: &RestoreIntent, job: &Job) -> bool {
     is_in_place(intent)
         && intent.spec.selection != Selection::ListedWithPoint
-        && has_completed(job)
+        && job.has_ended()
         && intent.point.committed_ms > job.created_ms
 }
 

@@ -168,7 +168,10 @@ impl<'a> Volumes<'a> {
         };
 
         vm.needed_bytes = disks.iter().map(|disk| disk.needed_bytes).fold(0, u64::saturating_add);
-        if restore.options.with_checkpoints || !self.fits_at_full_size(&host, &disks) {
+        if restore.options.with_checkpoints
+            || returns_to_several_volumes(state, intent)
+            || !self.fits_at_full_size(&host, &disks)
+        {
             vm.question = Some(PointQuestion::Sizes);
         }
 
@@ -269,6 +272,13 @@ impl<'a> Volumes<'a> {
         let mut disks = sized_disks(state, &intent.point, point_facts);
         if place_disks(&mut disks, destination, &listed).is_err() {
             return Placement::NoVolume;
+        }
+
+        if let Some(point) = point_facts
+            && kept_disks.is_empty()
+            && returns_to_several_volumes(state, intent)
+        {
+            disks = on_former_volumes(&disks, &point.disks, &listed).unwrap_or(disks);
         }
 
         // An estimate must not tear a VM apart.
@@ -400,6 +410,30 @@ pub(super) fn estimated_bytes(state: &State, point: &Point) -> u64 {
         }
     }
     disk_bytes(point)
+}
+
+/// Only the recovery point tells which disk of such a lost VM lay on which volume.
+fn returns_to_several_volumes(state: &State, intent: &RestoreIntent) -> bool {
+    intent.purpose == RestorePurpose::Recover
+        && intent.spec.folder.is_empty()
+        && state.vms.get(&intent.instance).is_some_and(|vm| vm.traits.volumes.len() > 1)
+}
+
+/// Moves each disk whose former volume still exists there. `None` if the disks do not fit then.
+fn on_former_volumes(
+    disks: &[rpc::DiskPlace],
+    former_places: &[rpc::DiskPlace],
+    listed: &[VolumeSpace],
+) -> Option<Vec<rpc::DiskPlace>> {
+    let mut disks = disks.to_vec();
+
+    for disk in &mut disks {
+        let former = former_places.iter().find(|place| place.slot == disk.slot)?;
+        if let Some(volume) = listed.iter().find(|volume| volume.is(&former.volume)) {
+            disk.volume.clone_from(&volume.path);
+        }
+    }
+    fit(&disks, listed).then_some(disks)
 }
 
 /// What a job has yet to write: as its agent has reported it, or else as it was planned.

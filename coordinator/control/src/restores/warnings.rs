@@ -5,13 +5,14 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Continuation, Restore, RestorePurpose};
+use outrider_state::jobs::{Continuation, Job, Restore, RestoreKind, RestorePurpose, Work};
 use outrider_state::points::Point;
 
 use super::intent::{Presence, RestoreIntent, Selection, present_name};
 use super::job::{replaces_other_without_role, starts_vm};
 use super::obstacles::{Conversion, conversion};
 use super::{PlanInputs, PlannedVm, Planner, PointQuestion};
+use crate::orphans::kept_disks::user_on_other_host;
 use crate::protection::flaws;
 
 impl Planner<'_> {
@@ -56,6 +57,7 @@ impl Planner<'_> {
         }
 
         self.warn_of_twin(intent, restore, vm);
+        self.warn_of_stand_in(intent, restore, vm);
 
         let warnings = [
             self.original_stays(intent, restore),
@@ -65,6 +67,8 @@ impl Planner<'_> {
             lost_role(state, intent, restore),
             role_of_copy(state, restore),
             changed_guid(intent, restore),
+            shared_folder(state, intent, restore),
+            lasting_writes(state, intent, restore),
         ];
         vm.findings.warnings.extend(warnings.into_iter().flatten());
         vm.findings.warnings.extend(self.stopped_copies(intent, restore));
@@ -112,6 +116,34 @@ impl Planner<'_> {
             "The copy starts on the network of {original} {name:?}, with the same computer name \
              and static IP addresses.{caution} Add --disconnect to keep the copy off that \
              network, or choose another one with --switch."
+        ));
+    }
+
+    fn warn_of_stand_in(&self, intent: &RestoreIntent, restore: &Restore, vm: &mut PlannedVm) {
+        if !starts_vm(restore) || restore.options.disconnect {
+            return;
+        }
+
+        let jobs = self.earlier.jobs_of(intent).iter();
+        let mut stand_ins = jobs.filter_map(|(job, _)| running_stand_in(self.inputs.state, job));
+        let stays = |key: &VmKey| intent.purpose != RestorePurpose::Replace(key.clone());
+        let Some((key, stand_in)) = stand_ins.find(|(key, _)| stays(key)) else { return };
+
+        vm.question.get_or_insert(PointQuestion::Network);
+        let point_facts = self.inputs.facts.of_point(intent);
+        if point_facts.is_some_and(|point| point.keeps_a_switch == Some(false)) {
+            return;
+        }
+
+        let subject = if self.inputs.may_mention(key) {
+            format!("VM {:?}", stand_in.name)
+        } else {
+            "Another VM".to_owned()
+        };
+        vm.findings.warnings.push(format!(
+            "{subject} was restored from the same VM and is running, so both may be on one network \
+             with the same computer name and static IP addresses. Disconnect that VM first, or add \
+             --disconnect."
         ));
     }
 
@@ -214,6 +246,46 @@ impl Planner<'_> {
         });
         warnings.collect()
     }
+}
+
+/// The running VM that a job has connected to the network of its workload, unless that VM is the
+/// workload's current instance. It is a copy, or the VM of an unfinished instant recovery.
+pub fn running_stand_in<'s>(state: &'s State, job: &Job) -> Option<(&'s VmKey, &'s Vm)> {
+    let Work::Restore(restore) = &job.work else { return None };
+    let instant_vm = job.registered_vm.as_ref().filter(|_| !job.has_ended());
+    let restored_workload = state.workload_id(job.restored_vm.as_ref().or(instant_vm)?);
+    let (key, vm) = state.vms.get_key_value(state.current_instance(&restored_workload))?;
+
+    let is_connected = !restore.options.disconnect && restore.options.switches.is_empty();
+    let runs = vm.gone_since_ms.is_none() && vm.state == "running";
+    (is_connected && runs && restored_workload != state.workload_id(&job.vm)).then_some((key, vm))
+}
+
+/// The host lists the files that it would delete, but it does not see the VMs of other hosts.
+fn shared_folder(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let RestorePurpose::Replace(key) = &intent.purpose else { return None };
+    let replaced = state.vms.get(key).filter(|_| !restore.options.keep_replaced)?;
+    let host = replaced.host.as_ref()?;
+
+    let is_shared =
+        |folder: &&String| user_on_other_host(state, host, &[format!("{folder}/*")]).is_some();
+    let folder = replaced.traits.folders.iter().find(is_shared)?;
+    Some(format!(
+        "A VM on another host has a disk in {folder}, too, so the replaced disks there are kept. \
+         Afterwards, delete those that no VM uses."
+    ))
+}
+
+fn lasting_writes(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let RestorePurpose::Replace(key) = &intent.purpose else { return None };
+    let is_in_point = |id: &str| intent.point.disks.iter().any(|disk| disk.id == id);
+    let reattaches_disk = state.excluded_disks(key).iter().any(|disk| !is_in_point(&disk.id));
+
+    (restore.kind == RestoreKind::Instant && reattaches_disk).then(|| {
+        "The VM writes to its excluded disks directly, and `outrider instant discard` does not \
+         undo that. To leave them untouched, start a copy with --name and --disconnect."
+            .to_owned()
+    })
 }
 
 fn open_failover(state: &State, intent: &RestoreIntent) -> Option<String> {

@@ -1,7 +1,7 @@
 //! What an agent reports and asks while it runs a restore.
 
 use outrider_control::orphans::kept_disks::user_on_other_host;
-use outrider_control::restores::{Presence, claims_before};
+use outrider_control::restores::{Presence, claims_before, running_stand_in};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::wire;
 use outrider_process::identity::PeerName;
@@ -103,7 +103,9 @@ fn status(
         must_resume: job.must_resume(),
         is_alone: !state.jobs.restores().any(is_rival),
         kept_disks_user: user_on_other_host(state, host, kept_disks).unwrap_or_default().to_owned(),
-        running_original: running_original(state, live, job, restore).unwrap_or_default(),
+        running_original: running_original(state, live, job, restore)
+            .or_else(|| stand_in_of_original(state, job, restore))
+            .unwrap_or_default(),
         has_failed: restore.rollback == Some(JobEnd::Failed),
     })
 }
@@ -128,6 +130,19 @@ fn running_original(
     let runs =
         vm.state == "running" && matches!(Presence::of(state, live, original), Presence::On(_));
     (runs && !is_restored_vm).then(|| vm.name.clone())
+}
+
+/// The name of a VM that runs in the place of the one that is copied.
+fn stand_in_of_original(state: &State, job: &Job, restore: &Restore) -> Option<String> {
+    if restore.options.purpose != Some(RestorePurpose::Copy) {
+        return None;
+    }
+
+    let workload = state.workload_id(&job.vm);
+    state.jobs.iter().filter(|other| other.id != job.id).find_map(|other| {
+        let (_, vm) = running_stand_in(state, other)?;
+        (state.workload_id(&other.vm) == workload).then(|| vm.name.clone())
+    })
 }
 
 /// The manifest that a restore reads. `None` for other jobs.

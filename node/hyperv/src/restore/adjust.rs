@@ -13,6 +13,7 @@ use crate::HyperV;
 use crate::backup::machine::{DISABLED, is_image};
 use crate::error::unless_lease_lost;
 use crate::inventory::disks::FIBRE_CHANNEL;
+use crate::vm::drives::START_ACTION;
 use crate::wql;
 
 /// Folders of a VM: the property, and its purpose. Microsoft's samples set the first three.
@@ -24,6 +25,10 @@ const ROOTS: [(&str, &str); 5] = [
     ("GuestStateDataRoot", "guest state folder"),
 ];
 const REQUIRED_ROOTS: usize = 3;
+
+/// Values of [`START_ACTION`].
+const START_IF_IT_RAN: u16 = 3;
+const ALWAYS_START: u16 = 4;
 
 impl HyperV {
     /// Adjusts a planned VM to this host; returns the changes.
@@ -40,6 +45,7 @@ impl HyperV {
         self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
         if beside && !new.keep_guid && !new.takes_over && new.test_network.is_none() {
             adjustments.extend(release_addresses(planned, &parts).await?);
+            adjustments.extend(limit_start_action(planned, new).await?);
         }
         set_folders(planned, new, &mut adjustments).await?;
         Ok(adjustments)
@@ -56,7 +62,8 @@ impl HyperV {
             && cluster.members.contains(&cluster.this)
             && self.realm.as_ref().is_some_and(|realm| realm.is(&new.original_realm));
         Ok(!(original.ran_here || ran_in_cluster)
-            || cluster.owners.contains_key(&original.guid)
+            || original.is_running
+            || cluster.owners.get(&original.guid).is_some_and(|owner| *owner != cluster.this)
             || self.system(original.guid).await?.is_some())
     }
 
@@ -207,6 +214,29 @@ pub(super) async fn set_disks(
     Ok(disks.out.iter().map(|disk| slots::describe(disk, of)).collect())
 }
 
+/// A copy that is off must not join the network of its original when the host starts.
+async fn limit_start_action(
+    planned: &PlannedVm<'_>,
+    new: &NewVm,
+) -> Result<Option<String>, HypervisorError> {
+    let Some(settings) = with_limited_start(planned.settings().await?, new) else {
+        return Ok(None);
+    };
+
+    let doing = "set the start action of the planned VM";
+    planned.provider.modify_system(planned.lease, doing, &settings, &[START_ACTION]).await?;
+
+    let note = "unlike its original, it starts with its host only if it was running; `Set-VM \
+                -AutomaticStartAction Start` changes that";
+    Ok(Some(note.to_owned()))
+}
+
+fn with_limited_start(settings: Object, new: &NewVm) -> Option<Object> {
+    let always_starts = settings.u64(START_ACTION) == Some(u64::from(ALWAYS_START));
+    (always_starts && !new.networks.disconnect)
+        .then(|| settings.with(START_ACTION, START_IF_IT_RAN))
+}
+
 /// No source says whether a VM with a new GUID gets new dynamic addresses, so those of a copy are cleared.
 async fn release_addresses(
     planned: &PlannedVm<'_>,
@@ -326,6 +356,16 @@ fn rooted(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connected_copy_that_is_off_does_not_start_with_its_host() {
+        let new_action = |action: u16| {
+            let settings = Object::new(wql::SETTINGS, "s").with(START_ACTION, action);
+            with_limited_start(settings, &NewVm::default())?.u64(START_ACTION)
+        };
+
+        assert_eq!([2, 3, 4].map(new_action), [None, None, Some(3)]);
+    }
 
     #[test]
     fn a_folder_that_does_not_exist_is_reset_and_reported_once() {

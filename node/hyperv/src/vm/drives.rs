@@ -17,7 +17,7 @@ use crate::instant_recovery::export_error;
 use crate::inventory::disks::{PASS_THROUGH, SCSI};
 use crate::wql::{self, RESOURCE, SETTINGS, STORAGE};
 
-const START_ACTION: &str = "AutomaticStartupAction";
+pub(crate) const START_ACTION: &str = "AutomaticStartupAction";
 const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
 const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
 /// Locations at one SCSI controller.

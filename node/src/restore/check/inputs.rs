@@ -246,6 +246,11 @@ impl<'a> RestoreInputs<'a> {
             return Ok(None);
         }
 
+        // The role of a lost VM is no namesake.
+        if inventory.vms.iter().all(|vm| vm.guid != original) {
+            return self.other_owner(original, inventory).await;
+        }
+
         let owner = cluster.owner_of(original).await?.as_deref().map(NodeName::from);
         Ok(owner.filter(|owner| inventory.nodes_up.iter().any(|node| owner.is(node))))
     }

@@ -3,13 +3,15 @@
 //! It reports the size of each disk, but does not check the space: the planner does that for all
 //! VMs of a plan together.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{HostFacts, Hypervisor, NewVm, TrialDepth, requirements};
 use outrider_proto::ids::JobId;
+use outrider_proto::manifest::Manifest;
 use outrider_proto::model::required;
 use outrider_proto::rpc::{DiskPlace, RestorePreview, RestorePreviewRequest};
 use tokio::time::{Instant, timeout_at};
@@ -74,6 +76,11 @@ pub(crate) async fn run(
     if question.sizes_only {
         let file_sizes = inputs.measure_files(Precision::Exact).await?;
         preview.disks = places::unplaced(&inputs.disk_files(), &file_sizes);
+
+        let roots = hypervisor.storage_roots().await?;
+        for disk in &mut preview.disks {
+            disk.volume = former_volume(manifest, &disk.slot, &roots).unwrap_or_default();
+        }
         return Ok(());
     }
 
@@ -102,6 +109,15 @@ pub(crate) async fn run(
         preview.remarks.extend(changes.unwrap_or_else(|| vec![TRIAL_SKIPPED.into()]));
     }
     Ok(())
+}
+
+/// The volume of this host on which a disk lay when it was backed up.
+fn former_volume(manifest: &Manifest, slot: &str, roots: &[(PathBuf, u64)]) -> Option<String> {
+    let disk = manifest.disks.iter().find(|disk| disk.slot == slot)?;
+    let file = deletion::sources::recorded(manifest, disk.disk_id).into_iter().next()?;
+
+    let (root, _) = roots.iter().find(|(root, _)| is_within(Path::new(&file.path), root))?;
+    Some(root.display().to_string())
 }
 
 /// Gives each disk its volume, and the path of the file that the VM gets attached.

@@ -11,7 +11,7 @@
 mod execution;
 pub(crate) mod own_files;
 mod rules;
-mod sources;
+pub(crate) mod sources;
 
 use std::path::{Path, PathBuf};
 

@@ -84,7 +84,7 @@ async fn undo(
 
         tracing::info!(%vm, "removing a VM that runs from its recovery point");
         hypervisor.discard_vm(lease, vm).await?;
-        notes.push(format!("VM {name:?} ({vm}) was removed with all that it had written"));
+        notes.push(removal_note(&name, vm, progress.replaced.as_ref()));
         progress.made = None;
         progress.keep(&folder).await?;
     }
@@ -173,6 +173,18 @@ fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
     let is_in =
         |vm: &&VmSummary| vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder));
     inventory.vms.iter().find(is_in).map(|vm| vm.guid)
+}
+
+fn removal_note(name: &str, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String {
+    let mut note = format!("VM {name:?} ({vm}) was removed with all that it had written");
+
+    let excluded_disks = replaced.iter().flat_map(|replaced| &replaced.reattach);
+    let paths = Vec::from_iter(excluded_disks.map(|file| file.to_string_lossy()));
+    if !paths.is_empty() {
+        note.push_str(", except that these excluded disks keep its writes: ");
+        note.push_str(&paths.join(", "));
+    }
+    note
 }
 
 fn stays(

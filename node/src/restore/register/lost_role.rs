@@ -1,7 +1,8 @@
-//! Registers a VM that replaces none. If a lost VM comes back under its GUID, its failed cluster role may
+//! Registers a VM that replaces none. If a lost VM comes back, its failed cluster role may
 //! still exist. That role names the lost folder, so it is removed and made anew with the same settings.
 
 use outrider_hypervisor::{DefinedVm, NewVm};
+use outrider_proto::ids::VmGuid;
 
 use crate::job::JobError;
 use crate::restore::VmRestore;
@@ -9,7 +10,20 @@ use crate::restore::VmRestore;
 impl VmRestore<'_> {
     pub(super) async fn register_new(&mut self, new: NewVm) -> Result<DefinedVm, JobError> {
         if self.request.keeps_guid() {
-            self.remove_lost_role(&new).await?;
+            self.remove_lost_role(&new, self.manifest.vm.guid).await?;
+        } else if let Some(original) = new.original
+            && new.name == self.manifest.vm_name
+            && let Ok(Some(role)) = self.context.hypervisor.role_of_lost_vm(original.guid).await
+        {
+            if new.clustered {
+                self.remove_lost_role(&new, original.guid).await?;
+            } else {
+                self.warnings.push(format!(
+                    "the failed cluster role {:?} of the lost VM remains: remove it with \
+                     Remove-ClusterGroup before you give the restored VM a role",
+                    role.group.name
+                ));
+            }
         }
 
         let new = self.progress.successor(new);
@@ -27,10 +41,9 @@ impl VmRestore<'_> {
         Ok(defined?)
     }
 
-    async fn remove_lost_role(&mut self, new: &NewVm) -> Result<(), JobError> {
+    async fn remove_lost_role(&mut self, new: &NewVm, lost_vm: VmGuid) -> Result<(), JobError> {
         let hypervisor = &self.context.hypervisor;
         let lease = &self.context.lease;
-        let lost_vm = self.manifest.vm.guid;
         let Some(role) = hypervisor.role_of_lost_vm(lost_vm).await? else { return Ok(()) };
 
         // The role stays if the host objects to the VM.

@@ -40,6 +40,7 @@ impl RestoreInputs<'_> {
             original: Some(OriginalVm {
                 guid: manifest.vm.guid,
                 ran_here: machine.host.is_empty() || machine.host == self.host,
+                is_running: false,
             }),
             original_realm: manifest.vm.realm.clone(),
             replaces: target.replaces,

@@ -80,7 +80,13 @@ pub(super) async fn define_again(
     let other_folders = outside_files(replaced).await?;
     let old_vm = NewVm { definition, disks, other_folders, ..described(replaced) };
     context.hypervisor.define_vm(&context.lease, &old_vm).await?;
-    Ok(format!("VM {:?} was brought back as it was, without its checkpoints", replaced.name))
+
+    let condition = if replaced.reattach.is_empty() {
+        "as it was"
+    } else {
+        "with the present content of its excluded disks"
+    };
+    Ok(format!("VM {:?} was brought back {condition}, without its checkpoints", replaced.name))
 }
 
 /// The disk files outside the VM's folder. The VM gets access to each of them, and not to their folders,

@@ -148,6 +148,12 @@ impl VmRestore<'_> {
     ) -> Result<(), JobError> {
         if !self.progress.hydrated {
             instant_recovery.attach(&self.context.lease, vm).await?;
+
+            if instant_recovery.awaits_restart(&self.context.lease, vm).await?
+                && self.running_twin(vm).await?.is_some()
+            {
+                return Ok(());
+            }
         }
         self.start(vm).await
     }
@@ -158,7 +164,7 @@ impl VmRestore<'_> {
             Err(error) => error.is_absent(),
         };
 
-        if is_off {
+        if is_off && !self.has_left_unstarted {
             self.warnings.push(format!(
                 "VM {:?} stopped running on this host while its disks were copied; they are complete, so it can be started",
                 self.target.name
@@ -235,7 +241,18 @@ impl VmRestore<'_> {
                 () = reserve_reached_while_copying(&volumes, &remaining_bytes) => continue,
             };
 
-            let Err(error) = copied else { break };
+            let error = match copied {
+                Ok(()) => match self.restart(instant_recovery, vm).await {
+                    Ok(()) => break,
+                    // Its disks are complete, and hold what it has written.
+                    Err(JobError::Hypervisor(HypervisorError::NoSuchVm { .. })) => {
+                        HypervisorError::RemovedWhileExported { vm }
+                    }
+                    Err(JobError::Hypervisor(error)) => error,
+                    Err(error) => return Err(error),
+                },
+                Err(error) => error,
+            };
 
             self.check_retryable(error).await?;
             tokio::time::sleep(retry_interval).await;
@@ -243,6 +260,31 @@ impl VmRestore<'_> {
         }
 
         report_remaining(0);
+        Ok(())
+    }
+
+    /// Starts a VM that was shut down to get its disk files, unless it has made way for its original.
+    async fn restart(
+        &mut self,
+        instant_recovery: &dyn InstantRecovery,
+        vm: VmGuid,
+    ) -> Result<(), JobError> {
+        let context = self.context;
+        if !instant_recovery.awaits_restart(&context.lease, vm).await? {
+            return Ok(());
+        }
+
+        let Some(twin) = self.running_twin(vm).await? else {
+            return Ok(context.hypervisor.start_vm(&context.lease, vm).await?);
+        };
+
+        self.has_left_unstarted = true;
+        self.new.stays_off = true;
+        self.warnings.push(format!(
+            "VM {:?} was not started again, because VM {twin:?} is running with the same computer \
+             name and static IP addresses: disconnect one of them before you start it",
+            self.target.name
+        ));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use super::{DeletionPlan, is_gone, regular_file, tracking_files};
 use crate::job::JobError;
 use crate::restore::VmRestore;
 use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm};
+use crate::restore::write::takeover;
 use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,10 +27,57 @@ impl VmRestore<'_> {
     /// Carries out the recorded plan, and names each disk in the job's notes.
     pub(crate) async fn remove_replaced(&mut self, made: VmGuid) -> Result<(), JobError> {
         let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
+        self.report_replacement(&replaced);
+
+        if let Err(error) = self.record_successors(made).await {
+            tracing::warn!(%error, "cannot record the restored disks; a rollback will keep them");
+        }
+
+        let mut plan = self.progress.deletions.clone().unwrap_or_default();
+        self.spare_disks_of_other_hosts(&mut plan).await?;
+
+        let images = Vec::from_iter(plan.delete.iter().map(|image| PathBuf::from(&image.path)));
+        let in_use = self.context.hypervisor.files_in_use(&images, None).await;
+        let in_use = in_use.map_err(|error| error.to_string());
+
+        let folder = self.target.folder.clone();
+        let written_files = self.progress.writes.clone().unwrap_or_default();
+        let delete = move || {
+            let mut report = plan.delete_disks(&attached_files(&replaced), &in_use);
+            plan.delete_definition(&folder, &written_files, &mut report);
+            plan.list_checkpoint_files(&mut report);
+            remove_empty_folders(&replaced);
+            report
+        };
+
+        self.context.lease.wait_to_mutate().await?;
+        self.report_deletions(blocking(delete).await?);
+        Ok(())
+    }
+
+    /// This host sees only its own VMs, and a VM that is off holds no lock on its disks.
+    async fn spare_disks_of_other_hosts(&self, plan: &mut DeletionPlan) -> Result<(), JobError> {
+        for image in std::mem::take(&mut plan.delete) {
+            let files = [PathBuf::from(&image.path)];
+            let user = takeover::status_of_kept_disks(self.context, &files).await?.kept_disks_user;
+
+            if user.is_empty() {
+                plan.delete.push(image);
+            } else {
+                let kept_files = plan.kept_with_children(&image, &KeepReason::OtherHost(user));
+                plan.keep.extend(kept_files);
+                plan.deletes_definition = false;
+            }
+        }
+        Ok(())
+    }
+
+    fn report_replacement(&mut self, replaced: &ReplacedVm) {
         for name in &replaced.checkpoints {
             self.warnings
                 .push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
         }
+
         let is_started = self.request.starts_vm() && !self.has_left_unstarted;
         self.remark(format!(
             "VM {:?} ({}), which {}, was replaced; the restored VM {}",
@@ -38,55 +86,18 @@ impl VmRestore<'_> {
             if replaced.ran { "was running" } else { "was off" },
             if is_started { "was started" } else { "was not started by the restore" }
         ));
-        if let Err(error) = self.record_successors(made).await {
-            tracing::warn!(%error, "cannot record the restored disks; another rollback will keep them");
-        }
-        let plan = self.progress.deletions.clone().unwrap_or_default();
-        let images: Vec<PathBuf> =
-            plan.delete.iter().map(|image| image.path.clone().into()).collect();
-        let in_use =
-            self.context.hypervisor.files_in_use(&images, None).await.map_err(|e| e.to_string());
-        self.context.lease.wait_to_mutate().await?;
-        let folder = self.target.folder.clone();
-        let mut copies = self.progress.writes.clone().unwrap_or_default();
-        copies.retain(|file| file.starts_with(REPLACED_FOLDER));
-        let report = blocking(move || {
-            let disks = replaced.disks.iter().map(|(_, file)| file);
-            let mut attached: Vec<&Path> =
-                disks.chain(replaced.chains.iter().flatten()).map(PathBuf::as_path).collect();
-            attached.sort();
-            attached.dedup();
-            let mut report = plan.delete_disks(&attached, &in_use);
-            let copy = folder.join(REPLACED_FOLDER);
-            if plan.deletes_definition && report.kept == plan.keep {
-                report.failed.extend(
-                    copies.iter().map(|file| folder.join(file)).filter(|file| !remove_file(file)),
-                );
-                // Fails if others have put files there, as intended.
-                let _ = std::fs::remove_dir(copy);
-            } else if copy.exists() {
-                report.kept.push((
-                    copy,
-                    "it has the definition, UEFI variables and TPM state of the replaced VM".into(),
-                ));
-            }
+    }
 
-            // The hypervisor may have merged the files of checkpoints when it removed the VM.
-            report.kept.retain(|(file, _)| !is_gone(file));
-            for file in plan.checkpoint_files.iter().filter(|file| file.is_file()) {
-                report.kept.push((file.clone(), KeepReason::OfCheckpoint.to_string()));
-            }
+    fn report_deletions(&mut self, report: DeletionReport) {
+        let DeletionReport { deleted, kept, failed } = report;
 
-            remove_empty_folders(&replaced);
-            report
-        });
-        let DeletionReport { deleted, kept, failed } = report.await?;
         if !deleted.is_empty() {
             self.remark(format!(
                 "these files of the replaced VM were removed: {}",
                 deleted.join(", ")
             ));
         }
+
         for (file, reason) in kept {
             let text = format!("{} was kept: {reason}", file.display());
             if self.request.keeps_replaced_files() {
@@ -95,8 +106,8 @@ impl VmRestore<'_> {
                 self.warnings.push(text);
             }
         }
+
         self.report_remaining(failed);
-        Ok(())
     }
 }
 
@@ -111,11 +122,7 @@ impl DeletionPlan {
         for image in &self.delete {
             let path = Path::new(&image.path);
             if let Some(reason) = objection(image, attached, in_use) {
-                report.kept.push((path.to_owned(), reason.to_string()));
-                for child in self.children_of(image) {
-                    let reason = KeepReason::Child(path.to_owned());
-                    report.kept.push((child.path.clone().into(), reason.to_string()));
-                }
+                report.kept.extend(self.kept_with_children(image, &reason));
                 continue;
             }
 
@@ -147,9 +154,61 @@ impl DeletionPlan {
         report
     }
 
+    /// Deletes the copy of the replaced VM's definition, unless a kept disk may need it. Blocks.
+    fn delete_definition(
+        &self,
+        folder: &Path,
+        written_files: &[PathBuf],
+        report: &mut DeletionReport,
+    ) {
+        let copy_folder = folder.join(REPLACED_FOLDER);
+
+        if self.deletes_definition && report.kept == self.keep {
+            let copies = written_files.iter().filter(|file| file.starts_with(REPLACED_FOLDER));
+            let paths = copies.map(|file| folder.join(file));
+            report.failed.extend(paths.filter(|file| !remove_file(file)));
+
+            // Fails if others have put files there, as intended.
+            let _ = std::fs::remove_dir(copy_folder);
+        } else if copy_folder.exists() {
+            let reason = "it has the definition, UEFI variables and TPM state of the replaced VM";
+            report.kept.push((copy_folder, reason.into()));
+        }
+    }
+
+    /// The hypervisor may have merged the files of checkpoints when it removed the VM. Blocks.
+    fn list_checkpoint_files(&self, report: &mut DeletionReport) {
+        report.kept.retain(|(file, _)| !is_gone(file));
+
+        for file in self.checkpoint_files.iter().filter(|file| file.is_file()) {
+            report.kept.push((file.clone(), KeepReason::OfCheckpoint.to_string()));
+        }
+    }
+
+    fn kept_with_children(&self, image: &ImageFile, reason: &KeepReason) -> Vec<(PathBuf, String)> {
+        let path = PathBuf::from(&image.path);
+        let child_reason = KeepReason::Child(path.clone());
+
+        let mut files = vec![(path, reason.to_string())];
+        for child in self.children_of(image) {
+            files.push((PathBuf::from(&child.path), child_reason.to_string()));
+        }
+        files
+    }
+
     fn children_of<'p>(&'p self, image: &'p ImageFile) -> impl Iterator<Item = &'p ImageFile> {
         self.children.iter().filter(|(base, _)| *base == image.path).map(|(_, child)| child)
     }
+}
+
+fn attached_files(replaced: &ReplacedVm) -> Vec<&Path> {
+    let disks = replaced.disks.iter().map(|(_, file)| file);
+    let mut files =
+        Vec::from_iter(disks.chain(replaced.chains.iter().flatten()).map(PathBuf::as_path));
+
+    files.sort();
+    files.dedup();
+    files
 }
 
 /// Deletes a checkpoint's file, unless the hypervisor has merged it. Blocks.

@@ -37,6 +37,11 @@ pub(super) enum KeepReason {
     Shared,
     #[error("another VM or disk uses it, or builds on it")]
     InUse,
+    #[error(
+        "VM {0:?} on another host has a disk in its folder; delete it only if no VM of the \
+         cluster uses it"
+    )]
+    OtherHost(String),
     #[error("whether another VM uses it is unknown ({0})")]
     UseUnknown(String),
     #[error("it is a backing file, on which other images may build")]

@@ -148,7 +148,7 @@ fn spread<T: Copy>(all: &[T]) -> Vec<T> {
 }
 
 /// The files that the backup read for the disks with this id.
-fn recorded(manifest: &Manifest, disk: DiskId) -> Vec<ImageFile> {
+pub(crate) fn recorded(manifest: &Manifest, disk: DiskId) -> Vec<ImageFile> {
     #[derive(Deserialize)]
     struct TrackingRecord {
         history: DiskHistory,

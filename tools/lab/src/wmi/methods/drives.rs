@@ -161,9 +161,10 @@ fn change(
         if let Some((code, _)) = s.obstacle(vm) {
             return Err(code);
         }
-        let id = ((vm.power == Power::Off || is_hot_pluggable) && vm.checkpoints.is_empty())
-            .then_some(vm.id);
-        let id = id.ok_or(WRONG_STATE)?;
+
+        // Checkpoints do not keep a VM from getting another disk.
+        let is_allowed = is_hot_pluggable || vm.power == Power::Off && vm.checkpoints.is_empty();
+        let id = is_allowed.then_some(vm.id).ok_or(WRONG_STATE)?;
         Ok((id, s.begin_job(&call.host, Some(id), &call.method, 20, Some(Busy::Modifying))))
     });
     let (vm, job) = match begun {

@@ -1,0 +1,153 @@
+//! What a restore does about the other VMs, roles and volumes of its cluster.
+
+use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
+use outrider_lab::{CreateVm, DiskSource, Fault, FaultKind, NicSetup, VmSetup};
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{cli, done};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, in_place, report};
+use outrider_tests::{Fabric, Plan, eventually};
+
+use super::instant_recovery::asks_for_a_shutdown;
+
+const VM: &str = "ledger";
+const STATIC_MAC: Option<&str> = Some("00155D010209");
+
+/// A connected VM with a disk on each of two volumes, and its recovery point.
+async fn protected(static_mac: Option<&str>) -> (Fabric, rpc::Point) {
+    let fabric = Fabric::start(Plan::default()).await;
+    let data_disk = fabric.dir().join("Volume2").join("data.vhdx");
+    let created = VhdxWriter::create(&data_disk, &CreateOptions::dynamic(4 * MIB));
+    created.and_then(VhdxWriter::close).expect("a new disk");
+
+    let system_disk = DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 };
+    fabric.vm_with(VM, "alpha", vec![system_disk, DiskSource::InPlace(data_disk)]).await;
+    let adapter =
+        NicSetup { static_mac: static_mac.map(str::to_owned), ..NicSetup::on("External") };
+    let setup = VmSetup { nics: vec![adapter], ..VmSetup::default() };
+    fabric.lab.set_up_vm(VM, setup).await.expect("set up");
+
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    (fabric, point)
+}
+
+/// Waits, because a plan depends on what the hosts have reported.
+async fn plan_says(fabric: &Fabric, options: &[&str], text: &str) {
+    let arguments = [&["restore", "--vm", VM, "--dry-run"], options].concat();
+
+    eventually("the plan has the text", async || {
+        let plan = cli(fabric, &arguments);
+        plan.stdout.contains(text).then_some(()).ok_or(format!("{plan:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_disk_stays_if_a_stopped_vm_on_another_node_has_it() {
+    let (fabric, point) = protected(None).await;
+    let vm = fabric.seen(VM).await;
+    let [own_disk, shared_disk] = [0, 1].map(|index| vm.disks[index].chain[0].clone());
+    fabric.lab.stop_vm(VM).await.expect("stopped");
+
+    let disks = vec![DiskSource::InPlace(shared_disk.clone())];
+    let heir = CreateVm { start: false, ..CreateVm::new("heir", "beta", "Volume1", disks) };
+    fabric.lab.create_vm(heir).await.expect("created");
+    plan_says(&fabric, &["--overwrite"], "the replaced disks there are kept").await;
+
+    let notes = report(&fabric, in_place(&point)).await;
+    assert!(shared_disk.exists() && !own_disk.exists(), "{notes}");
+    assert!(notes.contains("\"heir\" on another host"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_command_spares_the_vm_of_a_job_that_could_not_start_it() {
+    let (fabric, _) = protected(None).await;
+    done(&fabric, &["group", "create", "books", "--every", "0s", "--vm", VM]);
+    fabric.lab.stop_vm(VM).await.expect("stopped");
+    let failure = FaultKind::JobFails {
+        method: "RequestStateChange".into(),
+        code: 32768,
+        description: "no memory".into(),
+    };
+    fabric.lab.set_fault(Fault::new(failure)).await.expect("in force");
+
+    let command = ["restore", "--group", "books", "--overwrite", "--power-on", "--wait"];
+    let first_run = cli(&fabric, &command);
+    assert_eq!(first_run.code, Some(1), "{first_run:?}");
+    let restored_vm = fabric.seen(VM).await;
+
+    let repetition = format!("{:?}", cli(&fabric, &command));
+    assert!(repetition.contains("may hold new data"), "{repetition}");
+    assert_eq!(fabric.seen(VM).await.id, restored_vm.id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instant_copy_is_announced_as_a_twin_and_not_restarted_beside_its_original() {
+    let (fabric, point) = protected(None).await;
+    fabric.lab.stop_vm(VM).await.expect("stopped");
+    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    asks_for_a_shutdown(&fabric, &job).await;
+    plan_says(&fabric, &["--overwrite", "--power-on"], "\"now\" was restored from the same").await;
+
+    fabric.lab.start_vm(VM).await.expect("started");
+    fabric.lab.stop_vm("now").await.expect("stopped");
+
+    let ended = fabric.operator.ended(&job).await;
+    assert!(ended.warnings.concat().contains("was not started again"), "{ended:?}");
+    assert_eq!(fabric.seen("now").await.enabled_state, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_does_not_take_the_static_address_of_an_original_with_a_new_guid() {
+    let (fabric, point) = protected(STATIC_MAC).await;
+    report(&fabric, rpc::RestoreRequest { keep_guid: false, ..in_place(&point) }).await;
+    assert!(fabric.seen(VM).await.nics[0].1.is_some());
+
+    let notes = report(&fabric, copy_to(&point, "alpha", "copy")).await;
+    assert_eq!(fabric.seen("copy").await.nics[0].1, None, "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_vm_whose_role_remains_returns_to_its_network_and_its_volumes() {
+    let (fabric, _) = protected(STATIC_MAC).await;
+    fabric.lab.lose_vm(VM).await.expect("lost");
+    plan_says(&fabric, &[], "recover the lost VM").await;
+
+    done(&fabric, &["restore", "--vm", VM, "--highly-available", "--wait"]);
+
+    let vm = fabric.seen(VM).await;
+    assert!(vm.owner.is_some() && vm.nics[0].1.is_some(), "{vm:?}");
+    for (disk, volume) in vm.disks.iter().zip(["Volume1", "Volume2"]) {
+        assert!(disk.chain[0].starts_with(fabric.dir().join(volume)), "{disk:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_excluded_disk_is_said_to_keep_the_writes_of_a_discarded_vm() {
+    let (fabric, _) = protected(None).await;
+    done(&fabric, &["vm", "exclude-disk", VM, "2"]);
+    done(&fabric, &["backup", "run", "--vm", VM, "--wait"]);
+
+    let started = cli(&fabric, &["instant", "start", "--vm", VM, "--overwrite", "--keep-guid"]);
+    assert!(started.stderr.contains("does not undo that"), "{started:?}");
+
+    let result = cli(&fabric, &["instant", "discard", VM]).stdout;
+    assert!(result.contains("keep its writes") && !result.contains("as it was"), "{result}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_excluded_disk_returns_to_a_vm_that_is_restored_with_its_checkpoints() {
+    let (fabric, _) = protected(None).await;
+    done(&fabric, &["vm", "exclude-disk", VM, "2"]);
+    fabric.lab.user_checkpoint(VM, "before").await.expect("made");
+    done(&fabric, &["backup", "run", "--vm", VM, "--wait"]);
+
+    done(
+        &fabric,
+        &["restore", "--vm", VM, "--overwrite", "--with-checkpoints", "--power-on", "--wait"],
+    );
+
+    let vm = fabric.seen(VM).await;
+    assert_eq!((vm.enabled_state, vm.disks.len()), (2, 2));
+}
