@@ -3,6 +3,7 @@
 #[cfg(test)]
 pub(crate) mod bad_sectors;
 pub(crate) mod binding;
+pub mod missing;
 pub mod reader;
 pub mod recovery;
 pub mod writer;

@@ -27,6 +27,8 @@ use crate::frontend::{ComparedFiles, FileComparer};
 use crate::leader::Leader;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of older points that are tried in place of one without readable files.
+const MAX_STAND_INS: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct FileComparisons {
@@ -249,7 +251,45 @@ async fn compare(leader: &Leader, key: ComparisonKey) -> ComparedFiles {
         return Answer::unknown(format!("recovery point {} was deleted", key.earlier));
     };
     let after = Point { id: key.point, manifest: key.manifest, ..before.clone() };
-    let points = match [&before, &after].map(|point| read_access(leader, point, &comparer.reader)) {
+    let changes = compare_points(leader, comparer, &before, &after).await;
+    if !matches!(changes, Answer::No) {
+        return changes;
+    }
+
+    let older_points = leader.member().replica().read(|state| stand_ins(state, &before));
+    // An older point helps only if the files of the new one can be read.
+    if older_points.is_empty()
+        || matches!(compare_points(leader, comparer, &after, &after).await, Answer::No)
+    {
+        return Answer::No;
+    }
+    for older in &older_points {
+        let changes = compare_points(leader, comparer, older, &after).await;
+        if !matches!(changes, Answer::No) {
+            return changes;
+        }
+    }
+    Answer::No
+}
+
+/// The intact ancestors of a point, newest first.
+fn stand_ins(state: &State, point: &Point) -> Vec<Point> {
+    let can_stand_in = |older: &&Point| {
+        state.missing(&older.id) == 0
+            && point.ancestry.as_ref().is_none_or(|own| !own.excludes(older))
+    };
+    let history = state.history(&point.vm).into_iter().rev();
+    let older_points = history.skip_while(|other| other.id != point.id).skip(1);
+    older_points.filter(can_stand_in).take(MAX_STAND_INS).cloned().collect()
+}
+
+async fn compare_points(
+    leader: &Leader,
+    comparer: &FileComparer,
+    before: &Point,
+    after: &Point,
+) -> ComparedFiles {
+    let points = match [before, after].map(|point| read_access(leader, point, &comparer.reader)) {
         [Ok(before), Ok(after)] => [before, after],
         [Err(status), _] | [_, Err(status)] => return Answer::unknown(status.message()),
     };

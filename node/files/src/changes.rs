@@ -4,8 +4,8 @@
 //! files can: only encryption takes them away. All files are listed, and a sample of their bytes is
 //! compared.
 
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use outrider_disk::ByteRange;
 use outrider_disk::guest::{FileId, FileKind, Name};
@@ -35,10 +35,25 @@ const MAX_TRAILER_BYTES: u64 = 4096;
 /// formats lie between the two, and must not count as encrypted when they are written again.
 const MAX_RANDOM: usize = 350;
 const MIN_STRUCTURED: usize = 1000;
+/// Unreadable volumes count unless the files are this many times as large, as beside a boot partition.
+const NEGLIGIBLE_FACTOR: u64 = 100;
+
+/// What can be read of a point, and what cannot.
+#[derive(Default)]
+struct Listing<'v> {
+    /// The files that are not empty, by a hash of their file system and path.
+    files: BTreeMap<u64, ListedFile<'v>>,
+    /// Hashes of the unreadable paths of each file system, by a hash of its id.
+    damage: HashMap<u64, HashSet<u64>>,
+    /// The sizes of the volumes without a readable file system.
+    unreadable_sizes: Vec<u64>,
+}
 
 #[derive(Clone, Copy)]
 struct ListedFile<'v> {
     volume: &'v Volume,
+    /// A hash of its id.
+    file_system: u64,
     id: FileId,
     size: u64,
 }
@@ -64,7 +79,12 @@ pub fn compare(
     goes_on: &(dyn Fn() -> bool + Sync),
 ) -> Option<FileChanges> {
     let [old, new] = in_parallel([before, after], |volumes| list(volumes, goes_on));
-    let (old, new) = (old.filter(|files| !files.is_empty())?, new?);
+    let (old, new) = (old.filter(|listing| !listing.files.is_empty())?, new?);
+    let broken = new.broken_since(&old);
+    // Such a volume may hold the incompressible data, so files that compress must not excuse it.
+    let has_blind_spot = new.unreadable_bytes() > old.file_bytes() / NEGLIGIBLE_FACTOR;
+
+    let (old, new) = (old.files, new.files);
     let (mut changes, mut added) = (FileChanges::default(), HashMap::<u64, Vec<_>>::new());
     for (path, file) in &new {
         let earlier = old.get(path).map_or(0, |file| file.size);
@@ -74,6 +94,10 @@ pub fn compare(
             added.entry(file.size).or_default().push(*file);
         }
     }
+    if has_blind_spot {
+        changes.harmless_bytes = incompressible_growth(&old, &new, is_unchanged, goes_on)?;
+    }
+
     let mut by_inode = Vec::from_iter(added.values().flatten());
     by_inode.sort_unstable_by_key(|file| file.inode());
     let (new_share, blocks) = samples(by_inode.iter().map(|it| (it, it.size)), NEW_SAMPLES)?;
@@ -94,14 +118,24 @@ pub fn compare(
         let sizes = file.size..=file.size.saturating_add(MAX_TRAILER_BYTES);
         let renamed = at.ok().map(|at| by_inode[at]).filter(|now| sizes.contains(&now.size));
         goes_on().then(|| match (new.get(&path), renamed) {
-            (Some(now), _) => file.fate(now, offset, is_unchanged),
+            (Some(now), _) => match file.fate(now, offset, is_unchanged) {
+                Fate::Harmless if has_blind_spot && !now.is_incompressible_at(offset) => {
+                    Fate::Unchanged
+                }
+                fate => fate,
+            },
             (None, Some(now)) => match file.fate(now, offset, is_unchanged) {
                 // It is counted among the new ones.
                 Fate::Harmless => Fate::Unchanged,
                 fate => fate,
             },
             (None, None) => {
-                file.fate_without_its_name(added.get(&file.size).map_or(&[], Vec::as_slice), offset)
+                let candidates = added.get(&file.size).map_or(&[][..], Vec::as_slice);
+                match file.fate_without_its_name(candidates, offset) {
+                    // A deletion leaves the file system readable.
+                    Fate::Replaced if broken.contains(&file.file_system) => Fate::Encrypted,
+                    fate => fate,
+                }
             }
         })
     };
@@ -117,6 +151,32 @@ pub fn compare(
         *sum = sum.saturating_add(share);
     }
     Some(changes)
+}
+
+/// How much incompressible data was written to new files and to the ends of old ones, bytes.
+fn incompressible_growth(
+    old: &BTreeMap<u64, ListedFile<'_>>,
+    new: &BTreeMap<u64, ListedFile<'_>>,
+    is_unchanged: IsUnchanged<'_>,
+    goes_on: &dyn Fn() -> bool,
+) -> Option<u64> {
+    let growth = new.iter().map(|(path, file)| {
+        let old_size = old.get(path).map_or(0, |earlier| earlier.size);
+        ((file, old_size), file.size.saturating_sub(old_size))
+    });
+    let (share, places) = samples(growth, SAMPLES)?;
+
+    let mut bytes = 0_u64;
+    for ((file, old_size), distance) in places {
+        goes_on().then_some(())?;
+        let offset = old_size + distance;
+        let is_renamed =
+            file.place(offset, 1).is_some_and(|(disk, range)| is_unchanged(disk, range));
+        if !is_renamed && file.is_incompressible_at(offset) {
+            bytes = bytes.saturating_add(share);
+        }
+    }
+    Some(bytes)
 }
 
 /// Spreads samples evenly over files with these sizes. Returns the bytes for which each one stands,
@@ -147,24 +207,30 @@ fn in_parallel<I: Send, T: Send, const N: usize>(
     })
 }
 
-/// The files that are not empty, by a hash of their file system and path.
-fn list<'v>(
-    volumes: &'v Volumes,
-    goes_on: &dyn Fn() -> bool,
-) -> Option<BTreeMap<u64, ListedFile<'v>>> {
-    let mut files = BTreeMap::new();
+fn hash_of(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+fn list<'v>(volumes: &'v Volumes, goes_on: &dyn Fn() -> bool) -> Option<Listing<'v>> {
+    let mut listing = Listing::default();
+    let files = &mut listing.files;
     for volume in &volumes.volumes {
-        let Ok(root) = volume.root() else { continue };
+        let Ok(root) = volume.root() else {
+            listing.unreadable_sizes.push(volume.size);
+            continue;
+        };
+        let file_system = hash_of(&root.fs.facts().id);
+        let damage = listing.damage.entry(file_system).or_default();
+
         let mut found = Vec::new();
         let mut each = |names: &[Name], step: WalkStep<'_>| {
-            if let WalkStep::Entry { entry, .. } = step
-                && entry.kind == FileKind::File
-            {
-                let path = (&root.fs.facts().id, names);
-                found.push((
-                    entry.id,
-                    BuildHasherDefault::<DefaultHasher>::default().hash_one(path),
-                ));
+            let path = hash_of((&root.fs.facts().id, names));
+            match step {
+                WalkStep::Entry { entry, .. } if entry.kind == FileKind::File => {
+                    found.push((entry.id, path));
+                }
+                WalkStep::Trouble(_) => _ = damage.insert(path),
+                WalkStep::Entry { .. } | WalkStep::Note(_) => {}
             }
             (goes_on() && files.len() + found.len() <= MAX_FILES).then_some(()).ok_or(())
         };
@@ -175,18 +241,41 @@ fn list<'v>(
         for (id, path) in found {
             goes_on().then_some(())?;
             volume.renew();
-            let stat =
-                root.fs.stat(id).ok().filter(|stat| stat.size > 0 && stat.unreadable.is_none());
+            let Ok(stat) = root.fs.stat(id) else {
+                damage.insert(path);
+                continue;
+            };
             // Holes would take the samples from the data.
             let is_dense = |size: u64| {
                 size <= SAMPLE_BYTES
                     || root.fs.data(id).is_ok_and(|data| data.total_len() >= size / 2)
             };
-            let size = stat.map(|stat| stat.size).filter(|size| is_dense(*size));
-            files.extend(size.map(|size| (path, ListedFile { volume, id, size })));
+            if stat.size > 0 && stat.unreadable.is_none() && is_dense(stat.size) {
+                files.insert(path, ListedFile { volume, file_system, id, size: stat.size });
+            }
         }
     }
-    Some(files)
+    Some(listing)
+}
+
+impl Listing<'_> {
+    fn file_bytes(&self) -> u64 {
+        self.files.values().map(|file| file.size).fold(0, u64::saturating_add)
+    }
+
+    fn unreadable_bytes(&self) -> u64 {
+        self.unreadable_sizes.iter().copied().fold(0, u64::saturating_add)
+    }
+
+    /// The file systems that have become unreadable, or partly so. Those of a removed disk have not.
+    fn broken_since(&self, earlier: &Self) -> HashSet<u64> {
+        let has_lost_volume =
+            self.damage.is_empty() || self.unreadable_bytes() > earlier.unreadable_bytes();
+        let broken = earlier.damage.iter().filter(|(id, known)| {
+            self.damage.get(*id).map_or(has_lost_volume, |paths| !paths.is_subset(known))
+        });
+        broken.map(|(id, _)| *id).collect()
+    }
 }
 
 impl<'v> ListedFile<'v> {
@@ -224,6 +313,12 @@ impl<'v> ListedFile<'v> {
         let is_renamed = !own[0].is_empty()
             && candidates.iter().take(MAX_RENAME_CANDIDATES).any(|file| sample(file) == own);
         if is_renamed { Fate::Unchanged } else { Fate::Replaced }
+    }
+
+    /// Whether the block has at least seven bits of entropy in a byte, as compressed formats do.
+    fn is_incompressible_at(&self, offset: u64) -> bool {
+        let block = self.read(offset - offset % BLOCK_BYTES as u64, BLOCK_BYTES as u64);
+        block.len() >= MIN_JUDGED_BYTES && chi_squared(&block) <= block.len()
     }
 
     /// Empty if it cannot be read.

@@ -59,7 +59,9 @@ pub(super) async fn run(
         // Nothing more is read in this round. The proof also precedes the root record, from which a
         // recovery of the coordinators could list the point.
         for read in captured.read_checkpoints(open) {
-            confirm::until_proven(context, vm.guid, &read).boxed().await?;
+            confirm::until_proven(context, vm.guid, &read, &captured.excluded_disks)
+                .boxed()
+                .await?;
         }
 
         let request = rpc::CommitRequest {

@@ -12,8 +12,10 @@ use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::answer::Answer;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::journal::FileStamp;
+use outrider_proto::manifest::ExcludedDisk;
 use tokio::time::Instant;
 
+use super::capture::open_disks;
 use super::checkpoint::wait_for_vm;
 use crate::job::{JobContext, JobError, is_missing};
 
@@ -29,7 +31,8 @@ pub(super) struct ReadChain {
     pub(super) stamps: Vec<FileStamp>,
 }
 
-/// Returns when the checkpoint is proven to be unchanged. Repeats a question that has no answer.
+/// Returns when the checkpoint is proven to be unchanged, and to have no unread disk but the
+/// `excluded` ones. Repeats a question that has no answer.
 ///
 /// # Errors
 /// [`JobError::CheckpointChanged`] on a no; [`JobError::CheckpointUnconfirmed`] if no answer comes.
@@ -37,6 +40,7 @@ pub(super) async fn until_proven(
     context: &JobContext,
     vm: VmGuid,
     read: &ReadCheckpoint,
+    excluded: &[ExcludedDisk],
 ) -> Result<(), JobError> {
     let name = read.checkpoint.name.clone();
     let deadline = Instant::now() + context.times.busy_patience;
@@ -45,7 +49,11 @@ pub(super) async fn until_proven(
 
     loop {
         context.lease.check()?;
-        let reason = match is_unchanged(context, vm, read).await? {
+        let mut answer = is_unchanged(context, vm, read).await?;
+        if answer == Answer::Yes(()) {
+            answer = Answer::of_check(has_read_all_disks(context, read, excluded).await);
+        }
+        let reason = match answer {
             Answer::Yes(()) => return Ok(()),
             Answer::No => return Err(JobError::CheckpointChanged { name }),
             Answer::Unknown { reason } => reason,
@@ -63,6 +71,22 @@ pub(super) async fn until_proven(
         // A VM that has left this host is not waited for as long as a busy hypervisor.
         wait_for_vm(context, vm).await?;
     }
+}
+
+/// Lists the disks again, because the first listing may have been short without an error.
+async fn has_read_all_disks(
+    context: &JobContext,
+    read: &ReadCheckpoint,
+    excluded: &[ExcludedDisk],
+) -> Result<bool, JobError> {
+    let mut unread = context.source.checkpoint_disks(&read.checkpoint).await?;
+    if unread.len() <= read.disks.len() {
+        return Ok(true);
+    }
+
+    unread.retain(|frozen| read.disks.iter().all(|disk| disk.leaf != frozen.path));
+    let unread = open_disks(context, unread).await?;
+    Ok(unread.iter().all(|disk| excluded.iter().any(|other| other.disk_id == disk.facts.disk)))
 }
 
 /// Asks once whether the checkpoint exists, and whether its files are unchanged.

@@ -115,6 +115,14 @@ impl Binding<'_> {
         Ok(verified.collect())
     }
 
+    /// The segments that have an anchor.
+    pub(super) fn segments(&self) -> Result<Vec<SegmentNumber>, IndexError> {
+        let [first, end] = [0, u64::MAX].map(SegmentNumber).map(key);
+        let rows = self.0.range(&first, &end, usize::MAX)?;
+        let numbers = rows.iter().filter_map(|(key, _)| key.last_chunk().copied());
+        Ok(numbers.map(u64::from_be_bytes).map(SegmentNumber).collect())
+    }
+
     /// Hands the table over to a start, after clearing it unless its anchors are `verified`.
     fn take_over(
         &self,

@@ -247,6 +247,11 @@ impl SegmentSet {
         kind.map_or(Ok(()), |kind| self.seal(kind))
     }
 
+    /// Takes a sealed segment out of the watermarks, so that its removal does not look like a loss.
+    pub(crate) fn drop_watermark(&mut self, number: SegmentNumber) -> io::Result<()> {
+        if self.marks.lengths.contains_key(&number) { self.sync() } else { Ok(()) }
+    }
+
     /// Updates the number of segments after a sealed segment was removed.
     pub fn segment_removed(&mut self, number: SegmentNumber) {
         self.just_sealed.retain(|sealed| *sealed != number);

@@ -297,3 +297,17 @@ async fn a_vm_that_does_not_answer_is_not_idle_and_keeps_the_cleanup_task_of_a_l
     let task = world.coordinator.with(|state| state.duties[0].clone());
     assert_eq!(task.state(), DutyState::Recorded);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_listing_of_the_disks_makes_the_backup_start_over() {
+    let disk = || DiskSource::Empty { size: DISK_BYTES, block_size: 1 << 20 };
+    let world = World::new(CheckpointOnMigration::Travels, vec![disk(), disk()]).await;
+    overwrite(&world, 1).await;
+
+    let fault = Fault::new(FaultKind::CheckpointHidesDisk);
+    let fault = world.lab.set_fault(fault).await.expect("in force");
+    let backup = HeldBackup::after(&world, DISK_BYTES / 2, times()).await;
+    world.lab.clear_fault(fault).await.expect("cleared");
+
+    backup.assert_starts_over(&world).await;
+}

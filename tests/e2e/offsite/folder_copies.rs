@@ -137,6 +137,10 @@ async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_cloc
         std::fs::write(dir.join(stray), [0xff; 9]).expect("written");
     }
     assert!(restore("despite").contains(&format!("{} is left out", first.point_id)));
+    for (flag, value, code) in [("--vm", VM, 1), ("--point", last.point_id.as_str(), 0)] {
+        let imported = fabric.operator.cli(&["point", "import", "--from", text(&dir), flag, value]);
+        assert_eq!(imported.code, Some(code), "{imported:?}");
+    }
     good(copy(&["--check"]));
     assert!(!restore("repaired").contains("left out"));
 }

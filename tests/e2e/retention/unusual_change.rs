@@ -270,3 +270,63 @@ async fn a_target_that_lists_no_notes_does_not_pass_off_a_changed_point_as_clean
     let advice = format!("--point {clean}");
     assert!(outcome.code != Some(0) && outcome.stderr.contains(&advice), "{outcome:?}");
 }
+
+async fn encrypt_blocks(fabric: &Fabric, offsets: impl IntoIterator<Item = u64>) {
+    for offset in offsets {
+        let write =
+            GuestWrite { incompressible: true, ..GuestWrite::at("erp", 0, offset, 4096, offset) };
+        fabric.lab.guest_write(write).await.expect("written");
+    }
+}
+
+/// An ext4 image with one file of 20 MiB that repeats `byte`, and the offsets of that file's blocks.
+fn ext4_with_ledger(fabric: &Fabric, byte: u8) -> (Vec<u8>, Vec<u64>) {
+    let root = fabric.dir().join("root");
+    let image = fabric.dir().join("ext4");
+    std::fs::create_dir(&root).expect("a folder");
+    std::fs::write(root.join("ledger"), vec![byte; 20 << 20]).expect("written");
+    run("mke2fs", &["-q", "-t", "ext4", "-b", "4096", "-d", text(&root), text(&image), "64M"]);
+
+    let bytes = std::fs::read(image).expect("just made");
+    let blocks = (0_u64..).zip(bytes.chunks(4096)).filter(|(_, block)| *block == [byte; 4096]);
+    let offsets = blocks.map(|(number, _)| number * 4096).collect();
+    (bytes, offsets)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_system_that_has_become_unreadable_is_an_alarm() {
+    if !have_tools() {
+        return;
+    }
+    let fabric = Fabric::start(Plan::default()).await;
+    let (bytes, blocks) = ext4_with_ledger(&fabric, b'l');
+    make(&fabric, "erp", as_vhdx(fabric.dir(), &bytes)).await;
+    done(&fabric, &["group", "create", "all", "--vm", "erp"]);
+    let clean = fabric.operator.backed_up("erp", BackupKind::Full).await;
+
+    encrypt_blocks(&fabric, blocks.into_iter().step_by(32).chain([0])).await;
+    fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+
+    assert!(fabric.alarm("unusual-change").await.what.contains(&clean.point_id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_point_stands_in_for_one_without_readable_files() {
+    if !have_tools() {
+        return;
+    }
+    let fabric = Fabric::start(Plan::default()).await;
+    let (bytes, blocks) = ext4_with_ledger(&fabric, b'l');
+    make(&fabric, "erp", as_vhdx(fabric.dir(), &bytes)).await;
+    done(&fabric, &["group", "create", "all", "--vm", "erp"]);
+    let readable = fabric.lab.user_checkpoint("erp", "readable").await.expect("made");
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    encrypt_blocks(&fabric, [0]).await;
+    fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+
+    fabric.lab.apply_checkpoint("erp", readable).await.expect("applied");
+    encrypt_blocks(&fabric, blocks.into_iter().step_by(32)).await;
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+
+    fabric.alarm("unusual-change").await;
+}

@@ -247,6 +247,17 @@ async fn the_files_of_a_stopped_node_are_checked_without_a_fabric() {
     assert_eq!(found.code, Some(0), "{found:?}");
     let records = found.json()["records"].as_u64();
 
+    let aside = dir.join("aside");
+    for (path, _) in outrider_tests::corruption::segments(&dir) {
+        std::fs::rename(&path, &aside).expect("moved away");
+        let found = fsck(&[]);
+        assert!(
+            found.code == Some(1) && found.stdout.contains("is missing"),
+            "{path:?}: {found:?}"
+        );
+        std::fs::rename(&aside, &path).expect("moved back");
+    }
+
     // A directory is rewritten, the bytes of an interrupted write are removed, and all records
     // stay.
     let segments = outrider_tests::corruption::segments(&dir);

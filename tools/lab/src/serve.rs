@@ -327,7 +327,7 @@ impl Session {
                 .read(|s| {
                     classes::associators(s, host, &namespace, &path, &assoc_class, &result_class)
                 })
-                .map(Answer::Objects),
+                .map(|found| Answer::Objects(self.shortened(host, &namespace, &path, found))),
             Ask::Exec { namespace, path, method, args } => {
                 let call =
                     Call { host: host.to_owned(), namespace, path, method, args: Args::new(args) };
@@ -338,6 +338,30 @@ impl Session {
             }
             _ => Err(methods::invalid("request", "not one of an agent's WMI")),
         }
+    }
+
+    /// Applies [`FaultKind::CheckpointHidesDisk`] to the objects that are associated with `path`.
+    fn shortened(
+        &self,
+        host: &str,
+        namespace: &str,
+        path: &str,
+        mut found: Vec<Object>,
+    ) -> Vec<Object> {
+        const VIRTUAL_DISK: u64 = 31;
+        let hides = |kind: &FaultKind| matches!(kind, FaultKind::CheckpointHidesDisk).then_some(());
+        let cluster = &self.cluster;
+
+        if cluster.read(|s| s.has_fault(None, Some(host), |kind| hides(kind).is_some()))
+            && let Ok(owner) = cluster.read(|s| classes::get(s, host, namespace, path))
+            && owner.str("VirtualSystemType").is_some_and(|kind| kind.contains("Snapshot"))
+            && let Some(last) =
+                found.iter().rposition(|part| part.u64("ResourceType") == Some(VIRTUAL_DISK))
+            && cluster.change(|s| s.trigger_fault(None, Some(host), hides)).is_some()
+        {
+            found.remove(last);
+        }
+        found
     }
 
     async fn file(&self, host: &str, ask: Ask) -> Result<Answer, Refusal> {

@@ -121,9 +121,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             ),
         }
     }
-    // A point whose entry cannot be read is missing from an import of all points.
     let is_narrowed = args.point.is_some() || args.vm.is_some();
-    let (mut done, mut ok) = (Vec::new(), is_narrowed || !copy.has_unreadable_points);
+    // A point whose entry cannot be read may belong to any VM.
+    let mut ok = args.point.is_some() || !copy.has_unreadable_points;
+    let mut done = Vec::new();
     // The newest come first, because they are usually needed first.
     for source in selected.into_iter().rev() {
         let before = importer.sent_bytes();

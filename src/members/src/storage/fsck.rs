@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use outrider_format::fsck::{CheckResult, Verdict, check, repair, segments};
 use outrider_process::io::fs::{DirLock, FsError};
+use outrider_storage::segment::missing;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -55,7 +56,22 @@ pub(crate) fn run(args: &Fsck, json: bool) -> CommandResult {
     let listed = segments(&folder).map_err(|e| {
         CommandError::new(format!("{} cannot be read", folder.display())).because(e.to_string())
     })?;
+
+    let missing = missing::find(&args.dir, &listed);
+    for doubt in &missing.doubts {
+        eprintln!("warning: a missing segment may go unnoticed, because {doubt}");
+    }
+
     let mut found = Vec::new();
+    for path in missing.paths {
+        let problems = vec!["the file is missing".to_owned()];
+        let checked =
+            CheckResult { path, verdict: Verdict::Unreadable, records: 0, bytes: 0, problems };
+        if !json {
+            print_segment(&checked, None);
+        }
+        found.push((checked, None));
+    }
     for path in listed {
         let mut checked = check(&path)?;
         let done = if args.repair { repair(&path)? } else { None };
@@ -93,7 +109,8 @@ pub(crate) fn run(args: &Fsck, json: bool) -> CommandResult {
         if damaged > 0 {
             println!(
                 "{damaged} of them are damaged: start the storage node, and `outrider storage verify` repairs them from the replicas on \
-                 other nodes. What no replica has, it reports, and the next backup stores again"
+                 other nodes. What no replica has, it reports, and the next backup stores again. \
+                 `outrider point copy --check` repairs a manual copy"
             );
         }
     }

@@ -123,6 +123,7 @@ impl Committer {
         }
         let path = segment::path(&self.set.place().dir, number, true);
         let len = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
+        self.set.drop_watermark(number).map_err(|error| self.fail_io("sync", &error))?;
         // A failure must not keep the space from a full disk. The next start then rebuilds the tables.
         let released = self.shared.index.binding().release(number);
         let released = released.and(self.shared.named.binding().release(number));

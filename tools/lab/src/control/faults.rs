@@ -99,6 +99,8 @@ pub enum FaultKind {
         /// The Windows error or HRESULT.
         code: u32,
     },
+    /// The listing of a checkpoint's components lacks its last disk, without an error.
+    CheckpointHidesDisk,
     /// A CSV reports only this much free space.
     LowSpace {
         /// Name of the CSV.

@@ -203,3 +203,39 @@ fn renamed_and_new_files_are_judged_by_their_content() {
     let figures = [found.encrypted_bytes, found.replaced_bytes, found.random_bytes];
     assert_eq!(figures.map(|bytes| bytes / BYTES as u64), [1, 0, 1], "{found:?}");
 }
+
+#[test]
+fn beside_an_unreadable_volume_only_incompressible_data_is_harmless() {
+    const BYTES: usize = 64 << 10;
+    if !outrider_prerequisites::have(&PROGRAMS) {
+        return;
+    }
+    let mut noise = vec![0; BYTES];
+    StdRng::seed_from_u64(1).fill_bytes(&mut noise);
+
+    let mut volume = Volume::format(false);
+    volume.create("table", &vec![b'a'; BYTES]);
+    volume.back_up();
+    volume.overwrite("table", &vec![b'b'; BYTES]);
+    volume.create("log", &vec![b'l'; BYTES]);
+    volume.create("download", &noise);
+    volume.back_up();
+
+    let unreadable = Arc::new(Snapshot {
+        info: DiskInfo::raw(16 * CHUNK_BYTES as u64),
+        chunks: vec![Arc::from(noise); 16],
+    });
+    let source = |disk: Arc<Snapshot>| GuestSource {
+        slot: String::new(),
+        name: String::new(),
+        disk,
+        left_out: RangeSet::new(),
+    };
+    let [before, after] = [0, 1].map(|number| {
+        Volumes::open(vec![source(volume.backups[number].clone()), source(unreadable.clone())])
+    });
+    let found = outrider_files::changes::compare(&before, &after, &|_, _| false, &|| true);
+
+    assert_eq!(found.expect("readable").harmless_bytes, BYTES as u64);
+    assert_eq!(volume.compare_with(0).harmless_bytes, 3 * BYTES as u64);
+}
