@@ -61,7 +61,13 @@ async fn a_replaced_disk_stays_if_a_stopped_vm_on_another_node_has_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_command_spares_the_vm_of_a_job_that_could_not_start_it() {
-    let (fabric, _) = protected(None).await;
+    let fabric = Fabric::start(Plan::default()).await;
+    let disks = vec![DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 }];
+    let vm = CreateVm { clustered: false, ..CreateVm::new(VM, "alpha", "Volume1", disks) };
+    fabric.lab.create_vm(vm).await.expect("created");
+    fabric.operator.placed_on(VM, "alpha").await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+
     done(&fabric, &["group", "create", "books", "--every", "0s", "--vm", VM]);
     fabric.lab.stop_vm(VM).await.expect("stopped");
     let failure = FaultKind::JobFails {
