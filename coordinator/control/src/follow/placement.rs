@@ -152,17 +152,18 @@ impl PlacementTracker {
     }
 }
 
-/// A VM in another realm with this GUID that is placed on a live host, and has not passed its
-/// history on to this one.
+/// A VM in another realm with this GUID that is placed on a live host. An instance that has taken
+/// over a history is the duplicate of no other.
 fn original_elsewhere(key: &VmKey, dead: Option<&str>, state: &State) -> Option<VmKey> {
+    if state.workloads.lineage(key).is_some() && state.workloads.current(key) == key {
+        return None;
+    }
+
     let alive =
         |host: &String| dead != Some(host.as_str()) && state.hosts.get(host).is_none_or(|h| h.up);
     let mut others = state.elsewhere(key);
-    let original = others.find(|(other, vm)| {
-        !vm.duplicate
-            && vm.gone_since_ms.is_none()
-            && vm.host.as_ref().is_some_and(alive)
-            && state.workloads.current(other) != key
+    let original = others.find(|(_, vm)| {
+        !vm.duplicate && vm.gone_since_ms.is_none() && vm.host.as_ref().is_some_and(alive)
     });
     original.map(|(other, _)| other)
 }

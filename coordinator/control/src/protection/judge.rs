@@ -246,9 +246,11 @@ impl<'s> ProtectionEvaluator<'s> {
 
         let (committed_ms, newest_ms) =
             subject.newest.map_or((0, 0), |(point, taken_ms)| (point.committed_ms, taken_ms));
-        // A duplicate that runs may have the data for which its twin's group is scheduled.
+        // A duplicate or a moved VM may have the data for which its twin's group is scheduled.
         let group = group.or_else(|| {
-            let mut twins = vm.duplicate.then(|| self.state.elsewhere(key))?;
+            let may_have_moved =
+                vm.duplicate || key.role == VmRole::Primary && self.left_group(key, vm).is_some();
+            let mut twins = may_have_moved.then(|| self.state.elsewhere(key))?;
             twins.find_map(|(twin_key, twin)| self.roster.group_of(&twin_key, twin))
         });
         let workload =
@@ -261,16 +263,10 @@ impl<'s> ProtectionEvaluator<'s> {
         subject
     }
 
-    /// Whether a VM has moved to another realm, where a schedule covers it. It owes its runs there,
-    /// even while its history has not followed.
+    /// Whether a VM has moved to another realm. It owes its runs there, even while its history has
+    /// not followed.
     fn has_stand_in(&self, key: &VmKey, vm: &Vm) -> bool {
-        let is_scheduled = |target: VmKey| {
-            let moved = self.state.vms.get(&target);
-            let group = moved.and_then(|moved| self.roster.group_of(&target, moved));
-            group.is_some_and(|(_, group)| group.policy.every_ms > 0)
-        };
-
-        vm.relocated_to.is_some() || self.state.relocation_target(key).is_some_and(is_scheduled)
+        vm.relocated_to.is_some() || self.state.relocation_target(key).is_some()
     }
 
     /// Whether a VM went before its first backup, and its history is still that of another realm.
@@ -459,7 +455,7 @@ impl<'s> ProtectionEvaluator<'s> {
 
     fn ungrouped(&self, subject: &Subject<'_>) -> Finding {
         let newest = self.newest(subject);
-        let Some((former, group)) = self.left_group(subject.key) else {
+        let Some((former, group)) = self.left_group(subject.key, subject.vm) else {
             let name = subject.argument();
             let next = format!("add it to a group: `outrider group edit GROUP --vm {name}`");
             return Finding::new(
@@ -507,11 +503,16 @@ impl<'s> ProtectionEvaluator<'s> {
         self.state.elsewhere(gone).find(|(_, vm)| there(vm)).map(|(key, _)| key)
     }
 
-    /// The VM with this id that is gone in another realm, and the group that it is in there.
-    fn left_group(&self, key: &VmKey) -> Option<(VmKey, &str)> {
-        self.state.elsewhere(key).filter(|(_, vm)| vm.gone_since_ms.is_some()).find_map(
-            |(former, vm)| {
-                let (_, group) = self.roster.group_of(&former, vm)?;
+    /// The VM with this id that is gone in another realm, or is off while this one runs, and the
+    /// group that it is in there.
+    fn left_group(&self, key: &VmKey, vm: &Vm) -> Option<(VmKey, &str)> {
+        let has_stopped = |twin: &Vm| {
+            twin.gone_since_ms.is_some() || vm.state == "running" && twin.state != "running"
+        };
+
+        self.state.elsewhere(key).filter(|(_, twin)| has_stopped(twin)).find_map(
+            |(former, twin)| {
+                let (_, group) = self.roster.group_of(&former, twin)?;
                 Some((former, group.name.as_str()))
             },
         )

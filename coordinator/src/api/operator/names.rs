@@ -325,13 +325,18 @@ pub(super) fn vm_to_restore(state: &State, text: &str) -> Result<VmKey, NameErro
         other.gone_since_ms.is_some_and(|gone_ms| gone_ms > vm.first_seen_ms)
             && state.latest(other_key).is_some()
     };
+    let is_other_workload = |other_key: &VmKey| {
+        other_key.guid != key.guid && state.workload_id(other_key) != state.workload_id(&key)
+    };
+    // A former instance that has returned lacks all that its successor wrote.
+    let is_successor =
+        |other_key: &VmKey| *other_key != key && other_key == state.workloads.current(&key);
     // A duplicate may be a VM that has moved, and whose points are still listed under another name.
     let is_rival = |(other_key, other): &(&VmKey, &Vm)| {
         other.name == text
             && (other.duplicate || is_lost(other_key, other))
             && is_primary(other_key)
-            && other_key.guid != key.guid
-            && state.workload_id(other_key) != state.workload_id(&key)
+            && (is_other_workload(other_key) || is_successor(other_key))
     };
     let rivals = Vec::from_iter(state.vms.iter().filter(is_rival).map(|(rival, _)| rival));
     if rivals.is_empty() || state.latest(&key).is_none() {
