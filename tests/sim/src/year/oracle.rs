@@ -203,7 +203,13 @@ impl Oracle {
     /// A VM goes on as another instance. If the old one still exists, it is a leftover.
     pub(crate) fn continue_vm(&mut self, number: VmNumber, instance: Instance, origin: Origin) {
         if !self.vms[&number].is_deleted {
+            let idle_nights = self.vms[&number].idle_nights.iter();
+            let idle_nights = idle_nights
+                .map(|night| IdleNight { time_ms: night.time_ms.clone(), is_owed: false })
+                .collect();
+            let leftover = self.next_leftover();
             self.add_leftover(self.vms[&number].current().clone(), Some(number));
+            self.vm_mut(leftover).idle_nights = idle_nights;
         }
 
         for (_, leftover) in self.vms.range_mut(FIRST_LEFTOVER..) {
@@ -276,9 +282,12 @@ impl Oracle {
     }
 
     pub(crate) fn add_leftover(&mut self, instance: Instance, source: Option<VmNumber>) {
+        self.add_vm(self.next_leftover(), instance, Origin::Leftover, source);
+    }
+
+    fn next_leftover(&self) -> VmNumber {
         let last = self.vms.range(FIRST_LEFTOVER..).next_back();
-        let number = last.map_or(FIRST_LEFTOVER, |(last, _)| last + 1);
-        self.add_vm(number, instance, Origin::Leftover, source);
+        last.map_or(FIRST_LEFTOVER, |(last, _)| last + 1)
     }
 
     fn vm_mut(&mut self, number: VmNumber) -> &mut Vm {

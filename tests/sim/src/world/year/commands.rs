@@ -117,6 +117,12 @@ impl Staff {
         let answer = self.insist(order, vm).await;
         let is_accepted = answer.is_ok();
 
+        // A VM whose history had not followed it is listed twice, and the operator forgets both.
+        let last_id = vm.map(|vm| self.oracle.id(vm)).filter(|id| *id != alarm.id);
+        if let (Order::Forget { .. }, Some(id)) = (order, last_id) {
+            self.give(&Order::Forget { vm: id }, vm).await.ok();
+        }
+
         self.settle().await;
         let alarms = self.alarms().await;
         self.oracle.judge_advice(alarm, order, answer, &alarms);

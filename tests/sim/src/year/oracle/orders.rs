@@ -191,11 +191,19 @@ impl Oracle {
         alarms_after: &[Alarm],
     ) {
         let Alarm { code, id, .. } = alarm;
+        // A VM that has got its history may still need its first backup, under the same code.
+        let is_next_step = |after: &Alarm| {
+            matches!(order, Order::Inherit { .. })
+                && matches!(self.advice(after), Some((Order::BackUp { .. }, _)))
+        };
+        let persists =
+            |after: &Alarm| after.code == *code && after.id == *id && !is_next_step(after);
+
         if let Err(refusal) = answer {
             let verb = order.to_string().split(' ').take(2).collect::<Vec<_>>().join("-");
             let text = format!("{code} advises `{order}`: {refusal}");
             self.violate(&format!("advice-refused-{verb}"), text);
-        } else if alarms_after.iter().any(|after| after.code == *code && after.id == *id) {
+        } else if alarms_after.iter().any(persists) {
             self.violate("advice-does-not-help", format!("{code} of {id} outlasts `{order}`"));
         }
     }
