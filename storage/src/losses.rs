@@ -188,6 +188,13 @@ impl Losses {
         self.changed.notify_one();
     }
 
+    /// Has all lost records read again before the next report, because a read error may have passed.
+    pub(crate) fn request_recheck(&self) {
+        if self.any.load(Ordering::Acquire) {
+            self.note_readable();
+        }
+    }
+
     pub(crate) fn lost_roots(&self) -> u64 {
         self.lost_roots.load(Ordering::Acquire)
     }

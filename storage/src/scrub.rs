@@ -197,6 +197,7 @@ impl Scrubber {
         let (before, lost) = (losses.noted(), losses.of(LossState::Lost));
         let trace = LossTrace::new(&self.store, &self.peers, &layout, &self.name, lost);
         trace.with_absent().all().await?;
+        losses.request_recheck();
         Ok(losses.noted().saturating_sub(before))
     }
 
@@ -228,6 +229,7 @@ impl Scrubber {
         let mut trace = LossTrace::new(&self.store, &self.peers, &layout, &self.name, lost)
             .with_contents(&on_progress, self.rate);
         trace.tree(manifest).await?;
+        losses.request_recheck();
         let bad = losses.noted().saturating_sub(before);
         self.progress.send_modify(|progress| {
             progress.add(id, 0, 0, bad);

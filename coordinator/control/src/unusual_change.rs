@@ -224,13 +224,23 @@ fn assess_after(
 
     let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
     let before = (previous.id, parent, previous.taken_ms);
-    let mut assessment = advance(history, before, backup, unmeasured_bytes, is_reported);
+    let assessment = advance(history.clone(), before, backup, unmeasured_bytes, is_reported);
 
     // A damaged point stays the last clean one, but its files cannot be compared.
-    if let Some(last_clean) = assessment.compare_with.and_then(|id| state.points.get(&id)) {
-        assessment.compare_with = Some(state.last_intact(last_clean).id);
-    }
-    assessment
+    let last_clean = assessment.compare_with.and_then(|id| state.points.get(&id));
+    let Some(damaged) = last_clean.filter(|point| state.missing(&point.id) > 0) else {
+        return assessment;
+    };
+
+    let backup = BackupFigures { files: backup.files.map(without_excuses), ..*backup };
+    let assessment = advance(history, before, &backup, unmeasured_bytes, is_reported);
+    ChangeAssessment { compare_with: Some(state.last_intact(damaged).id), ..assessment }
+}
+
+/// What a comparison proves if an older point has stood in for the last clean one. Files that were
+/// created between those two look new, even if they have been encrypted since.
+pub fn without_excuses(files: FileChanges) -> FileChanges {
+    FileChanges { harmless_bytes: 0, ..files }
 }
 
 /// Whether a restore or a failover has gone back to the point before a rise, or further.

@@ -264,9 +264,10 @@ async fn compare(leader: &Leader, key: ComparisonKey) -> ComparedFiles {
         return Answer::No;
     }
     for older in &older_points {
-        let changes = compare_points(leader, comparer, older, &after).await;
-        if !matches!(changes, Answer::No) {
-            return changes;
+        match compare_points(leader, comparer, older, &after).await {
+            Answer::Yes(files) => return Answer::Yes(unusual_change::without_excuses(files)),
+            Answer::No => {}
+            unknown @ Answer::Unknown { .. } => return unknown,
         }
     }
     Answer::No

@@ -218,6 +218,23 @@ fn an_earlier_point_stays_while_the_held_one_is_damaged() {
 }
 
 #[test]
+fn files_that_are_new_since_an_older_point_excuse_nothing() {
+    for is_damaged in [false, true] {
+        let mut guest = Guest::after_usual_days(3);
+        let last_clean = guest.back_up(GIB, 0);
+        if is_damaged {
+            let node = guest.w.state.storage.layout.nodes[0].clone();
+            guest.w.apply(Change::Damage { node, points: vec![(last_clean, 1)] });
+        }
+
+        guest.commit_pending(30 * GIB, 30 * GIB, |_| None);
+        guest.end_assessment(Some(FileChanges { harmless_bytes: 30 * GIB, ..Default::default() }));
+
+        assert_eq!(guest.held(), is_damaged.then_some(last_clean));
+    }
+}
+
+#[test]
 fn the_point_before_a_slow_rewrite_outlives_retention_until_the_alarm() {
     let mut guest = Guest::after_usual_days(10);
     let clean = guest.back_up(GIB, 0);
