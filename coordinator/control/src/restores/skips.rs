@@ -75,7 +75,7 @@ impl<'a> EarlierJobs<'a> {
         let mut earlier = Self {
             inputs,
             by_workload: BTreeMap::new(),
-            selection_digest: selection_digest(intents),
+            selection_digest: selection_digest(intents, unresolved_vms),
             unfinished_run: None,
             other_runs: BTreeSet::new(),
             failed_points: BTreeSet::new(),
@@ -156,6 +156,19 @@ impl<'a> EarlierJobs<'a> {
             job.test_restore().is_some() && !job.has_ended() && !restore.only_discards()
         })?;
 
+        let wanted_check = intent.spec.options.boot_check.as_ref();
+        let is_same_test = restore.point == intent.point.id
+            && intent.spec.allows_host(&restore.host)
+            && wanted_check.is_none_or(|check| restore.options.boot_check.as_ref() == Some(check));
+        if !is_same_test {
+            let reason = format!(
+                "job {} is testing it in another way: {}",
+                job.id,
+                way_to_end(job, restore)
+            );
+            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+        }
+
         let reason = "a test restore of it runs already".to_owned();
         Some(Skip { step: Step::UnderWay(job.id), host: restore.host.clone(), reason })
     }
@@ -170,9 +183,9 @@ impl<'a> EarlierJobs<'a> {
 
         if restore.point != intent.point.id {
             let reason = format!(
-                "job {id} is restoring another recovery point as {:?}: wait for it, or cancel it \
-                 with `outrider job cancel {id}`",
-                intent.name
+                "job {id} is restoring another recovery point as {:?}: {}",
+                intent.name,
+                way_to_end(job, restore)
             );
             return Some(Skip { step: Step::Blocked, host, reason });
         }
@@ -186,8 +199,8 @@ impl<'a> EarlierJobs<'a> {
         };
         if let Some(difference) = difference {
             let reason = format!(
-                "job {id} is restoring it from this point, but {difference}: wait for it, or \
-                 cancel it with `outrider job cancel {id}`"
+                "job {id} is restoring it from this point, but {difference}: {}",
+                way_to_end(job, restore)
             );
             return Some(Skip { step: Step::Blocked, host, reason });
         }
@@ -238,8 +251,7 @@ impl<'a> EarlierJobs<'a> {
         }
 
         let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
-        let may_be_repeated = self.unfinished_run.is_some() && self.is_recent(job);
-        if intent.spec.options.overwrite && is_of_other_run && may_be_repeated {
+        if intent.spec.options.overwrite && is_of_other_run && self.is_recent(job) {
             let reason = format!(
                 "job {} has restored it recently, for a command with other VMs or points: leave it \
                  out to keep what it has written since, or restore it alone to replace it again",
@@ -399,13 +411,13 @@ impl<'a> EarlierJobs<'a> {
 }
 
 /// The order of the VMs, and whether they are named or in a group, makes no difference.
-fn selection_digest(intents: &[RestoreIntent]) -> String {
+fn selection_digest(intents: &[RestoreIntent], unresolved_vms: usize) -> String {
     let selection = intents.iter().map(|intent| {
         let point =
             if intent.spec.pins_point { intent.point.id.to_string() } else { String::new() };
         format!("{} {point}\n", intent.workload)
     });
-    let lines = String::from_iter(BTreeSet::from_iter(selection));
+    let lines = String::from_iter(BTreeSet::from_iter(selection)) + &unresolved_vms.to_string();
 
     hex::encode(&blake3::hash(lines.as_bytes()).as_bytes()[..DIGEST_BYTES])
 }
@@ -428,6 +440,14 @@ fn is_backed_up_since(intent: &RestoreIntent, job: &Job) -> bool {
         && intent.point.committed_ms > job.created_ms
 }
 
+fn way_to_end(job: &Job, restore: &Restore) -> String {
+    if restore.kind == RestoreKind::Instant {
+        return "end it with `outrider instant finish` or `outrider instant discard`".to_owned();
+    }
+
+    format!("wait for it, or cancel it with `outrider job cancel {}`", job.id)
+}
+
 /// How the VM of an earlier job differs from the one that is wanted now.
 fn unmet_option(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
     let wanted = &intent.spec.options;
@@ -437,11 +457,19 @@ fn unmet_option(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<
     // A request that only asks for lost VMs says nothing about the network of those that exist.
     let wants_its_network = wanted.power_on || wanted.overwrite || !wanted.switches.is_empty();
 
+    let wants_it_at_once = intent.spec.kind == RestoreKind::Instant && !job.has_ended();
     let folder = &intent.spec.folder;
     let differences = [
         (!folder.is_empty() && *folder != restore.folder, "into another folder"),
         (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),
         (wanted.power_on && !starts_vm(restore), "without --power-on"),
+        (wanted.keep_replaced && !done.keep_replaced, "without --keep-replaced"),
+        (
+            wanted.boot_check.is_some() && wanted.boot_check != done.boot_check,
+            "without this --boot-check",
+        ),
+        (wanted.discard_saved_state && !done.discard_saved_state, "with its saved state"),
+        (wants_it_at_once && restore.kind != RestoreKind::Instant, "without --instant"),
         (wanted.highly_available && !done.highly_available, "without --highly-available"),
         (wanted.with_checkpoints && !done.with_checkpoints, "without --with-checkpoints"),
         (wanted.checkpoint != done.checkpoint, "as of another checkpoint"),

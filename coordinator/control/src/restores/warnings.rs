@@ -28,6 +28,12 @@ impl Planner<'_> {
         remarks.extend(flaws::warnings(state, &intent.point));
         remarks.extend(point_remarks(&intent.point));
         remarks.extend(conversion_remarks(state, intent, &restore.host));
+        if !restore.options.checkpoint.is_empty() {
+            remarks.push(format!(
+                "The VM gets the earlier state of its checkpoint {:?}.",
+                restore.options.checkpoint
+            ));
+        }
         if !self.inputs.scope.is_empty() {
             let remark = "The restore fails if a VM that is in none of your groups has this name \
                           on the host.";
@@ -125,13 +131,19 @@ impl Planner<'_> {
         }
 
         let jobs = self.earlier.jobs_of(intent).iter();
-        let mut stand_ins = jobs.filter_map(|(job, _)| running_stand_in(self.inputs.state, job));
+        let mut stand_ins = jobs.filter_map(|(job, earlier)| {
+            Some((running_stand_in(self.inputs.state, job, restore)?, earlier))
+        });
         let stays = |key: &VmKey| intent.purpose != RestorePurpose::Replace(key.clone());
-        let Some((key, stand_in)) = stand_ins.find(|(key, _)| stays(key)) else { return };
+        let Some(((key, stand_in), earlier)) = stand_ins.find(|((key, _), _)| stays(key)) else {
+            return;
+        };
 
         vm.question.get_or_insert(PointQuestion::Network);
         let point_facts = self.inputs.facts.of_point(intent);
-        if point_facts.is_some_and(|point| point.keeps_a_switch == Some(false)) {
+        let leaves_its_switches =
+            point_facts.is_some_and(|point| point.keeps_a_switch == Some(false));
+        if leaves_its_switches && !share_a_switch(earlier, restore) {
             return;
         }
 
@@ -248,17 +260,32 @@ impl Planner<'_> {
     }
 }
 
-/// The running VM that a job has connected to the network of its workload, unless that VM is the
-/// workload's current instance. It is a copy, or the VM of an unfinished instant recovery.
-pub fn running_stand_in<'s>(state: &'s State, job: &Job) -> Option<(&'s VmKey, &'s Vm)> {
+/// The running VM that a job has connected to the network of its workload or of a `later` restore,
+/// unless that VM is the workload's current instance. It is a copy, or the VM of an unfinished
+/// instant recovery.
+pub fn running_stand_in<'s>(
+    state: &'s State,
+    job: &Job,
+    later: &Restore,
+) -> Option<(&'s VmKey, &'s Vm)> {
     let Work::Restore(restore) = &job.work else { return None };
     let instant_vm = job.registered_vm.as_ref().filter(|_| !job.has_ended());
     let restored_workload = state.workload_id(job.restored_vm.as_ref().or(instant_vm)?);
     let (key, vm) = state.vms.get_key_value(state.current_instance(&restored_workload))?;
 
-    let is_connected = !restore.options.disconnect && restore.options.switches.is_empty();
+    let is_connected = !restore.options.disconnect
+        && (restore.options.switches.is_empty() || share_a_switch(restore, later));
     let runs = vm.gone_since_ms.is_none() && vm.state == "running";
     (is_connected && runs && restored_workload != state.workload_id(&job.vm)).then_some((key, vm))
+}
+
+/// Whether `--switch` sends both VMs to one switch.
+fn share_a_switch(first: &Restore, second: &Restore) -> bool {
+    let is_shared = |switch: &String| {
+        second.options.switches.iter().any(|(_, other)| other.eq_ignore_ascii_case(switch))
+    };
+
+    first.options.switches.iter().any(|(_, switch)| !switch.is_empty() && is_shared(switch))
 }
 
 /// The host lists the files that it would delete, but it does not see the VMs of other hosts.

@@ -132,15 +132,15 @@ fn running_original(
     (runs && !is_restored_vm).then(|| vm.name.clone())
 }
 
-/// The name of a VM that runs in the place of the one that is copied.
+/// The name of a VM that runs in the place of the one that is copied or recovered.
 fn stand_in_of_original(state: &State, job: &Job, restore: &Restore) -> Option<String> {
-    if restore.options.purpose != Some(RestorePurpose::Copy) {
+    if !matches!(restore.options.purpose, Some(RestorePurpose::Copy | RestorePurpose::Recover)) {
         return None;
     }
 
     let workload = state.workload_id(&job.vm);
     state.jobs.iter().filter(|other| other.id != job.id).find_map(|other| {
-        let (_, vm) = running_stand_in(state, other)?;
+        let (_, vm) = running_stand_in(state, other, restore)?;
         (state.workload_id(&other.vm) == workload).then(|| vm.name.clone())
     })
 }

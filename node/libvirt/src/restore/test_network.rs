@@ -32,7 +32,7 @@ impl Host {
             match self.client.inactive_xml(vm).await {
                 Err(error) if error.is_absent() => {}
                 xml => {
-                    wanted.extend(networks_of(&xml?)?.iter().filter_map(|network| id_of(network)))
+                    wanted.extend(networks_of(&xml?)?.iter().filter_map(|network| id_of(network)));
                 }
             }
         }

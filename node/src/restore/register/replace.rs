@@ -221,7 +221,7 @@ impl VmRestore<'_> {
             }
             Err(error) if error.is_superseded() => error,
             Err(error) => {
-                let failure = JobError::Unrestorable(format!(
+                let message = format!(
                     "the restored VM could not be made ({refusal}), and VM {:?}, which it was to \
                      replace, could not be brought back ({error}); its disks are {}, its \
                      definition is in {}, the restored files are in {}",
@@ -229,9 +229,10 @@ impl VmRestore<'_> {
                     listed(&replaced.disks),
                     self.target.folder.join(REPLACED_FOLDER).display(),
                     self.target.folder.display()
-                ));
+                );
                 // The hypervisor may only have been away; the next attempt finds both VMs' files.
-                failure.restated(refusal.retry() != RetryHint::Never)
+                let retry = refusal.retry() != RetryHint::Never;
+                JobError::Restated { code: JobError::from(refusal).code(), message, retry }
             }
         }
     }

@@ -130,6 +130,9 @@ fn a_request_with_other_vms_or_points_is_not_a_repetition() {
     }
 
     site.complete(&earlier.vms[1], Some(run), &second.0);
+    assert_eq!(steps_of(&site, &[first.1, later_point], &spec), [Step::Blocked, Step::Restore]);
+
+    site.world.now += RESUME_WINDOW_MS;
     assert_eq!(steps_of(&site, &[first.1, later_point], &spec), [Step::Restore; 2]);
 }
 
@@ -140,6 +143,34 @@ fn a_request_with_a_vm_that_has_no_point_is_unfinished_and_replaces_nothing_twic
     let job = site.complete(&site.plan(point, &group_in_place()), None, &vm);
 
     assert_eq!(site.plan(point, &group_in_place()).step, Step::There(Some(job)));
+
+    // The operator has forgotten the other VM.
+    site.unresolved_vms = 0;
+    assert_eq!(site.plan(point, &group_in_place()).step, Step::Blocked);
+}
+
+#[test]
+fn a_running_job_that_deletes_the_old_disks_does_not_count_for_a_request_to_keep_them() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let mut spec = group_in_place();
+    site.start(&site.plan(point, &spec), None);
+    assert!(matches!(site.plan(point, &spec).step, Step::UnderWay(_)));
+
+    spec.options.keep_replaced = true;
+    assert!(site.plan(point, &spec).findings.obstacles.concat().contains("--keep-replaced"));
+}
+
+#[test]
+fn a_running_test_counts_only_for_its_own_point() {
+    let mut site = Site::new([100, 100]);
+    let (vm, old_point) = site.vm(1, &["V1"]);
+    let new_point = site.back_up(&vm, 1);
+    let spec = RestoreSpec { kind: RestoreKind::Test(Default::default()), ..RestoreSpec::plain() };
+    site.start(&site.plan(new_point, &spec), None);
+
+    assert!(matches!(site.plan(new_point, &spec).step, Step::UnderWay(_)));
+    assert_eq!(site.plan(old_point, &spec).step, Step::Blocked);
 }
 
 #[test]
