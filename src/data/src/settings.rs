@@ -91,8 +91,9 @@ pub(super) async fn offer(repository: &Repository, from: &Path, kit: &RecoveryKi
     match stored(repository, kit).await {
         Ok(None) => {}
         Ok(Some((settings, saved_ms))) => eprintln!(
-            "note: the target also has the settings of {} (groups: {}, copy policies: {}, receivers: {}). Once the hosts have \
-             joined, and you have added the target, take them over with `outrider settings apply --from {} --kit FILE --dry-run`",
+            "note: the target also has the settings of {} (groups: {}, copy policies: {}, \
+             receivers: {}). Once the hosts have joined, and you have added the target, take them \
+             over with `outrider settings apply --from {} --kit FILE --dry-run`",
             output::time(saved_ms),
             settings.groups.len(),
             settings.copy_policies.len(),

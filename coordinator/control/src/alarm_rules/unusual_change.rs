@@ -25,14 +25,19 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
         );
         let intact = state.last_intact(held).id;
         if intact != held.id {
-let flaw = if held.tracking_unproven { "was taken after a crash of its host, and may lack some writes" } else { "is damaged or suspect" };
+            let flaw = if held.tracking_unproven {
+                "was taken after a crash of its host, and may lack some writes"
+            } else {
+                "is damaged or suspect"
+            };
             what = format!(
                 "{what}. It {flaw}, so recovery point {intact} is kept, too, and so are the \
                  off-site copies of both"
             );
         }
         if state.is_unassessed(held) {
-            what = format!("{what}. Its own check has not finished, so open some of its files, too");
+            what =
+                format!("{what}. Its own check has not finished, so open some of its files, too");
         }
 
         let clear = format!("outrider vm clear-change {}", arguments.get(&held.vm));

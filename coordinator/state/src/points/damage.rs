@@ -139,8 +139,8 @@ impl State {
         let mut remedy = self.remedy(&point.vm, Some(point));
         if !self.storage.drained().is_empty() {
             remedy = format!(
-                "start any drained storage node that is stopped, because it may still have the data; \
-                 otherwise {remedy}"
+                "start any drained storage node that is stopped, because it may still have the \
+                 data; otherwise {remedy}"
             );
         }
         Some((what, remedy))

@@ -45,8 +45,8 @@ pub(crate) enum MachineError {
     #[error("the kernel's block trace may have missed a write: {0}; back up again")]
     Trace(io::Error),
     #[error(
-        "volume {} has no snapshots, and its writes cannot be traced ({why}): the {mib} MiB to read \
-         do not fit into a short freeze; put it on LVM with free extents (on LUKS, also set \
+        "volume {} has no snapshots, and its writes cannot be traced ({why}): the {mib} MiB to \
+         read do not fit into a short freeze; put it on LVM with free extents (on LUKS, also set \
          `[machine] ciphertext = []`), or back up its files as a stream",
         volume.display()
     )]
