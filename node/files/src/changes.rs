@@ -212,7 +212,8 @@ fn hash_of(value: impl Hash) -> u64 {
 }
 
 fn list<'v>(volumes: &'v Volumes, goes_on: &dyn Fn() -> bool) -> Option<Listing<'v>> {
-    let mut listing = Listing::default();
+    let unreadable_sizes = volumes.unrecognised_sizes.clone();
+    let mut listing = Listing { unreadable_sizes, ..Listing::default() };
     let files = &mut listing.files;
     for volume in &volumes.volumes {
         let Ok(root) = volume.root() else {

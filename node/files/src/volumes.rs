@@ -22,6 +22,8 @@ pub struct Volumes {
     pub volumes: Vec<Volume>,
     /// Faults of disks, partition tables and volume groups, as sentences.
     pub doubts: Vec<String>,
+    /// The sizes of the disks on which no volume was found.
+    pub(crate) unrecognised_sizes: Vec<u64>,
     /// The mounts of each Linux installation.
     mounts: OnceLock<Vec<Mounts>>,
     /// Used if there is no installation.
@@ -85,18 +87,25 @@ impl Volumes {
         let mut all = Self {
             volumes: Vec::new(),
             doubts: Vec::new(),
+            unrecognised_sizes: Vec::new(),
             mounts: OnceLock::new(),
             slots: OnceLock::new(),
         };
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {
+            let size = source.disk.info().size;
             let disk = match GuestDisk::open(source.disk, Limits::default()) {
                 Ok(disk) => Arc::new(disk),
                 Err(error) => {
                     all.doubts.push(format!("disk {number} ({}): {error}", source.name));
+                    all.unrecognised_sizes.push(size);
                     continue;
                 }
             };
+            if disk.volumes.is_empty() {
+                all.unrecognised_sizes.push(size);
+            }
+
             let doubts = disk.doubts.iter().map(|doubt| format!("disk {number}: {doubt}"));
             all.doubts.extend(doubts);
             for found in &disk.volumes {
