@@ -175,7 +175,7 @@ pub fn run(
     ready: oneshot::Sender<BoundAddresses>,
     token: CancellationToken,
 ) -> BoxFuture<'_, Result<(), NodeError>> {
-    // Boxed, so that it is compiled here and not in the unoptimised crate of its command.
+    // Boxed, so that each role is compiled in its own crate, in parallel with the others.
     Box::pin(run_agent(config, backends, ready, token))
 }
 

@@ -46,7 +46,7 @@ pub fn run(
     ready: oneshot::Sender<Ready>,
     token: CancellationToken,
 ) -> BoxFuture<'static, Result<(), StorageError>> {
-    // Boxed, so that it is compiled here and not in the unoptimised crate of its command.
+    // Boxed, so that each role is compiled in its own crate, in parallel with the others.
     Box::pin(run_with_restarts(config, ready, token))
 }
 

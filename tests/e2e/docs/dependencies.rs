@@ -370,23 +370,22 @@ fn no_package_depends_on_what_the_architecture_forbids() {
 }
 
 #[test]
-fn unoptimised_code_reaches_no_optimised_crate_and_no_package() {
+fn packages_and_cargo_install_optimise_all_code_alike() {
+    const MAX_EXCEPTIONS: usize = 10;
+
     let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
-    let level = |profile: &str, name: &str| {
-        manifest["profile"][profile]["package"].get(name).and_then(|own| own.get("opt-level"))
-    };
-    let is_unoptimised = |name: &str| level("release", name) == Some(&0.into());
-    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
-    for package in &metadata.packages {
-        let name = package.name.as_str();
-        if is_unoptimised(name) {
-            assert_eq!(level("dist", name), Some(&"s".into()), "{name} in `profile.dist`");
-        } else {
-            for used in package.dependencies.iter().filter(|d| d.kind == DependencyKind::Normal) {
-                assert!(!is_unoptimised(&used.name), "{name} would reuse code of {}", used.name);
-            }
-        }
+    let release = &manifest["profile"]["release"];
+    let exceptions = release["package"].as_table().expect("a table");
+    assert!(exceptions.len() <= MAX_EXCEPTIONS, "{exceptions}");
+    for settings in exceptions.values().chain([release]) {
+        assert_ne!(settings["opt-level"], 0.into(), "{release}");
     }
+
+    let packaged = toml::toml! {
+        inherits = "release"
+        debug = "line-tables-only"
+    };
+    assert_eq!(manifest["profile"]["dist"], packaged.into());
 }
 
 #[test]

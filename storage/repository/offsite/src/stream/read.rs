@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::future::LocalBoxFuture;
 use outrider_proto::ids::PointId;
 use tokio::io::AsyncRead;
 
@@ -23,16 +22,7 @@ impl Repository {
     /// # Errors
     /// [`OffsiteError`], if the target fails or this is no stream of the fabric. Damage is not an
     /// error.
-    #[inline(never)]
-    pub fn read_stream<'a>(
-        &'a self,
-        input: &'a mut (dyn AsyncRead + Send + Unpin),
-    ) -> LocalBoxFuture<'a, Result<StreamReport, OffsiteError>> {
-        // Boxed, so that its search of each byte is not compiled in an unoptimised crate.
-        Box::pin(self.add_stream(input))
-    }
-
-    async fn add_stream(
+    pub async fn read_stream(
         &self,
         input: &mut (dyn AsyncRead + Send + Unpin),
     ) -> Result<StreamReport, OffsiteError> {
