@@ -14,6 +14,9 @@ use outrider_state::groups::calendar::{Calendar, Schedule};
 use outrider_state::jobs::Job;
 use outrider_state::retention::moment;
 
+/// Why an attempt ended that had to stop with its backup window.
+pub const WINDOW_CLOSED: &str = "its backup window closed";
+
 /// The backup windows of all groups, parsed when they are first needed.
 pub struct BackupWindows<'s> {
     state: &'s State,
@@ -87,6 +90,12 @@ impl<'s> BackupWindows<'s> {
         let first = self.is_first(schedule, &job.vm);
         let ends = self.with(job.group?, schedule, |calendar| calendar.closes(now_ms, first))?;
         Some(ends - now_ms)
+    }
+
+    /// Whether a job has not fitted into one backup window, and has to stop with the next one, too.
+    pub(crate) fn has_stopped(&self, job: &Job) -> bool {
+        self.schedule(job).is_some_and(|schedule| schedule.stops)
+            && job.attempts.iter().any(|attempt| attempt.end.ends_with(WINDOW_CLOSED))
     }
 
     /// The schedule that a job has to keep to. The hand-over after a commit always continues.
@@ -232,7 +241,7 @@ mod tests {
         let left = BackupWindows::new(&w.state).time_left(found, w.now);
         assert_eq!(left, Some(morning - w.now));
         w.now = morning;
-        let why = "its backup window closed".to_owned();
+        let why = WINDOW_CLOSED.to_owned();
         w.apply(Change::LeaseLost { job, epoch, why, not_before_ms: 0 });
         let found = w.state.jobs.get(job).expect("there");
         assert!(matches!(found.stage, JobStage::Pending { .. }) && found.failures == 0);

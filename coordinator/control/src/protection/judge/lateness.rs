@@ -1,5 +1,6 @@
 //! Judges a VM by its group's schedule: which run it has missed, if any.
 
+use outrider_proto::shell::quote;
 use outrider_state::conditions::Obligation;
 use outrider_state::groups::Group;
 use outrider_state::jobs::Work;
@@ -135,9 +136,16 @@ impl ProtectionEvaluator<'_> {
 
     /// Tells the operator where to see why nothing happens.
     fn look_at(&self, subject: &Subject<'_>) -> String {
-        match self.state.jobs.active(subject.key) {
-            Some(job) => format!("`outrider job show {}` shows what it waits for", job.id),
-            None => subject.back_up(),
+        let Some(job) = self.state.jobs.active(subject.key) else { return subject.back_up() };
+
+        match job.group.and_then(|id| self.state.groups.get(&id)) {
+            Some(group) if self.gates.has_stopped(job) => format!(
+                "its backup did not fit into the backup window, and reads the disks anew in each \
+                 one: lengthen the window, or let it run to its end with \
+                 `outrider group edit {} --stop-at-end=false`",
+                quote(&group.name)
+            ),
+            _ => format!("`outrider job show {}` shows what it waits for", job.id),
         }
     }
 }
