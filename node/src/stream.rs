@@ -19,14 +19,14 @@ mod socket;
 pub(crate) mod upload;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use outrider_postgres::{InvalidWalFile, LogEntry, UnusableBase};
+use outrider_postgres::{BaseBackup, InvalidWalFile, LogEntry, UnusableBase};
 use outrider_proto::ids::DiskId;
-use outrider_proto::rpc::OpenStreamReply;
+use outrider_proto::rpc::{OpenStreamReply, OpenStreamRequest};
 use outrider_proto::source::check_stream_name;
 use serde::Deserialize;
 use tokio::sync::{Mutex, RwLock, oneshot};
@@ -114,6 +114,12 @@ pub enum StreamError {
         .0.display()
     )]
     OtherCluster(std::path::PathBuf),
+    #[error(
+        "the backup is of a promoted replica or a copy, and not of the primary in {}; give the \
+         stream's command that primary's address, or stop it if it is no longer production",
+        .0.display()
+    )]
+    PromotedCopy(std::path::PathBuf),
     #[error("{0}")]
     CommitRefused(String),
     #[error("the database was not recovered: {0}")]
@@ -132,9 +138,22 @@ pub struct StreamSources {
     pub(crate) pushed: Mutex<HashMap<String, PushedStream>>,
     /// Shared by the jobs that have answered their senders, and still occupy their streams.
     pub(crate) finishing: Arc<RwLock<()>>,
+    /// Set when the agent starts to serve its streams.
+    pub(crate) server: OnceLock<Weak<server::StreamServer>>,
 }
 
 impl StreamSources {
+    /// Refuses the base backup of a server that may not be production. This precedes its root
+    /// record, from which offline commands and recovered coordinators would list it.
+    pub(crate) async fn admit(&self, name: &str, backup: &BaseBackup) -> Result<(), StreamError> {
+        self.watch.check_origin(name, backup).await?;
+
+        let server = self.server.get().and_then(Weak::upgrade).ok_or(StreamError::Interrupted)?;
+        let log = LogEntry::Base(backup.clone()).to_json();
+        let reply = server.open(name, OpenStreamRequest { log, ..Default::default() }).await;
+        reply.map(drop).map_err(|failure| StreamError::CommitRefused(failure.message))
+    }
+
     /// Keeps `input` for the job that `open` creates. Returns the job's id, and its future result.
     ///
     /// # Errors

@@ -198,7 +198,6 @@ impl Agent for AgentService {
         traced(request, "commit", async |mut r: rpc::CommitRequest| {
             let (job, epoch) = wire::held("CommitRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
-            self.admit_base_backup(&peer.name, job, &r.log).await?;
             let now = self.leader.member().clock().unix_millis();
             let created = self.read(|state| state.jobs.get(job).map_or(0, |job| job.created_ms));
             r.taken_unix_ms = taken_ms(r.taken_unix_ms, created, now);

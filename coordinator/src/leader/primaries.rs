@@ -1,17 +1,21 @@
 //! Which nodes of a guest cluster run a PostgreSQL primary that archives.
 //!
 //! A base backup settles a fork in favour of its server, and the log does not show whether the other
-//! server still runs. Only the agents know that, and they report it every few seconds.
+//! server still runs. Only the agents know that, and they report it every few seconds. An agent that
+//! does not report may still have a primary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::VmKey;
+use outrider_state::State;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// A primary counts as stopped after this time, in which its agent would report four times.
+/// The report of a primary is outdated after this time, in which its agent would send four more.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+/// An agent reports a stopped server only after a minute, so that a restart does not count.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What an agent says about the primary on its host.
@@ -32,28 +36,73 @@ struct RunningPrimary {
     last_seen: Instant,
 }
 
-/// Two servers of one database accept writes.
+/// Why it is not known which server is production.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "both {0} and {1} run a primary, so no base backup is accepted; stop the server that is not \
-     production, or restart it with `archive_mode = off`"
-)]
-pub(crate) struct SplitBrain(String, String);
+pub(crate) enum PrimaryConflict {
+    #[error(
+        "both {0} and {1} run a primary, so no base backup is accepted; stop the server that is \
+         not production, or restart it with `archive_mode = off`"
+    )]
+    SplitBrain(String, String),
+    #[error(
+        "{0} may still run a primary, and its agent does not report, so no base backup is \
+         accepted; start or upgrade that agent, or run `outrider host remove {0} --force` if the \
+         machine is lost"
+    )]
+    Unreported(String),
+}
+
+/// The last report of each node on one database.
+#[derive(Default)]
+struct NodeReports {
+    /// In the order in which they were first seen.
+    primaries: Vec<RunningPrimary>,
+    /// When each node has reported, with or without a primary.
+    times: BTreeMap<String, Instant>,
+}
 
 /// The running primaries of each database.
 #[derive(Default)]
-pub(crate) struct RunningPrimaries(Mutex<BTreeMap<VmKey, Vec<RunningPrimary>>>);
+pub(crate) struct RunningPrimaries(Mutex<BTreeMap<VmKey, NodeReports>>);
+
+/// The other nodes that have sent a point of a database. The catalogue shows them to any leader.
+pub(crate) fn other_senders(state: &State, database: &VmKey, host: &str) -> BTreeSet<String> {
+    let log = database.wal_archive();
+    let points = state.points.of(database).chain(state.points.of(&log));
+    let mut senders = BTreeSet::from_iter(points.flat_map(|point| point.hosts.iter()));
+    senders.retain(|sender| {
+        *sender != host && state.hosts.get(*sender).is_some_and(|node| node.realm == database.realm)
+    });
+    senders.into_iter().cloned().collect()
+}
+
+/// Whether the newest base backup is of this node and timeline, and no other server has written to
+/// the log since. A further one then decides nothing.
+pub(crate) fn is_undisputed(state: &State, database: &VmKey, host: &str, timeline: u32) -> bool {
+    let has_newest_base = state.latest(database).is_some_and(|base| {
+        base.hosts.last().is_some_and(|sender| sender == host)
+            && base.wal_position().is_some_and(|start| start.timeline == timeline)
+    });
+
+    let archive = state.database(database);
+    has_newest_base
+        && archive.production().is_none_or(|(_, followed)| followed == timeline)
+        && !archive.fault(0).is_some_and(|fault| fault.is_fork())
+}
 
 impl RunningPrimaries {
-    pub(crate) fn record(&self, database: &VmKey, report: PrimaryReport) {
+    /// `None`: no primary that archives has run on this host for a minute.
+    pub(crate) fn record(&self, database: &VmKey, host: &str, report: Option<PrimaryReport>) {
         let now = Instant::now();
         let mut databases = self.0.lock();
-        databases.retain(|_, primaries| {
-            primaries.retain(RunningPrimary::is_current);
-            !primaries.is_empty()
-        });
+        let NodeReports { primaries, times } = databases.entry(database.clone()).or_default();
+        times.insert(host.to_owned(), now);
+        primaries.retain(RunningPrimary::is_current);
 
-        let primaries = databases.entry(database.clone()).or_default();
+        let Some(report) = report else {
+            primaries.retain(|primary| primary.report.host != host);
+            return;
+        };
         match primaries.iter_mut().find(|primary| primary.report.host == report.host) {
             Some(primary) => {
                 primary.report = report;
@@ -70,39 +119,56 @@ impl RunningPrimaries {
     }
 
     /// Two primaries that have run at the same time, which those of a switchover have not.
-    pub(crate) fn split_brain(&self, database: &VmKey) -> Option<SplitBrain> {
+    pub(crate) fn split_brain(&self, database: &VmKey) -> Option<PrimaryConflict> {
         let mut primaries = self.of(database);
         let newest = primaries.pop()?;
         let older = primaries.into_iter().find(|older| older.last_seen > newest.first_seen)?;
-        Some(SplitBrain(older.report.host, newest.report.host))
+        Some(PrimaryConflict::SplitBrain(older.report.host, newest.report.host))
     }
 
-    /// Decides about a base backup of this timeline. Just after a promotion, it waits until the
-    /// former primary is reported again, or counts as stopped.
+    /// Decides about a base backup of this timeline. It waits for a new report from each of the
+    /// `rivals`, and from any other node that has just had a primary.
     pub(crate) async fn admit_base_backup(
         &self,
         database: &VmKey,
         host: &str,
         timeline: u32,
-    ) -> Result<(), SplitBrain> {
+        mut rivals: BTreeSet<String>,
+    ) -> Result<(), PrimaryConflict> {
         let began = Instant::now();
-        while self.elsewhere(database, host).is_some() && began.elapsed() < REPORT_TIMEOUT {
-            sleep(POLL_INTERVAL).await;
+        rivals.extend(self.of(database).into_iter().map(|primary| primary.report.host));
+        rivals.remove(host);
 
+        loop {
+            rivals.retain(|rival| self.reported_at(database, rival) <= Some(began));
+
+            // The node of a replica may send the base backup of the only primary on its timeline.
             let mut primaries = self.of(database);
-            primaries.retain(|primary| primary.last_seen > began);
-            for RunningPrimary { report, .. } in &primaries {
-                if report.host != host && (report.timeline != timeline || primaries.len() > 1) {
-                    return Err(SplitBrain(report.host.clone(), host.to_owned()));
+            primaries
+                .retain(|primary| primary.last_seen > began || primary.report.timeline == timeline);
+            for RunningPrimary { report, last_seen, .. } in &primaries {
+                let is_other_server = report.timeline != timeline || primaries.len() > 1;
+                if report.host != host && *last_seen > began && is_other_server {
+                    return Err(PrimaryConflict::SplitBrain(report.host.clone(), host.to_owned()));
                 }
             }
+
+            let Some(rival) = rivals.first() else { return Ok(()) };
+            if began.elapsed() >= ANSWER_TIMEOUT {
+                return Err(PrimaryConflict::Unreported(rival.clone()));
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        Ok(())
+    }
+
+    fn reported_at(&self, database: &VmKey, host: &str) -> Option<Instant> {
+        self.0.lock().get(database)?.times.get(host).copied()
     }
 
     /// In the order in which they were first seen.
     fn of(&self, database: &VmKey) -> Vec<RunningPrimary> {
-        let mut primaries = self.0.lock().get(database).cloned().unwrap_or_default();
+        let primaries = self.0.lock().get(database).map(|reports| reports.primaries.clone());
+        let mut primaries = primaries.unwrap_or_default();
         primaries.retain(RunningPrimary::is_current);
         primaries
     }

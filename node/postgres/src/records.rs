@@ -20,6 +20,8 @@ const MAX_PAUSES: usize = 8;
 const CONTINUES_RECORD: u16 = 1;
 const LONG_HEADER: u16 = 2;
 const OVERWRITES_RECORD: u16 = 8;
+/// A segment that follows this continues no other one, because no record has an odd LSN.
+const NO_RECORD: u64 = 1;
 /// Resource managers.
 const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
@@ -132,6 +134,12 @@ impl WalScanner {
         self.hash.finalize()
     }
 
+    /// The time of the first commit or abort in the current segment, Unix milliseconds.
+    #[must_use]
+    pub fn first_commit_ms(&self) -> Option<u64> {
+        self.run.commits.map(|(first_ms, _)| first_ms)
+    }
+
     /// Describes the segment that was fed since the last call.
     pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
         let hash = truncate(std::mem::take(&mut self.hash).finalize());
@@ -239,6 +247,10 @@ impl WalScanner {
             }
             // A shutdown checkpoint has this timeline, the one before, and a time in seconds.
             (XLOG, 0) if u32_at(data, 8) == u32_at(data, 12) => {
+                // `pg_resetwal` begins a new log, which may have the next name of the old one.
+                if previous == 0 {
+                    self.previous = Some(NO_RECORD);
+                }
                 // It is also written at the start after a crash.
                 self.was_shut_down = true;
                 let pauses = &mut self.run.pauses;
@@ -255,8 +267,8 @@ impl WalScanner {
             }
             // The end of a recovery.
             (XLOG, 9) => promoted_ms = Some(time_us().div_ceil(1000)),
-            // No recovery gets past `wal_level = minimal`, and no record has an odd LSN.
-            (XLOG, 6) if u32_at(data, 20) == 0 => self.previous = Some(1),
+            // No recovery gets past `wal_level = minimal`.
+            (XLOG, 6) if u32_at(data, 20) == 0 => self.previous = Some(NO_RECORD),
             (TABLESPACE, 0) => {
                 // A path that is longer than what is kept may be anywhere.
                 let path = std::ffi::CStr::from_bytes_until_nul(data.get(4..).unwrap_or_default());

@@ -9,7 +9,6 @@ use outrider_proto::workload::PointContent;
 use outrider_repository::{PointError, get_one, missing_records};
 
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};
-use crate::coordinator_client::CoordinatorError;
 use crate::job::{DeferredAnswer, JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::stream::upload::{MAX_CHUNK_BYTES, StreamUpload};
@@ -129,7 +128,7 @@ async fn store(
                 return Err(StreamError::UnusableBase(flaw.clone()).into());
             }
             if let Ok(backup) = &backup {
-                context.streams.watch.check_cluster(&message.vm_name, backup.system).await?;
+                context.streams.admit(&message.vm_name, backup).boxed().await?;
             }
 
             // The coordinators take any point with a position for a base backup.
@@ -166,12 +165,7 @@ async fn store(
         stream: Some(StreamManifest { id, file_name, size, tree, log, earlier }),
         ..Manifest::empty(point, job, vm.clone(), message.vm_name.clone(), MAX_CHUNK_BYTES as u32)
     };
-    commit(attempt, &upload, &manifest).await.map_err(|error| match error {
-        JobError::Coordinator(CoordinatorError::Refused { reason, .. }) => {
-            StreamError::CommitRefused(reason).into()
-        }
-        other => other,
-    })
+    commit(attempt, &upload, &manifest).await
 }
 
 /// The open runs with this segment, and the files before it. The commit then has receipts for these,

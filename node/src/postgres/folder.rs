@@ -369,6 +369,15 @@ impl DataFolder {
         if self.path.join("standby.signal").exists() {
             fs::remove_file(self.path.join("standby.signal")).await?;
         }
+
+        // After a power failure, PostgreSQL would take a file that was not written for an empty table.
+        #[cfg(target_os = "linux")]
+        {
+            let folder = fs::File::open(&self.path).await?.into_std().await;
+            blocking::spawn(move || rustix::fs::syncfs(folder))
+                .await
+                .map_err(io::Error::other)??;
+        }
         fs::rename(self.path.join(PENDING_CONTROL), self.path.join(CONTROL)).await
     }
 

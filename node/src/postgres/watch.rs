@@ -2,10 +2,13 @@
 //! folder shows the difference.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use outrider_postgres::{LogEntry, WalFile, WalPosition, segment_name};
+use outrider_postgres::{
+    BaseBackup, HEAD_BYTES, LogEntry, WalFile, WalPosition, WalScanner, segment_name,
+};
 use outrider_process::runtime::blocking;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,6 +22,8 @@ use crate::stream::StreamError;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long WAL may wait, or a primary may be absent.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a commit may stay in an unfinished segment. `postgres check` has the same limit.
+const MAX_COMMIT_AGE: Duration = Duration::from_secs(15 * 60);
 const FILE_NAME: &str = "postgres.json";
 const CONTROL: &str = "global/pg_control";
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -65,6 +70,25 @@ struct ArchiveProgress {
     timeline: u32,
     /// The end of the first segment that is not archived.
     next_end: u64,
+    /// An LSN in that segment.
+    next_lsn: u64,
+}
+
+/// The fields of `pg_control` that describe the last checkpoint.
+struct ControlFile {
+    system: u64,
+    checkpoint: u64,
+    timeline: u32,
+}
+
+impl ControlFile {
+    fn parse(control: &[u8]) -> Self {
+        let field = |offset: usize| control.get(offset..).unwrap_or_default();
+        let system = field(0).first_chunk().copied().map_or(0, u64::from_ne_bytes);
+        let checkpoint = field(32).first_chunk().copied().map_or(0, u64::from_ne_bytes);
+        let timeline = field(48).first_chunk().copied().map_or(0, u32::from_ne_bytes);
+        Self { system, checkpoint, timeline }
+    }
 }
 
 impl ArchiveWatch {
@@ -90,20 +114,17 @@ impl ArchiveWatch {
         blocking::spawn(exists).await.unwrap_or(false)
     }
 
-    /// Refuses a base backup with another system identifier than the primaries that archive here.
-    pub(crate) async fn check_cluster(&self, name: &str, system: u64) -> Result<(), StreamError> {
+    /// Refuses a base backup of another cluster than the primaries that archive here, or of a later
+    /// timeline.
+    pub(crate) async fn check_origin(
+        &self,
+        name: &str,
+        backup: &BaseBackup,
+    ) -> Result<(), StreamError> {
         let Some(server) = self.server(name) else { return Ok(()) };
-        let find_other = move || {
-            let is_other = |folder: &Path| {
-                head(&folder.join(CONTROL))
-                    .is_ok_and(|control| !control.starts_with(&system.to_ne_bytes()))
-            };
-            let (folder, _) = server.primary()?;
-            server.folders().all(|(folder, _)| is_other(folder)).then(|| folder.to_owned())
-        };
-
-        let other_folder = blocking::spawn(find_other).await.ok().flatten();
-        other_folder.map_or(Ok(()), |folder| Err(StreamError::OtherCluster(folder)))
+        let backup = backup.clone();
+        let refusal = blocking::spawn(move || server.refusal_of(&backup)).await;
+        refusal.ok().flatten().map_or(Ok(()), Err)
     }
 
     /// Marks the segment of a server that has started to archive beside another one.
@@ -219,6 +240,23 @@ impl WatchedServer {
         self.folders().find(|(folder, _)| is_running_primary(folder))
     }
 
+    fn refusal_of(&self, backup: &BaseBackup) -> Option<StreamError> {
+        let (primary, _) = self.primary()?;
+        let mut refusal = StreamError::OtherCluster(primary.to_owned());
+
+        for (folder, progress) in self.folders().filter(|(folder, _)| is_running_primary(folder)) {
+            let control = ControlFile::parse(&head(&folder.join(CONTROL)).ok()?);
+            if control.system != backup.system {
+                continue;
+            }
+            if backup.start.timeline <= control.timeline.max(progress.timeline) {
+                return None;
+            }
+            refusal = StreamError::PromotedCopy(folder.to_owned());
+        }
+        Some(refusal)
+    }
+
     /// Whether there is a fault that a file from `folder` does not disprove.
     fn has_lasting_fault(&self) -> bool {
         if self.earlier.is_some() {
@@ -245,6 +283,11 @@ impl WatchedServer {
                 format!("`archive_mode` or `archive_command` of {} has changed", folder.display())
             }
             Ok(_) if has_tablespace(folder) => StreamError::Tablespace.to_string(),
+            Ok(_) if progress.unarchived_commit_age(folder) > Some(MAX_COMMIT_AGE) => format!(
+                "commits have waited for more than {} minutes in an unfinished WAL file; set \
+                 `archive_timeout = 5min`",
+                MAX_COMMIT_AGE.as_secs() / 60
+            ),
             Ok(_) => String::new(),
             Err(error) => format!("its agent cannot read {}: {error}", folder.display()),
         };
@@ -274,11 +317,13 @@ impl ArchiveProgress {
                 system: run.system,
                 timeline: run.start.timeline,
                 next_end: run.end().saturating_add(run.segment_bytes),
+                next_lsn: run.end(),
             }),
             LogEntry::History { timeline, switches } => Some(Self {
                 system: 0,
                 timeline: *timeline,
                 next_end: switches.last()?.lsn.saturating_add(MAX_SEGMENT_BYTES),
+                next_lsn: switches.last()?.lsn,
             }),
             LogEntry::Base(_) => None,
         }
@@ -287,14 +332,31 @@ impl ArchiveProgress {
     /// Whether the last checkpoint in a `pg_control` shows WAL that should have been archived: of
     /// another cluster, of a later timeline, or behind the next segment.
     fn is_passed_by(self, control: &[u8]) -> bool {
-        let field = |offset: usize| control.get(offset..).unwrap_or_default();
-        let system = field(0).first_chunk().copied().map_or(0, u64::from_ne_bytes);
-        let checkpoint = field(32).first_chunk().copied().map_or(0, u64::from_ne_bytes);
-        let timeline = field(48).first_chunk().copied().map_or(0, u32::from_ne_bytes);
-
+        let ControlFile { system, checkpoint, timeline } = ControlFile::parse(control);
         (self.system != 0 && system != self.system)
             || (self.timeline != 0 && timeline > self.timeline)
             || (self.next_end != 0 && checkpoint >= self.next_end)
+    }
+
+    /// The age of the first commit in the segment that the server is writing. Unlike the
+    /// configuration files, this shows the `archive_timeout` that is in effect.
+    fn unarchived_commit_age(self, folder: &Path) -> Option<Duration> {
+        let log_folder = folder.join("pg_wal");
+        let size = segment_bytes(&log_folder)?;
+        let name = segment_name(self.timeline, self.next_lsn, size);
+        let mut segment = std::fs::File::open(log_folder.join(&name)).ok()?;
+        let mut page = [0; HEAD_BYTES];
+        segment.read_exact(&mut page).ok()?;
+        // A recycled file has old commits until the server writes to it.
+        WalPosition::of_file(&name, &page, size).ok()?;
+
+        let mut scanner = WalScanner::default();
+        scanner.feed(&page);
+        while scanner.first_commit_ms().is_none() && !scanner.is_lost {
+            segment.read_exact(&mut page).ok()?;
+            scanner.feed(&page);
+        }
+        UNIX_EPOCH.elapsed().ok()?.checked_sub(Duration::from_millis(scanner.first_commit_ms()?))
     }
 
     /// Whether the server counts a later segment as archived. The next checkpoint may be far off.
@@ -304,6 +366,16 @@ impl ArchiveProgress {
             end.timeline == self.timeline && (has_only_history || end.lsn >= self.next_end)
         })
     }
+}
+
+fn segment_bytes(log_folder: &Path) -> Option<u64> {
+    let files = std::fs::read_dir(log_folder).ok()?.flatten();
+    files
+        .filter(|file| {
+            matches!(file.file_name().to_string_lossy().parse(), Ok(WalFile::Segment(..)))
+        })
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .find(|size| size.is_power_of_two() && *size <= MAX_SEGMENT_BYTES)
 }
 
 /// The end of the last segment for which `archive_command` has succeeded.
@@ -405,7 +477,7 @@ mod tests {
             assert!(reasons(&watch).await[0].contains(why));
 
             let old = std::fs::File::create(folder.path().join("pg_wal/archive_status/2.ready"));
-            old.and_then(|file| file.set_modified(std::time::UNIX_EPOCH)).expect("dated");
+            old.and_then(|file| file.set_modified(UNIX_EPOCH)).expect("dated");
             assert!(reasons(&ArchiveWatch::load(state.path())).await[0].contains("wait"));
         }
     }

@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Coordinators that were recovered may not know a stream.
 const LISTING_INTERVAL: Duration = Duration::from_secs(300);
 /// An unchanged report is repeated, because recovered coordinators may have forgotten it. A running
-/// primary is reported at each poll, because the leader takes silence for its end.
+/// primary is reported at each poll, because the base backups follow it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(crate) struct StreamServer {
@@ -59,6 +59,7 @@ impl StreamServer {
             Listener::bind(path).inspect_err(warn).ok()
         });
         let (server, stop) = (Arc::new(self), tasks.token());
+        server.sources.server.get_or_init(|| Arc::downgrade(&server));
         tasks.spawn("streams", async move {
             stop.run_until_cancelled(async {
                 tokio::join!(
@@ -78,10 +79,6 @@ impl StreamServer {
                 if let Err(error) = self.open(name, Default::default()).await {
                     tracing::warn!(stream = name, %error, "the coordinators do not list the stream, so no group backs it up");
                 }
-                // The coordinators ignore this for a stream that has no WAL.
-                if let Some(report) = self.sources.watch.missing_server(name) {
-                    self.report(name.clone(), report).await;
-                }
             }
             sleep(pause).await;
             pause = LISTING_INTERVAL.min(pause * 2);
@@ -94,6 +91,12 @@ impl StreamServer {
             *self.open_run.lock() = None;
             for (name, report) in self.sources.watch.poll().await {
                 self.report(name, report).await;
+            }
+            for name in self.sources.configured.keys() {
+                // The coordinators ignore this for a stream that has no WAL.
+                if let Some(report) = self.sources.watch.missing_server(name) {
+                    self.report(name.clone(), report).await;
+                }
             }
         }
     }
@@ -226,7 +229,7 @@ impl StreamServer {
         if is_trusted(connection, user.as_slice()) { Ok((request, file)) } else { Err(denied()) }
     }
 
-    async fn open(
+    pub(super) async fn open(
         &self,
         name: &str,
         request: rpc::OpenStreamRequest,

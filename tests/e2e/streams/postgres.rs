@@ -249,7 +249,7 @@ async fn a_base_backup_is_checked_tested_locked_copied_and_recovered_with_its_lo
     database.site.sh("outrider group edit databases --schedule 'every 24h'
         outrider group retention set databases --keep-daily 14");
     let moment = database.sh(&format!(
-        "sql 'alter system set archive_timeout = 3600' >&2; stop live
+        "sql 'alter system set archive_timeout = 900' >&2; stop live
         echo 'max_connections = 200' >>live/postgresql.conf; start live
         work; createdb -S file_copy shop; sql 'select now()'; dropdb shop; work; {check} >&2"
     ));

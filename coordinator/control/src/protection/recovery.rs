@@ -141,7 +141,13 @@ impl Protection {
         let edit = |flag: &str| format!("`outrider group edit {} {flag}`", quote(&group.name));
         match fact {
             Objective::Point => too_old("recovery point", goals.max_point_age_ms).map(|why| {
-                (why, format!("back it up more often with {}", edit("--schedule RULE")))
+                if self.recovery.windows.is_empty() {
+                    (why, format!("back it up more often with {}", edit("--schedule RULE")))
+                } else {
+                    let next = "set `archive_timeout` below the objective, and run `outrider \
+                                postgres check` on its server";
+                    (why, next.to_owned())
+                }
             }),
             Objective::Copy => too_old("off-site copy", goals.max_copy_age_ms).map(|why| {
                 (why, "check the copy policies of its group with `outrider target list`".to_owned())

@@ -20,6 +20,24 @@ pub(super) fn stopped(state: &State, database: &VmKey) -> Option<Finding> {
     Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::WalStopped))
 }
 
+/// A stream of base backups whose server has never archived. An operator can accept that if they
+/// include their own WAL; `accept` gives the command, unless that is done.
+pub(super) fn never_archived(
+    state: &State,
+    newest: &Point,
+    accept: Option<impl Fn() -> String>,
+) -> Option<Finding> {
+    let base = newest.log.as_ref()?.base().filter(|_| state.log_key(&newest.vm).is_none())?;
+    let why = "has base backups of PostgreSQL, but its server has never archived WAL";
+    let mut next = "run `outrider postgres check` on its server".to_owned();
+
+    if base.anchor.is_some() {
+        let command = accept?();
+        next = format!("{next}; if base backups are enough, end the alarm with `{command}`");
+    }
+    Some(Finding::new(Condition::Incomplete, why, next).alarm(AlarmCode::WalStopped))
+}
+
 /// The host has an alarm of its own.
 pub(super) fn without_agent(state: &State, database: &VmKey, silent: &[String]) -> Option<Finding> {
     let host = state.vms.get(&state.log_key(database)?)?.host.as_ref()?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use outrider_postgres::{Admission, LogEntry, WalFile};
 use outrider_process::runtime::tasks::TaskSpawner;
-use outrider_proto::ids::{JobId, VmGuid, VmKey, VmRole};
+use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::streams_server::{Streams, StreamsServer};
 use outrider_proto::source::{GUEST_PREFIX, WAL_SUFFIX, check_stream_name, guest_name, is_guest};
@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::AgentService;
 use crate::access::actor::{Actor, acting, noted};
 use crate::api::operator::points::{database, read_access};
-use crate::leader::primaries::PrimaryReport;
+use crate::leader::primaries::{PrimaryConflict, PrimaryReport, is_undisputed, other_senders};
 use crate::leader::{Leader, backup};
 
 const MAX_STREAMS_PER_HOST: usize = 200;
@@ -77,9 +77,18 @@ impl AgentService {
         let sees_primary = request.stalled.is_some() && timeline.is_some();
         let is_replaced = (request.start_job || sees_primary)
             && self.read(|state| is_former_primary(state, &database, host, request));
-        if let Some((timeline, fault)) = timeline.zip(request.stalled.as_deref().map(shortened)) {
-            let report = PrimaryReport { host: host.to_owned(), timeline, is_replaced, fault };
-            primaries.record(&database, report);
+        let mut own_fault = request.stalled.as_deref().map(shortened);
+        match (timeline, &mut own_fault) {
+            (Some(timeline), Some(fault)) => {
+                if let Some(rival) = self.disconnected_rival(&database, host, timeline) {
+                    *fault = PrimaryConflict::Unreported(rival).to_string();
+                }
+                let fault = fault.clone();
+                let report = PrimaryReport { host: host.to_owned(), timeline, is_replaced, fault };
+                primaries.record(&database, host, Some(report));
+            }
+            (None, Some(fault)) if !fault.is_empty() => primaries.record(&database, host, None),
+            _ => {}
         }
 
         let other_primary = primaries.elsewhere(&database, host);
@@ -100,10 +109,8 @@ impl AgentService {
         });
         let split_brain = primaries.split_brain(&database).map(|error| error.to_string());
         let production = other_primary.filter(|other| !sees_primary && !other.is_replaced);
-        let fault = split_brain
-            .or(production.map(|primary| primary.fault))
-            .or_else(|| request.stalled.clone())
-            .or(known_fault);
+        let fault =
+            split_brain.or(production.map(|primary| primary.fault)).or(own_fault).or(known_fault);
 
         // Only the log's host reports on it, so the primary's agent takes it back from a replica's.
         let takes_log = leads && self.read(|state| state.jobs.active(&log).is_none());
@@ -112,19 +119,27 @@ impl AgentService {
         self.list_stream(host, report, request.start_job || takes_log).await
     }
 
-    /// Refuses the commit of a base backup while another server may be production.
-    pub(super) async fn admit_base_backup(
-        &self,
-        host: &str,
-        job: JobId,
-        log_entry: &str,
-    ) -> Result<(), Status> {
-        let Some(LogEntry::Base(base)) = LogEntry::from_json(log_entry) else { return Ok(()) };
-        let database = self.read(|state| state.jobs.get(job).map(|job| job.vm.clone()));
-        let Some(database) = database else { return Ok(()) };
+    /// A node without a connected agent, whose server may be production instead of this host's.
+    fn disconnected_rival(&self, database: &VmKey, host: &str, timeline: u32) -> Option<String> {
+        let senders = self.read(|state| other_senders(state, database, host));
+        let rival =
+            senders.into_iter().find(|node| !self.leader.live().attached.contains_key(node));
+        rival.filter(|_| !self.read(|state| is_undisputed(state, database, host, timeline)))
+    }
 
-        let admission =
-            self.leader.primaries.admit_base_backup(&database, host, base.start.timeline);
+    /// Refuses a base backup while another server may be production.
+    async fn admit_base_backup(
+        &self,
+        database: &VmKey,
+        host: &str,
+        timeline: u32,
+    ) -> Result<(), Status> {
+        let mut rivals = self.read(|state| other_senders(state, database, host));
+        if self.read(|state| is_undisputed(state, database, host, timeline)) {
+            rivals.clear();
+        }
+
+        let admission = self.leader.primaries.admit_base_backup(database, host, timeline, rivals);
         admission.await.map_err(|error| status(&error_code::STREAM_FAILED, error.to_string()))
     }
 
@@ -284,6 +299,12 @@ impl Streams for AgentService {
         }
         self.prove().await?;
         let mut key = self.stream_key(&host, &name)?;
+        if let Some(LogEntry::Base(base)) = LogEntry::from_json(&request.log) {
+            let admission = self.admit_base_backup(&key, &host, base.start.timeline).await;
+            // The reports may have gone to a new leader meanwhile.
+            self.prove().await?;
+            return admission.map(|()| Response::new(rpc::OpenStreamReply::default()));
+        }
         if stalled.is_some() && self.read(|state| !state.vms.contains_key(&key.wal_archive())) {
             return Ok(Response::new(rpc::OpenStreamReply::default()));
         }

@@ -22,8 +22,9 @@ const FAULTS: [(&str, &str); 6] = [
         "`archive_command` is empty; set it to `outrider postgres archive --name NAME %p`",
     ),
     (
-        "current_setting('archive_timeout') = '0'",
-        "nothing bounds what is lost with the server; set `archive_timeout`",
+        "(select setting::int not between 1 and 900 from pg_settings where name = \
+         'archive_timeout')",
+        "more than 15 minutes can be lost with the server; set `archive_timeout = 5min`",
     ),
     (
         "(select count(*) > 2 from pg_tablespace)",

@@ -60,6 +60,21 @@ async fn a_bulk_load_that_is_repeated_after_a_rollback_does_not_join_the_two_bra
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_was_reset_does_not_continue_the_old_one_under_its_next_name() {
+    let Some(database) = Database::start().await else { return };
+    let moment = database.sh("sql checkpoint >&2; sql 'select pg_switch_wal()' >&2; archived
+        stop live; rm live/pg_wal/0* live/pg_wal/archive_status/*; pg_resetwal -f live >&2
+        start live; work; sql 'select now()'; work");
+
+    database.site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
+    database.site.fabric.alarm("wal-gap").await;
+
+    database.base_backup().await;
+    database.archive_has_no_gap().await;
+    assert_eq!(database.count_at("latest"), "300|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
     let Some(database) = Database::start().await else { return };
     let moment = database.sh("work; prepare new --to latest --keep-archiving; stop live

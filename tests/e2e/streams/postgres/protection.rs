@@ -1,6 +1,8 @@
 //! When a database counts as protected.
 
+use outrider_tests::binary::libfaketime;
 use outrider_tests::command::done;
+use outrider_tests::eventually;
 use outrider_tests::wait::{DEADLINE, within};
 
 use super::{Database, join};
@@ -38,6 +40,53 @@ async fn a_primary_that_stops_archiving_raises_an_alarm_without_a_checkpoint() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_commit_in_an_unfinished_file_raises_an_alarm_until_it_is_archived() {
+    let Some(library) = libfaketime() else { return };
+    let Some(database) = Database::start().await else { return };
+    database.sh(&format!(
+        "stop live; LD_PRELOAD={library:?} FAKETIME=-20m pg_ctl -s -D live -l live.log start
+        pgbench -n -t 1"
+    ));
+
+    within(2 * DEADLINE, "the commit is noticed", async || {
+        let alarms = database.site.sh("outrider alarm list");
+        alarms.contains("set `archive_timeout").then_some(()).ok_or(alarms)
+    })
+    .await;
+
+    database.sh("stop live; start live; work");
+    database.base_backup().await;
+    database.archive_has_no_gap().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn base_backups_without_an_archive_raise_an_alarm_until_that_is_accepted() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    database.sh("pg_basebackup -D - -Ft -X fetch -c fast >base.tar");
+    site.sh("outrider backup stream --name plain <base.tar; outrider group create tars --vm plain");
+
+    assert!(site.fabric.alarm("wal-stopped").await.what.contains("never archived"));
+    assert!(site.sh("outrider postgres status --name plain").contains("never archived"));
+
+    site.sh("outrider group edit tars --only-for plain --accept-incomplete");
+    eventually("the alarm has ended", async || {
+        let alarms = site.sh("outrider alarm list");
+        (!alarms.contains("never archived")).then_some(()).ok_or(alarms)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_backup_of_a_copy_is_refused_while_the_primary_runs() {
+    let Some(database) = Database::start().await else { return };
+    database.sh("prepare copy --to latest; stop live; PGPORT=5433 start live; open copy");
+
+    database.site.fails("outrider backup run --vm main --wait", "a promoted replica or a copy");
+    assert_eq!(database.site.fabric.operator.points("main").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -126,11 +126,44 @@ async fn no_base_backup_makes_a_replica_production_that_was_promoted_beside_its_
     // Production is idle, and still gets the base backups back.
     database.sh("stop next");
     site.fabric.operator.placed_on("shared", "guest:pg:a").await;
-    site.fabric.operator.backed_up("shared", BackupKind::Incremental).await;
+    site.sh("outrider backup run --vm shared --wait");
     assert_eq!(
         database.sh(&format!("archived; stop live; {recover} >&2; open back; count")),
         "300|t"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_replica_gets_no_base_backup_until_the_unreachable_primary_is_removed() {
+    let Some(mut database) = Database::start().await else { return };
+    let mut agents = start_guest_cluster(&database).await;
+    let kit = database.site.fabric.recovery_kit().await;
+
+    // The new leader has never had a report of the primary.
+    agents[0].kill();
+    let coordinator = &mut database.site.fabric.coordinators[0];
+    coordinator.kill();
+    coordinator.restart();
+    coordinator.ready().await;
+    database.sh("pg_ctl -s -D next promote; PGPORT=5433 work");
+
+    let site = &database.site;
+    let doubt = "guest:pg:a may still run a primary";
+    eventually(doubt, async || {
+        let alarms = site.sh("outrider alarm list");
+        alarms.contains(doubt).then_some(()).ok_or(alarms)
+    })
+    .await;
+    site.fails("outrider backup run --vm shared --wait", doubt);
+
+    // The refused base backup has left no root record either.
+    let first_base = site.fabric.operator.points("shared").await.remove(0).point_id;
+    let plan = "outrider postgres recover --name shared --to latest --dry-run back";
+    assert!(site.sh(&format!("{plan} 2>&1")).contains(doubt));
+    assert!(site.sh(&format!("{plan} --offline --kit {kit:?}")).contains(&first_base));
+
+    site.sh("outrider host remove guest:pg:a --force; outrider backup run --vm shared --wait");
+    assert!(!site.sh(plan).contains(&first_base));
 }
 
 /// Makes the database `shared`, with its primary on node `a`, and an archiving replica on node `b`.

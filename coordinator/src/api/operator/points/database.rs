@@ -100,6 +100,10 @@ fn describe(state: &State, vm: &VmKey, name: &str, now_ms: u64) -> DatabaseStatu
     let log = state.vms.get(&vm.wal_archive()).filter(|log| !log.traits.notes.is_empty());
     let stalled = log.map(|log| format!("{}; see PostgreSQL's log", log.traits.notes));
     let mut problems = Vec::from_iter(fault.into_iter().chain(stalled));
+    if problems.is_empty() && state.vms.contains_key(vm) && state.log_key(vm).is_none() {
+        problems.push("its server has never archived WAL; check `archive_command`".to_owned());
+    }
+
     let windows = database.windows("");
     problems.extend((windows.is_empty() && problems.is_empty()).then(|| {
         "its log does not reach the end of a base backup yet; run `outrider postgres check` on the \
