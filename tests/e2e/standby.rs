@@ -3,6 +3,7 @@
 mod cluster_changes;
 mod faults;
 mod switches;
+mod way_back;
 mod workload;
 
 use outrider_lab::{GuestWrite, HostSetup, NicSetup, VmSetup, VmState};

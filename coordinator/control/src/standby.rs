@@ -302,6 +302,11 @@ fn routine(
     if standby.to_verify.is_some() {
         return begin(Kind::Verify);
     }
+    // Until the original has started after an undo, the standby is the side that ran last.
+    let is_undone = state.standby_point(standby).is_some_and(|point| point.vm != *vm);
+    if is_undone && standby.interrupted_ms.is_some() && !sides::is_running(state, vm) {
+        return None;
+    }
     // The next instance had a standby of its own before it took the workload over.
     let heir = Some(state.listed_instance(vm)).filter(|heir| *heir != vm);
     if heir.and_then(|heir| state.standbys.vms.get(heir)).is_some_and(Standby::is_ready)
@@ -317,7 +322,8 @@ fn routine(
             point.id.to_string() != standby.report.point_id
                 || state.plans_switches(vm, standby)
                     && state.jobs.active(vm).is_none()
-                    && plan::is_dormant(state, live, vm, standby) != standby.report.is_dormant
+                    && plan::is_recorded_as_dormant(cx, live, vm, standby)
+                        != standby.report.is_dormant
         }
         Some(last) => {
             now_ms.abs_diff(last.ended_unix_ms) >= RETRY_MS
@@ -382,7 +388,9 @@ mod tests {
             let mut seen = outrider_state::testing::sighting(&vms[at], "vm");
             seen.state = "off".into();
             w.apply(Change::VmSeen(seen.into()));
-            let (state, live) = (&w.state, LeaderFacts::default());
+            let state = &w.state;
+            let attached = [("hv1".to_owned(), 1)].into();
+            let live = LeaderFacts { attached, ..LeaderFacts::default() };
             vms.each_ref().map(|vm| plan::is_dormant(state, &live, vm, &state.standbys.vms[vm]))
         };
         assert_eq!(turn_off(0, 1), [true, false, false]);

@@ -331,7 +331,7 @@ impl State {
                 self.lease_lost(job, epoch, &why, not_before_ms, now)
             }
             Change::SourcesClosed { job, epoch } => self.sources_closed(job, epoch),
-            Change::Cancel { job, by } => self.cancel(job, &by, now),
+            Change::Cancel { job, by } => self.cancel_job_or_switch(job, &by, now),
             Change::CancelWithCode { job, by, error_code } => {
                 self.cancel_with_code(job, &by, error_code, now)
             }

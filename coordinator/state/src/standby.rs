@@ -1,6 +1,7 @@
 //! Standby VMs (docs/internals/standby.md). A standby's host has the truth about it, and this state follows
 //! the host's reports: a failover may happen without any coordinator.
 
+mod cancel;
 mod failover;
 mod group;
 mod operation;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use self::failover::Failover;
 pub(crate) use self::failover::{ORIGINAL_SUFFIX, STANDBY_SUFFIX};
 pub use self::operation::{Operation, OperationLog};
-pub use self::outcome::{INTERRUPTION_WATCH_MS, WITHDRAWN};
+pub use self::outcome::INTERRUPTION_WATCH_MS;
 pub use self::steps::Step;
 pub use self::stored::*;
 use crate::jobs::NewJob;
@@ -62,6 +63,9 @@ pub struct Standby {
     pub last_test: Option<StandbyResult>,
     /// The last one that was not routine.
     pub last_operation: Option<StandbyResult>,
+    /// Whether that one has failed only because another VM of its group could not switch.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_withdrawn: bool,
     /// When a switch ended that may have left both sides off. A later switch that starts a side
     /// clears it, and so does a side that has outlasted [`INTERRUPTION_WATCH_MS`].
     #[serde(skip_serializing_if = "Option::is_none")]

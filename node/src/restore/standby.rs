@@ -124,6 +124,9 @@ async fn carry_out(
         Unregister => return Box::pin(host.unregister_moved(side)).await.map(|()| String::new()),
         Announce => return Ok(format!("the standby was started on host {} itself", context.host)),
         CheckStandby | CheckShutdown | CheckReturn | ConfirmOff => {
+            if work.action() == CheckReturn {
+                host.forget_write_ahead(side).await?;
+            }
             let items =
                 Box::pin(host.plan(&context.host, &vm.to_string(), Some(reader), work)).await?;
             outcome.warnings = plan::enforce(items)?;
@@ -148,13 +151,11 @@ async fn carry_out(
         (Some(record), _) => record,
         (None, Update | Resync) => update::new_record(host, vm, work).await?,
         (None, Release | Remove | ConfirmIdle) => return Ok(String::new()),
-        (None, _) => {
-            return Err(JobError::HostUnsuitable(format!(
-                "host {} has no record of this standby in {}: put that folder back, or run `outrider standby commit` or `remove`",
-                context.host,
-                host.state_dir.display()
-            )));
+        // The VM of a failover needs no record to start again.
+        (None, Activate) if side != vm.guid && host.hypervisor.local_vm(side).await.is_ok() => {
+            return host.start(side, &work.name, options.boot_check).await;
         }
+        (None, _) => return Err(JobError::HostUnsuitable(host.missing_record(&context.host))),
     };
     let mut standby = OpenStandby { host, file, record, notes: Vec::from_iter(hook_warning) };
     if let Some(policy) = &work.policy {

@@ -14,13 +14,13 @@ use rand::{Rng, SeedableRng};
 
 use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
 
-const NO_START: u64 = 2;
+pub(super) const NO_START: u64 = 2;
 
 fn empty(mib: u64) -> DiskSource {
     DiskSource::Empty { size: mib * MIB, block_size: 1 << 20 }
 }
 
-fn failing(method: &str) -> Fault {
+pub(super) fn failing(method: &str) -> Fault {
     Fault::new(FaultKind::MethodReturns { method: method.into(), code: 32773 })
 }
 
@@ -215,6 +215,7 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     fabric.vm("template", "alpha", 4 * MIB).await;
     holds(fabric, "template", &fabric.operator.backed_up("template", BackupKind::Full).await).await;
     fabric.lab.stop_vm("template").await.expect("stopped");
+    fabric.operator.backed_up("template", BackupKind::Incremental).await;
     eventually("its host knows that it is off", async || {
         let listed = sites.on_its_host("").to_string();
         if listed.contains("\"is_dormant\":true") { Ok(()) } else { Err(listed) }

@@ -18,6 +18,7 @@ use super::hosts::answers;
 use super::intent::{Presence, RestoreIntent, Selection, is_vm};
 use super::{Findings, PlanInputs, Planner};
 use crate::protection::flaws;
+use crate::schedule::LeaderFacts;
 use crate::test_restores::{can_read, recovery_plan};
 
 /// Why no job is created for a restore.
@@ -171,29 +172,18 @@ impl<'a> Planner<'a> {
     fn moved_obstacle(&self, intent: &RestoreIntent) -> Option<String> {
         let PlanInputs { state, live, .. } = self.inputs;
         let instance = &intent.instance;
-        let is_running = |vm: &Vm| vm.gone_since_ms.is_none() && vm.state == "running";
 
         let takes_its_place = intent.purpose == RestorePurpose::Recover
             || intent.purpose == RestorePurpose::Replace(instance.clone());
-        let runs_there = matches!(Presence::of(state, live, instance), Presence::On(_))
-            && state.vms.get(instance).is_some_and(is_running);
-        if !takes_its_place || runs_there || !is_primary(instance) {
+        if !takes_its_place || !is_primary(instance) {
             return None;
         }
 
-        // A duplicate has no host, so any host of its realm counts for it.
-        let is_reachable = |key: &VmKey| {
-            let mut hosts = state.hosts.iter().filter(|(_, host)| host.realm == key.realm);
-            hosts.any(|(name, _)| answers(state, live, name))
-        };
         // A stopped VM that was there first is only what an earlier move has left.
         let own_arrival_ms = state.vms.get(instance).map_or(0, Vm::arrived_ms);
-        let may_be_in_use = |vm: &Vm| {
-            is_running(vm) || vm.gone_since_ms.is_none() && vm.arrived_ms() > own_arrival_ms
-        };
-        let (key, moved) = state.elsewhere(instance).find(|(key, vm)| {
-            may_be_in_use(vm) && is_reachable(key) && self.inputs.may_mention(key)
-        })?;
+        let may_be_in_use = |vm: &Vm| vm.state == "running" || vm.arrived_ms() > own_arrival_ms;
+        let (key, moved) = possible_moves(state, live, instance)
+            .find(|(key, vm)| may_be_in_use(vm) && self.inputs.may_mention(key))?;
 
         Some(format!(
             "VM {:?} is in {:?} with the id of this VM, and would exist twice: if it has moved \
@@ -480,4 +470,23 @@ pub(super) fn of_reading(
         let reason = "a stream does not boot: `outrider verify restore` reads every byte of it";
         obstacles.push(reason.to_owned());
     }
+}
+
+/// The VMs with the GUID of `instance` in other realms that answer, unless it is running in its own.
+pub(crate) fn possible_moves<'s>(
+    state: &'s State,
+    live: &'s LeaderFacts,
+    instance: &'s VmKey,
+) -> impl Iterator<Item = (VmKey, &'s Vm)> {
+    let is_running = |vm: &Vm| vm.gone_since_ms.is_none() && vm.state == "running";
+    let runs_there = matches!(Presence::of(state, live, instance), Presence::On(_))
+        && state.vms.get(instance).is_some_and(is_running);
+
+    state.elsewhere(instance).filter(move |(key, vm)| {
+        // A duplicate has no host, so any host of its realm counts for it.
+        let mut hosts = state.hosts.iter().filter(|(_, host)| host.realm == key.realm);
+        !runs_there
+            && vm.gone_since_ms.is_none()
+            && hosts.any(|(name, _)| answers(state, live, name))
+    })
 }

@@ -1,6 +1,6 @@
 //! Keeps the VMs of one operation in step: their order, and that a planned switch moves all or none.
 
-use outrider_state::standby::{Operation, Step, WITHDRAWN};
+use outrider_state::standby::{Operation, Step};
 
 use super::steps::CurrentStep;
 
@@ -31,7 +31,7 @@ impl CurrentStep<'_> {
                 (None, Some(result)) => result.failure.as_str(),
                 (None, None) => continue,
             };
-            if failure.starts_with(WITHDRAWN) {
+            if running.map_or(standby.was_withdrawn, |peer| peer.log.is_withdrawn) {
                 continue;
             }
 

@@ -21,6 +21,9 @@ pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM
     stopped updating the standby: if the data is sound, run `outrider vm clear-change`; if not, \
     turn the VM off, and fail over with --unplanned";
 
+pub(super) const ROLLED_BACK: &str = "the VM was restored to an earlier recovery point, and the \
+    standby has the data that this restore has discarded";
+
 /// The first release whose agents unregister a standby that has moved to their host.
 const FIRST_VERSION_WITH_MOVES: (u32, u32) = (0, 5);
 
@@ -30,24 +33,57 @@ const GROUP_SHUTDOWN_MS: u64 = 15 * 60_000;
 /// Whether the original is gone, was off at its last backup, or was turned off while its group ran
 /// on. One that went down with its group or its host, or for a failover, is not.
 pub fn is_dormant(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Standby) -> bool {
+    is_out_of_use(state, live, key, standby) || has_stopped_alone(state, live, key, standby)
+}
+
+/// What the standby's host records. It keeps that when the site is lost, so a VM that has only just
+/// stopped does not count: the rest of its group may be about to follow.
+pub(super) fn is_recorded_as_dormant(
+    cx: &Context<'_>,
+    live: &LeaderFacts,
+    key: &VmKey,
+    standby: &Standby,
+) -> bool {
+    let is_settled = cx.now.unix_ms.abs_diff(standby.turned_off_ms) > GROUP_SHUTDOWN_MS;
+    is_out_of_use(cx.state, live, key, standby)
+        || is_settled && has_stopped_alone(cx.state, live, key, standby)
+}
+
+/// Whether the original is gone, or was off at its last backup.
+fn is_out_of_use(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Standby) -> bool {
     let Some(vm) = state.vms.get(key) else { return true };
-    let is_attached = vm.host.as_ref().is_some_and(|it| live.attached.contains_key(it));
+    let is_attached = vm.host.as_ref().is_some_and(|host| live.attached.contains_key(host));
     if vm.gone_since_ms.is_some() && (is_attached || standby.report.is_dormant) {
         return true;
     }
-    let is_recent = |ms| standby.last_operation.iter().all(|it| it.ended_unix_ms < ms);
-    let was_off = |it: &Point| it.consistency == Consistency::Off && is_recent(it.committed_ms);
-    let group = |vm: &VmKey| state.group_of(vm).map(|(id, _)| id);
-    let ran_on = |(peer, its): (&VmKey, &Standby)| {
-        let is_on = state.vms.get(peer).is_some_and(|it| {
-            it.state != "off" && it.gone_since_ms.is_none_or(|ms| ms > standby.turned_off_ms)
-        });
-        let is_later = its.turned_off_ms > standby.turned_off_ms.saturating_add(GROUP_SHUTDOWN_MS);
-        (is_on || is_later) && group(peer) == group(key)
+
+    let was_off = |point: &Point| {
+        point.consistency == Consistency::Off && follows_last_switch(standby, point.committed_ms)
     };
-    vm.state == "off"
-        && (state.latest(key).is_some_and(was_off)
-            || is_recent(standby.turned_off_ms) && state.standbys.vms.iter().any(ran_on))
+    vm.state == "off" && state.latest(key).is_some_and(was_off)
+}
+
+/// Whether another VM of the group is known to have kept running. The last report of a lost host
+/// does not show that.
+fn has_stopped_alone(state: &State, live: &LeaderFacts, key: &VmKey, standby: &Standby) -> bool {
+    let is_off = state.vms.get(key).is_some_and(|vm| vm.state == "off");
+    if !is_off || !follows_last_switch(standby, standby.turned_off_ms) {
+        return false;
+    }
+
+    let is_watched =
+        |vm: &VmKey| host_of(state, vm).is_some_and(|host| live.attached.contains_key(host));
+    let group = |vm: &VmKey| state.group_of(vm).map(|(id, _)| id);
+    let window_end_ms = standby.turned_off_ms.saturating_add(GROUP_SHUTDOWN_MS);
+    let ran_on = |(peer, peer_standby): (&VmKey, &Standby)| {
+        let is_on = is_watched(key) && is_watched(peer) && sides::is_running(state, peer);
+        (is_on || peer_standby.turned_off_ms > window_end_ms) && group(peer) == group(key)
+    };
+    standby.report.is_dormant || state.standbys.vms.iter().any(ran_on)
+}
+
+fn follows_last_switch(standby: &Standby, at_ms: u64) -> bool {
+    standby.last_operation.as_ref().is_none_or(|result| result.ended_unix_ms < at_ms)
 }
 
 /// Why a failback must not write: the standby has changed unusually since it took over.
@@ -79,6 +115,28 @@ pub(super) fn unreadable_disk(state: &State, standby: &Standby) -> Option<String
              what the backup reports, or detach the disk, and back up the VM"
         )
     })
+}
+
+/// Why a planned failover must stop: its own backup lacks a disk of which its plan did not warn.
+pub(super) fn unplanned_omission(
+    state: &State,
+    key: &VmKey,
+    operation: &Operation,
+) -> Option<String> {
+    let mut own_points = state.history(key);
+    own_points.retain(|point| point.origin() == key);
+    let planned = own_points.iter().rfind(|point| point.committed_ms <= operation.began_ms)?;
+
+    let known_disks = planned.missing_disks();
+    let missing_disks = own_points.last()?.missing_disks();
+    let disk = missing_disks
+        .iter()
+        .find(|disk| known_disks.iter().all(|known| known.slot != disk.slot))?;
+    Some(format!(
+        "the VM's backups now lack {}, so the standby would start without that disk: correct what \
+         the backup reports, or repeat the failover to leave the disk behind",
+        disk.path
+    ))
 }
 
 /// The VM's place in the order of its policy.
@@ -242,6 +300,11 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                     .suspicion(point)
                     .map(|it| format!("the standby's recovery point is suspect: {it}")),
             );
+            let starts_as_it_is =
+                operation.kind == Kind::UnplannedFailover && standby.failover.is_none();
+            if starts_as_it_is && state.is_rolled_back(key, point) {
+                warnings.push(format!("{ROLLED_BACK}: --point or --before chooses other data"));
+            }
             if state.is_unassessed(point) {
                 warnings.push(
                     "the standby's recovery point is still being checked for an unusual change"

@@ -10,6 +10,7 @@ use outrider_state::jobs::{RestorePurpose, Work};
 use outrider_state::standby::{Operation, Standby};
 
 use super::steps::present;
+use crate::restores::possible_moves;
 use crate::schedule::LeaderFacts;
 
 pub(super) fn is_running(state: &State, vm: &VmKey) -> bool {
@@ -57,22 +58,19 @@ pub(super) fn obstacle(
 
 /// A side that seems to be off or deleted may have been moved to another realm.
 fn running_twin(state: &State, live: &LeaderFacts, side: &VmKey) -> Option<String> {
-    let running_host = |vm: &VmKey| {
-        let host = super::plan::host_of(state, vm)?;
-        (is_running(state, vm) && live.attached.contains_key(host)).then_some(host)
+    let (key, twin) = possible_moves(state, live, side).find(|(_, vm)| {
+        vm.state == "running" && vm.host.iter().all(|host| live.attached.contains_key(host))
+    })?;
+    let place = match &twin.host {
+        Some(host) => format!("on host {host}"),
+        None => format!("in {:?}", key.realm),
     };
-    if running_host(side).is_some() {
-        return None;
-    }
 
-    state.elsewhere(side).find_map(|(key, twin)| {
-        Some(format!(
-            "VM {:?} has its GUID, and is running on host {}, so two copies would run: turn that \
-             VM off first",
-            twin.name,
-            running_host(&key)?
-        ))
-    })
+    Some(format!(
+        "VM {:?} has its GUID, and is running {place}, so two copies would run: turn that VM off \
+         first",
+        twin.name
+    ))
 }
 
 /// A restore on a host that is lost must not hold up a failover.
@@ -159,6 +157,13 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
                 .push("the standby is off: check that it starts before you delete the original"),
             _ => {}
         }
+    }
+
+    if kind == Kind::Undo && standby.overwritten.is_some() && !standby.is_torn() {
+        warnings.push(
+            "the original has run on partly overwritten disks: it returns to its data from before \
+             the failback, and its later changes are kept only in a recovery point",
+        );
     }
 
     if kind == Kind::Undo && is_standby_gone(state, standby) && !state.is_standby_lost(standby) {

@@ -13,7 +13,7 @@ use super::steps::{LOST_HOST_MS, present};
 use crate::alarm::{Alarm, AlarmCode};
 
 pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
-/// A VM that migrates may be on no host for a moment.
+/// A VM that migrates may be paused, or on no host, for a moment.
 pub(super) const ABSENCE_GRACE_MS: u64 = 10_000;
 
 /// The state of a standby that needs an operator, what is wrong, and the remedy.
@@ -71,7 +71,12 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
                 }
                 step => step.map(describe).unwrap_or_default(),
             },
-            job_id: it.job.map(|id| id.to_string()).unwrap_or_default(),
+            job_id: it
+                .job
+                .as_ref()
+                .or(it.log.jobs.last())
+                .map(ToString::to_string)
+                .unwrap_or_default(),
         });
         // After a commit, the workload's name is that of its next standby.
         let is_permanent = standby.failover.as_ref().is_some_and(|it| it.is_permanent);
@@ -244,6 +249,7 @@ impl Subject<'_> {
         self.copy_problem()
             .or_else(|| self.lag_problem(lag_ms))
             .or_else(|| self.suspect_point())
+            .or_else(|| self.rolled_back_point())
             .or_else(|| self.failed_start())
             .or_else(|| self.failed_test())
     }
@@ -260,6 +266,10 @@ impl Subject<'_> {
             );
             let next = match standby.active() {
                 None => "turn the original off, and delete it".to_owned(),
+                Some(_) if standby.overwritten.is_some() => format!(
+                    "turn the original off, because a failback has overwritten a part of its \
+                     disks; then repeat `outrider standby failback --vm {name}`"
+                ),
                 Some(_) if is_standby_off(state, standby) || is_standby_gone(state, standby) => {
                     format!(
                         "the standby is not running: keep the original and its data with `outrider \
@@ -281,9 +291,7 @@ impl Subject<'_> {
         if let Some(problem) = self.missing_standby() {
             return Some(problem);
         }
-        if self.is_interrupted() {
-            let cause = failure_of(standby.last_operation.as_ref())
-                .unwrap_or_else(|| "a failover or failback has failed".to_owned());
+        if let Some(cause) = self.outage_cause() {
             let undo = format!("`outrider standby undo --vm {name}`");
             let start = format!("`outrider standby failover --unplanned --vm {name}`");
             let next = match standby.active() {
@@ -365,6 +373,21 @@ impl Subject<'_> {
             let what = format!("the VM is off, and its {} makes no progress", operation.kind);
             ("interrupted", what, format!("`outrider job show {}` says what it waits for", job.id))
         })
+    }
+
+    /// Why neither side is running, although one should be.
+    fn outage_cause(&self) -> Option<String> {
+        let Self { state, standby, now_ms, .. } = *self;
+        if self.is_interrupted() {
+            let failure = failure_of(standby.last_operation.as_ref());
+            return failure.or_else(|| Some("a failover or failback has failed".to_owned()));
+        }
+
+        let failover = standby.failover.as_ref()?;
+        let vm = present(state, standby.active()?).filter(|vm| vm.state != "running")?;
+        let stopped_ms = failover.stopped_ms.unwrap_or(failover.since_ms);
+        (now_ms.abs_diff(stopped_ms) > ABSENCE_GRACE_MS)
+            .then(|| format!("the standby has taken over, but its state is now {:?}", vm.state))
     }
 
     /// Whether a failed switch has left both sides off.
@@ -472,6 +495,15 @@ impl Subject<'_> {
         let suspicion = state.suspicion(super::wanted_point(state, vm, standby)?)?;
         let what = format!("the standby's recovery point is suspect: {suspicion}");
         Some(("lagging", what, format!("check the VM, and run `outrider backup run --vm {name}`")))
+    }
+
+    /// A failover would bring back what a restore of the original has discarded.
+    fn rolled_back_point(&self) -> Option<Problem> {
+        let Self { state, vm, standby, name, .. } = *self;
+        state.is_rolled_back(vm, super::wanted_point(state, vm, standby)?).then(|| {
+            let next = format!("run `outrider backup run --vm {name}`");
+            ("lagging", super::plan::ROLLED_BACK.to_owned(), next)
+        })
     }
 
     fn failed_start(&self) -> Option<Problem> {

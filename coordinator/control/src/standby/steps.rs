@@ -250,6 +250,12 @@ impl CurrentStep<'_> {
         {
             return Err(why);
         }
+        if operation.kind == Kind::PlannedFailover
+            && matches!(step, Step::Update | Step::CheckStandby)
+            && let Some(why) = super::plan::unplanned_omission(state, original, operation)
+        {
+            return Err(why);
+        }
         let work = match step {
             Step::StopStandby | Step::BackUpStandby if is_deleted => return Ok(Advance::EndStep),
             Step::Deactivate if moved_host.is_some() => {
@@ -470,7 +476,7 @@ impl CurrentStep<'_> {
             keeps_autostart: is_current && step == operation.shutdown(),
             is_dormant: is_current
                 && operation.kind.is_routine()
-                && super::plan::is_dormant(cx.state, live, original, standby),
+                && super::plan::is_recorded_as_dormant(cx, live, original, standby),
             excluded_disks: excluded.map(|it| it.id.clone()).collect(),
             group_test: group_test.unwrap_or_default(),
             action: action.into(),

@@ -1,8 +1,10 @@
 //! Failovers and failbacks, with hosts that succeed or fail as each test says.
 
 mod interference;
+mod outages;
 
 use outrider_proto::ids::{JobId, VmKey};
+use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc::{PlanItem, StandbyOperation as Kind, StandbyPhase};
 use outrider_state::facts::{Consistency, DiskInfo};
 use outrider_state::jobs::{AttemptReport, Job, Work};
@@ -27,6 +29,8 @@ enum Verdict {
     Wait,
     /// A backup succeeds without the VM's second disk.
     LoseDisk,
+    /// A backup succeeds, and names a third disk that it cannot read.
+    OmitDisk,
 }
 
 /// The VMs 1 to `count` on `hv1`, which start in this order, and their standbys on `dr1`.
@@ -82,12 +86,13 @@ impl Sites {
     }
 
     fn report(&mut self, number: u8, phase: StandbyPhase) {
-        let held = self.state().latest(&key(number));
+        let verified = self.standby(number).to_verify.filter(|_| phase == StandbyPhase::Ready);
+        let held = verified.or(self.state().latest(&key(number)).map(|point| point.id));
         let report = StandbyReport {
             revision: self.leader.w.now,
             phase: phase.into(),
             guid: standby_key(number).guid.to_string(),
-            point_id: held.map(|point| point.id.to_string()).unwrap_or_default(),
+            point_id: held.map(|id| id.to_string()).unwrap_or_default(),
             ..StandbyReport::default()
         };
         self.change(StandbyChange::Report { vm: key(number), host: "dr1".into(), report });
@@ -153,6 +158,9 @@ impl Sites {
             proposal.consistency = Consistency::Off;
             proposal.disks = vec![disk("system"), disk("data")];
             proposal.disks.truncate(if verdict == Verdict::LoseDisk { 1 } else { 2 });
+            if verdict == Verdict::OmitDisk {
+                proposal.omitted = vec![OmittedDisk::new("shared", "shared.img", "it is shared")];
+            }
             self.leader.w.apply(Change::Commit(Box::new(proposal)));
         } else if has_succeeded {
             self.take_effect(number, step);

@@ -75,6 +75,7 @@ impl State {
             }
             self.end_job(id, JobEnd::Failed, "the coordinators were recovered", now);
         }
+        self.abandon_switches(now);
         let open: Vec<_> = self.jobs.open().map(|(job, attempt)| (job.id, attempt.epoch)).collect();
         for (job, epoch) in open {
             self.jobs.close(job, epoch);

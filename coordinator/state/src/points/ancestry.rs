@@ -126,6 +126,16 @@ impl State {
         self.disk_source(vm).map(|source| source.ancestry)
     }
 
+    /// Whether a restore has taken the disks of an instance back behind this point, and no backup
+    /// has followed.
+    pub fn is_rolled_back(&self, vm: &VmKey, point: &Point) -> bool {
+        self.disk_sources.get(vm).is_some_and(|source| {
+            source.is_written
+                && source.since_ms >= point.committed_ms
+                && source.ancestry.excludes(point)
+        })
+    }
+
     fn disk_source(&self, vm: &VmKey) -> Option<DiskSource> {
         if !self.records_ancestry(vm) {
             return None;

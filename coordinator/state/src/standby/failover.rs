@@ -43,6 +43,9 @@ pub struct Failover {
     /// The host has failed over alone, and no job has told reports and notifications of it yet.
     #[serde(default)]
     pub is_unannounced: bool,
+    /// Since when its host reports the standby as not running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped_ms: Option<u64>,
 }
 
 impl State {
@@ -94,11 +97,15 @@ impl State {
         let standby = &self.standbys.vms[original];
         let Some(host) = self.hosts.get(&standby.host) else { return };
         let active = VmKey { realm: host.realm.clone(), guid, role: VmRole::Primary };
-        let later: Vec<PointId> = self
-            .stored_points()
-            .filter(|it| it.vm == *original && self.is_ahead_of_standby(it, standby))
-            .map(|it| it.id)
-            .collect();
+        let resumed = self.resume_undone_branch(original, &active);
+
+        let standby = &self.standbys.vms[original];
+        let stays_with_original = |point: &&Point| {
+            self.is_ahead_of_standby(point, standby)
+                || resumed.as_ref().is_some_and(|ancestry| ancestry.excludes(point))
+        };
+        let own_points = self.stored_points().filter(|point| point.vm == *original);
+        let later = Vec::from_iter(own_points.filter(stays_with_original).map(|point| point.id));
         let (name, was_listed) =
             (format!("{}{ORIGINAL_SUFFIX}", standby.name), self.is_listed(original));
         let ordered = standby.operation.as_ref().filter(|it| it.steps.contains(&Step::Activate));
@@ -155,6 +162,7 @@ impl State {
             is_permanent: false,
             is_fenced,
             is_unannounced,
+            stopped_ms: None,
         });
 
         // That job may be waiting for the lost host, and would run when it returns.
@@ -305,6 +313,7 @@ impl State {
     /// which has started again.
     pub(crate) fn note_standby_side(&mut self, seen: &mut VmReport, now: u64) {
         self.expire_interruption(seen, now);
+        self.note_standby_power(seen, now);
 
         let has_stopped = self.has_switch_plans()
             && seen.state == "off"
@@ -338,6 +347,23 @@ impl State {
             self.fail_step(&original, &why, now);
         } else {
             self.end_operation(&original, &why, now);
+        }
+    }
+
+    fn note_standby_power(&mut self, seen: &VmReport, now: u64) {
+        let is_unchanged = self.vms.get(&seen.vm).is_some_and(|vm| vm.state == seen.state);
+        if is_unchanged || !self.has_safe_switches() {
+            return;
+        }
+
+        let standby = self.standbys.of(&seen.vm);
+        let Some(original) = standby.map(|(original, _)| original.clone()) else { return };
+
+        if let Some(failover) = &mut self.standbys.vms[&original].failover
+            && failover.active == seen.vm
+        {
+            let stopped_ms = failover.stopped_ms.unwrap_or(now);
+            failover.stopped_ms = (seen.state != "running").then_some(stopped_ms);
         }
     }
 }

@@ -3,7 +3,7 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::StandbyOperation as Kind;
 
-use super::{Operation, Standby, StandbyResult, WITHDRAWN};
+use super::{Operation, Standby, StandbyResult};
 use crate::State;
 use crate::access::audit::LEADER;
 
@@ -33,7 +33,7 @@ impl State {
             };
 
             let side = self.vms.get(standby.active().unwrap_or(vm));
-            let was_off = *stopped_unix_ms == 0 && failure.starts_with(WITHDRAWN);
+            let was_off = *stopped_unix_ms == 0 && standby.was_withdrawn;
             let is_down = standby.interrupted_ms.is_some()
                 && !was_off
                 && side.is_none_or(|side| side.state != "running");
@@ -42,7 +42,7 @@ impl State {
             } else if is_down {
                 // The old site may be lost, so what runs on the new one stays there.
                 return;
-            } else if !standby.is_on_new_side(ended.kind) && !failure.starts_with(WITHDRAWN) {
+            } else if !standby.is_on_new_side(ended.kind) && !standby.was_withdrawn {
                 failed_name = Some(standby.name.clone());
             }
         }

@@ -55,6 +55,12 @@ pub struct OperationLog {
     pub summary: Option<String>,
     /// Why it has failed. The steps that are left start the stopped side again.
     pub failure: Option<String>,
+    /// Whether it has failed only because another VM of its group cannot switch.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_withdrawn: bool,
+    /// The jobs of a switch so far. Each of them can be named to cancel it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobId>,
     /// Whether it has failed during the shutdown, so that the guest may still turn itself off.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_shutdown_pending: bool,
@@ -219,6 +225,9 @@ impl State {
         };
         if self.has_safe_switches() {
             self.prepare_last_backup(vm, operation, step);
+            if !operation.kind.is_routine() {
+                operation.log.jobs.extend(operation.job);
+            }
         }
 
         // A VM that is paused or saved goes down only by force.

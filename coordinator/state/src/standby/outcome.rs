@@ -11,7 +11,7 @@ use crate::inventory::vms::VmReport;
 use crate::jobs::{Job, JobEnd, JobStage};
 
 /// How the failure of a withdrawn operation begins.
-pub const WITHDRAWN: &str = "for the whole group";
+const WITHDRAWN: &str = "for the whole group";
 /// A VM that goes off within this time after a failed switch counts as a victim of that switch.
 pub const INTERRUPTION_WATCH_MS: u64 = 24 * 3_600_000;
 
@@ -49,6 +49,9 @@ impl State {
 
     /// Gives the operation up, because another VM of its group cannot switch.
     pub(super) fn withdraw_operation(&mut self, vm: &VmKey, why: &str, now: u64) {
+        if let Some(operation) = &mut self.standbys.vms[vm].operation {
+            operation.log.is_withdrawn |= operation.log.failure.is_none();
+        }
         if self.restart_stopped_side(vm, format!("{WITHDRAWN}: {why}"), now) {
             return;
         }
@@ -64,7 +67,8 @@ impl State {
         let standby = &self.standbys.vms[vm];
         let Some(mut operation) = standby.operation.clone() else { return false };
         let job = operation.job.and_then(|id| self.jobs.get(id));
-        let steps = operation.fallback(standby, job).filter(|_| self.plans_switches(vm, standby));
+        let steps =
+            operation.fallback(self, standby, job).filter(|_| self.plans_switches(vm, standby));
         let Some(steps) = steps else { return false };
 
         operation.log.warn(job.map_or(&[], |job| &job.warnings));
@@ -96,8 +100,7 @@ impl State {
         let job = operation.job.and_then(|id| self.jobs.get(id));
         let result = operation.result(job, why, now);
 
-        let has_failed_step =
-            operation.log.failure.as_ref().is_some_and(|failure| !failure.starts_with(WITHDRAWN));
+        let has_failed_step = operation.log.failure.is_some() && !operation.log.is_withdrawn;
         let end = if result.failure.is_empty() {
             "completed"
         } else if has_failed_step || job.is_some_and(has_failed) {
@@ -122,7 +125,10 @@ impl State {
                 standby.last_update = Some(result);
                 standby.to_verify = None;
             }
-            _ => standby.last_operation = Some(result),
+            _ => {
+                standby.last_operation = Some(result);
+                standby.was_withdrawn = operation.log.is_withdrawn;
+            }
         }
 
         if !operation.is_automatic {

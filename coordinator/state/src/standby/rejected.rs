@@ -8,6 +8,7 @@ use outrider_proto::ids::{PointId, VmKey};
 use super::STANDBY_SUFFIX;
 use crate::State;
 use crate::points::Point;
+use crate::points::ancestry::Ancestry;
 use crate::workloads::Branch;
 
 impl State {
@@ -15,6 +16,32 @@ impl State {
     pub fn is_foreign_to_original(&self, original: &VmKey, point: &Point) -> bool {
         point.origin() != original
             && self.ancestry_of_disks(original).is_some_and(|disks| disks.excludes(point))
+    }
+
+    /// Returns the points that an undo has set aside to the VM's history, if the standby starts
+    /// from one of them after all. The result is the ancestry of that point.
+    pub(super) fn resume_undone_branch(
+        &mut self,
+        original: &VmKey,
+        active: &VmKey,
+    ) -> Option<Ancestry> {
+        let standby = &self.standbys.vms[original];
+        let held = self.standby_point(standby).filter(|_| self.has_safe_switches())?;
+        let undone = held.vm.clone();
+        let is_undone = ![original, active].contains(&&undone)
+            && self.workloads.branches_of(&undone).any(|branch| !branch.is_failed_over);
+        let ancestry = held.ancestry.as_deref().filter(|_| is_undone)?.clone();
+
+        let name = standby.name.clone();
+        self.edit_points(&undone, |point| {
+            point.pass_to(original);
+            point.vm_name.clone_from(&name);
+        });
+        self.move_copies(&undone, original, |_| true);
+        self.workloads.edit_branches(original, |branches| {
+            branches.retain(|branch| branch.vm != undone);
+        });
+        Some(ancestry)
     }
 
     /// Moves those of the original's chosen points that are foreign to it into the branch `key`.

@@ -129,7 +129,12 @@ impl Operation {
 
     /// The steps that start the stopped side again after the current one has failed. If that one
     /// may have started the other side, they first prove that it is off.
-    pub(super) fn fallback(&self, standby: &Standby, job: Option<&Job>) -> Option<&'static [Step]> {
+    pub(super) fn fallback(
+        &self,
+        state: &State,
+        standby: &Standby,
+        job: Option<&Job>,
+    ) -> Option<&'static [Step]> {
         let has_run = job.is_some_and(|it| it.error_code == NOT_BOOTED.code);
         if self.log.stopped_ms == 0 || self.log.failure.is_some() || has_run {
             return None;
@@ -141,6 +146,9 @@ impl Operation {
             (Kind::Failback | Kind::Undo, _, Some(_)) => &[Activate],
             (Kind::UnplannedFailover, BackUpStandby, Some(_)) => &[Activate],
             (Kind::Failback, StartOriginal, None) => &[ConfirmOff, Step::Verify, Activate],
+            (Kind::Undo, StartOriginal, None) if state.has_safe_switches() => {
+                &[ConfirmOff, Step::Verify, Activate]
+            }
             _ => return None,
         })
     }

@@ -37,7 +37,7 @@ pub(super) struct FailbackPlan {
     firmware: Vec<(ConfigFile, PathBuf)>,
 }
 
-/// A disk that was written ahead. While this is unchanged, it holds the tree that was written.
+/// A disk file that this failback has written ahead. While this is unchanged, it holds that tree.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct DiskVersion {
     path: PathBuf,
@@ -78,6 +78,18 @@ impl Host<'_> {
                 items.push(PlanItem::new(PlanItem::OBSTACLE, text));
             }
         }
+        for (_, own) in &disks {
+            if version(own, own.size, manifest.chunk_size).await?.is_none() {
+                let text = format!(
+                    "a failback reads all of {} during the downtime, because a device does not \
+                     show whether it was written to",
+                    own.path.display()
+                );
+                let warning = PlanItem::new(PlanItem::WARNING, text);
+                items.push(PlanItem { full_read_bytes: own.size, ..warning });
+            }
+        }
+
         let mut firmware = Vec::new();
         for file in &manifest.config {
             let Some(path) = support.firmware_file(vm, &file.name).await? else { continue };
@@ -125,7 +137,7 @@ impl Host<'_> {
         outcome: &mut JobOutcome,
     ) -> Result<String, JobError> {
         let vm: VmGuid = parse("StandbyWork", "guid", &work.guid)?;
-        let record = self.state_dir.join("failbacks").join(format!("{vm}.json"));
+        let record = self.write_ahead_record(vm);
         let lock = RecordFile::lock(record.clone(), self.lease).await?;
         let volumes = HostVolumes::of_job(context).await?;
         let FailbackPlan { items, space, manifest, disks, firmware } =
@@ -144,7 +156,10 @@ impl Host<'_> {
                     support(self.hypervisor)?.grow_disk(self.lease, vm, own, new.size).await?;
                 }
                 let now = version(own, new.size, chunk_size).await?;
-                let held = before.iter().find(|(it, _)| *it == now).map(|(_, root)| *root);
+                let held = before
+                    .iter()
+                    .find(|(known, _)| Some(known) == now.as_ref())
+                    .map(|(_, root)| *root);
                 written += match self.write_disk(reader, new, own, chunk_size, held).await {
                     // That point was deleted meanwhile.
                     Err(JobError::Restore(RestoreError::Tree(_))) if held.is_some() => {
@@ -152,7 +167,9 @@ impl Host<'_> {
                     }
                     written => written?,
                 };
-                after.push((version(own, new.size, chunk_size).await?, root_of(new)?));
+                if let Some(written_version) = version(own, new.size, chunk_size).await? {
+                    after.push((written_version, root_of(new)?));
+                }
             }
             Ok::<_, JobError>(())
         };
@@ -177,6 +194,19 @@ impl Host<'_> {
             record_file::remove(record).await;
         }
         Ok(format!("the original now has the data of recovery point {}", manifest.point))
+    }
+
+    /// Each failback and undo compares the disks anew: anything may have happened to them since
+    /// an earlier one has failed.
+    pub(super) async fn forget_write_ahead(self, vm: VmGuid) -> Result<(), JobError> {
+        let record = self.write_ahead_record(vm);
+        let _lock = RecordFile::lock(record.clone(), self.lease).await?;
+        record_file::remove(record).await;
+        Ok(())
+    }
+
+    fn write_ahead_record(self, vm: VmGuid) -> PathBuf {
+        self.state_dir.join("failbacks").join(format!("{vm}.json"))
     }
 
     /// Without the tree that the disk holds, it reads the disk.
@@ -321,11 +351,21 @@ fn key_protector(manifest: &Manifest) -> Option<&[u8]> {
     Some(&manifest.machine.security.as_ref()?.key_protector[..]).filter(|it| !it.is_empty())
 }
 
-async fn version(disk: &DiskAtRest, size: u64, chunk_size: u32) -> Result<DiskVersion, JobError> {
+async fn version(
+    disk: &DiskAtRest,
+    size: u64,
+    chunk_size: u32,
+) -> Result<Option<DiskVersion>, JobError> {
     let path = disk.path.clone();
-    let stamp = blocking(|| fs::metadata(path).and_then(|it| Ok((it.len(), it.modified()?))));
-    let stamp = stamp.await?.map_err(JobError::file("read", &disk.path))?;
-    Ok(DiskVersion { path: disk.path.clone(), stamp, size, chunk_size })
+    let stamp = blocking(move || file_stamp(&path)).await?;
+    let stamp = stamp.map_err(JobError::file("read", &disk.path))?;
+    Ok(stamp.map(|stamp| DiskVersion { path: disk.path.clone(), stamp, size, chunk_size }))
+}
+
+/// `None` for a device, whose length and modification time say nothing about its data. Blocks.
+fn file_stamp(path: &Path) -> io::Result<Option<Stamp>> {
+    let metadata = fs::metadata(path)?;
+    Ok(metadata.is_file().then_some((metadata.len(), metadata.modified()?)))
 }
 
 /// Keeps the owner and the permissions of an existing file. Blocks.
@@ -336,4 +376,16 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.write(true).create(true).truncate(true).open(path)?;
     file.write_all(content).and_then(|()| file.sync_all())
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_regular_file_shows_that_it_is_unchanged() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        assert!(file_stamp(file.path()).expect("read").is_some());
+        assert_eq!(file_stamp("/dev/null".as_ref()).expect("read"), None);
+    }
 }

@@ -11,9 +11,13 @@ use crate::restore::space::volumes::HostVolumes;
 use crate::restore::space::{SpaceGuard, SpaceNeed, allocated_bytes};
 use crate::restore::{RestoreReader, blocking};
 
+/// Any write may allocate, so a volume that is at its reserve is refused.
+const MIN_GROWTH_BYTES: u64 = 1 << 20;
+
 const UPDATE_WAYS_OUT: &str =
     "free space there, or choose another folder with `outrider standby edit --volume`";
-const FAILBACK_WAYS_OUT: &str = "free space there, or move the original's disks to another volume";
+const FAILBACK_WAYS_OUT: &str = "the failback may need more than that: free space there, or move \
+    the original's disks to another volume";
 
 /// Measures the disks of one recovery point against the volumes of this host.
 pub(super) struct Growth<'a> {
@@ -69,9 +73,9 @@ impl Growth<'_> {
                 held_bytes = held_bytes.max(chain_bytes(own).await?);
             }
 
-            // Any write may allocate, so a volume that is at its reserve is refused.
-            let growth = self.data_bytes(new, precision).await.saturating_sub(held_bytes).max(1);
-            needs.push(SpaceNeed { path: own.path.clone(), bytes: file_bytes + growth });
+            let growth = self.data_bytes(new, precision).await.saturating_sub(held_bytes);
+            let bytes = file_bytes + growth.max(MIN_GROWTH_BYTES);
+            needs.push(SpaceNeed { path: own.path.clone(), bytes });
         }
         SpaceGuard::new(self.volumes, needs, FAILBACK_WAYS_OUT).await
     }

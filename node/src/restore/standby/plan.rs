@@ -154,9 +154,23 @@ impl Host<'_> {
                     items.extend(record.failure.map(|it| PlanItem::new(PlanItem::OBSTACLE, it)));
                     Ok(items)
                 }
+                // It has taken over, and its failover could not be ended after the shutdown.
+                None if action == StandbyAction::CheckStandby
+                    && self.hypervisor.local_vm(side).await.is_ok() =>
+                {
+                    Ok(vec![PlanItem::new(PlanItem::OBSTACLE, self.missing_record(name))])
+                }
                 None => Ok(Vec::new()),
             },
         }
+    }
+
+    pub(super) fn missing_record(self, name: &str) -> String {
+        format!(
+            "host {name} has no record of this standby in {}: put that folder back, or run \
+             `outrider standby commit` or `remove`",
+            self.state_dir.display()
+        )
     }
 
     /// Fails if a disk cannot be read once the VM is off, and names those that are read in full.

@@ -39,13 +39,15 @@ impl Host<'_> {
             support(self.hypervisor)?.disks_at_rest(vm).await?;
         }
 
+        // An original that an earlier step has fenced stays fenced if it refuses to shut down.
+        let had_autostart = support(self.hypervisor)?.autostart(vm).await?.is_some();
         self.fence(vm).await?;
         let stopped = self.until_off(vm, turn_off).await;
         if stopped.is_ok() {
             // Now this takes its cluster role offline.
             self.fence(vm).await?;
         }
-        if stopped.is_err() || keeps_autostart {
+        if stopped.is_err() && had_autostart || keeps_autostart {
             self.restore_autostart(vm).await?;
         }
         stopped

@@ -1,6 +1,5 @@
 //! Switches that meet an administrator's actions, or other work on the same VMs.
 
-use outrider_proto::model::OmittedDisk;
 use outrider_state::access::distrust::DistrustRequest;
 use outrider_state::jobs::{Restore, RestorePurpose};
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory};
@@ -9,7 +8,7 @@ use super::*;
 use crate::standby::{plan, sides};
 
 impl Sites {
-    fn failed_over(count: u8) -> Self {
+    pub(super) fn failed_over(count: u8) -> Self {
         let mut sites = Self::new(count);
         sites.begin(Kind::PlannedFailover, true);
         sites.run(succeed);
@@ -51,7 +50,7 @@ impl Sites {
 }
 
 #[track_caller]
-fn assert_says(text: &str, part: &str) {
+pub(super) fn assert_says(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in {text:?}");
 }
 
@@ -96,8 +95,9 @@ fn no_side_starts_while_the_other_one_runs_in_another_realm() {
         sites.live.attached.insert("hv3".into(), 1);
         sites.set_power(&side, 1, "off");
         sites.set_power(&twin, 1, "running");
-        sites.leader.w.place(&twin, "hv3");
+        assert_says(&sites.obstacle(kind), "is running in \"third\"");
 
+        sites.leader.w.place(&twin, "hv3");
         assert_says(&sites.obstacle(kind), "is running on host hv3");
     }
 }
@@ -284,4 +284,20 @@ fn a_standby_with_a_suspect_point_is_not_ready() {
     let request = DistrustRequest { host: "hv1".into(), since_ms: 0, by: "ann".into(), keys };
     assert_eq!(sites.leader.w.apply(Change::Distrust(Box::new(request))), Outcome::Done);
     assert_eq!(sites.shown_state(), "lagging");
+}
+
+#[test]
+fn a_planned_failover_stops_if_its_backup_lacks_a_disk_of_which_the_plan_did_not_warn() {
+    let mut sites = Sites::backed_up();
+    sites.begin(Kind::PlannedFailover, true);
+    sites.run(only(1, Step::BackUpAhead, Verdict::Wait));
+    sites.leader.w.now += 1_000;
+    sites.run(only(1, Step::BackUpAhead, Verdict::OmitDisk));
+    assert_says(sites.failure(1), "now lack shared.img");
+    assert_eq!(sites.running(), ["hv1"]);
+
+    assert_says(&sites.plan_text(Kind::PlannedFailover), "the VM runs without them");
+    sites.begin(Kind::PlannedFailover, true);
+    sites.run(|_, _| Verdict::OmitDisk);
+    assert_eq!(sites.running(), ["dr1"]);
 }

@@ -1,0 +1,108 @@
+//! Sides that stop or do not start, and switches that are cancelled or lose their coordinators.
+
+use super::interference::assert_says;
+use super::*;
+use crate::standby::{plan, routine};
+
+impl Sites {
+    fn cancel(&mut self, job: JobId) -> Outcome {
+        self.leader.w.apply(Change::Cancel { job, by: "ann".into() })
+    }
+
+    fn has_routine_work(&mut self) -> bool {
+        let vm = key(1);
+        let live = &self.live;
+        self.leader.decide(|_, cx| routine(&vm, &cx.state.standbys.vms[&vm], live, cx)).is_some()
+    }
+}
+
+#[test]
+fn a_standby_that_stops_after_its_failover_raises_an_alarm_until_it_runs_again() {
+    let mut sites = Sites::failed_over(1);
+    for power in ["off", "paused", "saved"] {
+        sites.set_power(&standby_key(1), 1, power);
+        assert_eq!(sites.alarms(), [], "it may be migrating");
+
+        sites.leader.w.now += 2 * status::ABSENCE_GRACE_MS;
+        assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed]);
+
+        sites.begin(Kind::UnplannedFailover, false);
+        sites.run(succeed);
+        assert_eq!(sites.shown_state(), "failed-over");
+    }
+}
+
+#[test]
+fn a_standby_keeps_its_data_while_a_failed_undo_leaves_both_sides_off() {
+    let mut sites = Sites::failed_over(1);
+    sites.begin(Kind::Undo, false);
+    sites.run(|_, step| match step {
+        Step::StartOriginal | Step::ConfirmOff => Verdict::Fail,
+        _ => Verdict::Succeed,
+    });
+    assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed]);
+
+    sites.begin(Kind::Verify, false);
+    sites.run(succeed);
+    assert!(!sites.has_routine_work());
+
+    sites.set_power(&key(1), 1, "running");
+    assert!(sites.has_routine_work());
+}
+
+#[test]
+fn the_job_of_a_finished_step_cancels_its_switch_but_not_the_restart() {
+    // The second VM is at work, or waits for the first one without a job.
+    for (number, step) in [(2, Step::Fence), (1, Step::BackUpOriginal)] {
+        let mut sites = Sites::new(2);
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(only(2, Step::CheckOriginal, Verdict::Wait));
+        let (first_job, _) = sites.open_job(2).expect("it waits for a host");
+        sites.run(only(number, step, Verdict::Wait));
+
+        assert_eq!(sites.cancel(first_job.id), Outcome::Done);
+        sites.run(only(2, Step::StartOriginal, Verdict::Wait));
+        assert!(matches!(sites.cancel(first_job.id), Outcome::Refused(_)));
+
+        sites.run(succeed);
+        assert_eq!(sites.running(), ["hv1"; 2]);
+        assert_says(sites.failure(2), "cancelled by ann");
+    }
+}
+
+#[test]
+fn recovered_coordinators_neither_continue_a_switch_nor_reverse_it() {
+    for step in [Step::BackUpAhead, Step::Fence, Step::Activate] {
+        let mut sites = Sites::new(2);
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(only(2, step, Verdict::Wait));
+
+        let now_ms = sites.leader.w.now;
+        sites.leader.w.state.recover(2, now_ms, now_ms);
+        sites.run(|number, next| panic!("vm{number} goes on with {next:?} after {step:?}"));
+        assert_says(sites.failure(2), "the coordinators were recovered");
+        assert_eq!(sites.alarms().is_empty(), sites.running().len() == 2);
+    }
+}
+
+#[test]
+fn a_vm_that_stops_just_before_its_host_is_lost_fails_over_with_its_group() {
+    for (off_minutes, is_skipped) in [(1, false), (20, true)] {
+        let mut sites = Sites::new(2);
+        sites.leader.w.state.groups.clear();
+        let vm = key(1);
+        sites.set_power(&vm, 1, "off");
+        sites.leader.w.now += off_minutes * 60_000;
+        assert!(plan::is_dormant(sites.state(), &sites.live, &vm, sites.standby(1)));
+
+        let live = &sites.live;
+        let is_recorded = sites.leader.decide(|_, cx| {
+            plan::is_recorded_as_dormant(cx, live, &vm, &cx.state.standbys.vms[&vm])
+        });
+        assert_eq!(is_recorded, is_skipped);
+
+        sites.leader.w.state.standbys.vms[&vm].report.is_dormant = is_recorded;
+        sites.live.attached.remove("hv1");
+        assert_eq!(plan::is_dormant(sites.state(), &sites.live, &vm, sites.standby(1)), is_skipped);
+    }
+}

@@ -1,0 +1,114 @@
+//! A failback, an undo or a restore that does not go as planned loses no data, and hides nothing.
+
+use std::fs::File;
+
+use outrider_disk::DiskWriter;
+use outrider_tests::{Fabric, eventually};
+
+use super::switches::{NO_START, failing};
+use super::{Sites, content, holds, reaches, refuses, run};
+
+async fn point_ids(fabric: &Fabric, vm: &str) -> Vec<String> {
+    fabric.operator.points(vm).await.into_iter().map(|point| point.point_id).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_whose_original_does_not_start_restarts_the_standby_with_its_history() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let shared = point_ids(fabric, "web").await.remove(0);
+    let stranded = sites.assert_follows(2).await;
+    run(fabric, "standby failover --vm web --planned");
+    run(fabric, &format!("standby failover --vm web --unplanned --point {shared}"));
+    let own_points = point_ids(fabric, "web (original)").await;
+    assert!(own_points.contains(&stranded.point_id));
+    let written = sites.standby_writes(3).await;
+
+    fabric.lab.set_fault(failing("BringOnline")).await.expect("in force");
+    refuses(fabric, "standby undo --vm web", "the standby runs again");
+    assert!(sites.running().await == [false, true] && content(&sites.standby().await) == written);
+    let shown = reaches(fabric, "failed-over").await;
+    let last = shown["point_id"].as_str().expect("a point").to_owned();
+    assert_eq!(point_ids(fabric, "web").await, [shared, last.clone()]);
+    assert_eq!(point_ids(fabric, "web (original)").await, own_points);
+
+    fabric.lab.clear_faults().await.expect("cleared");
+    run(fabric, "standby undo --vm web");
+    assert!(!point_ids(fabric, "web").await.contains(&last));
+    holds(fabric, "web", &fabric.operator.points("web").await.pop().expect("a point")).await;
+    fabric.assert_disks_are(&sites.standby().await, &stranded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_failback_reads_the_original_again_and_a_failed_one_leaves_it_fenced() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let failback = "standby failback --vm web";
+    assert_ne!(fabric.seen("web").await.start_action, NO_START);
+    run(fabric, "standby failover --vm web --planned");
+    let written = sites.standby_writes(2).await;
+
+    fabric.lab.start_vm("web").await.expect("started");
+    reaches(fabric, "split-brain").await;
+    fabric.lab.set_fault(failing("InitiateShutdown")).await.expect("in force");
+    refuses(fabric, failback, "while shutting the original down");
+    assert_eq!(fabric.seen("web").await.start_action, NO_START);
+    fabric.lab.clear_faults().await.expect("cleared");
+
+    sites.second.lab.set_fault(failing("InitiateShutdown")).await.expect("in force");
+    refuses(fabric, failback, "while shutting the standby down");
+    sites.second.lab.clear_faults().await.expect("cleared");
+
+    // The write changes neither the file's length nor its modification time.
+    let path = fabric.seen("web").await.disks.remove(0).chain.remove(0);
+    let before = path.metadata().expect("it exists");
+    let used_sector = written.iter().position(|byte| *byte != 0).expect("data") / 512;
+    let mut disk = DiskWriter::open(&path).expect("opened");
+    disk.write_at(used_sector as u64 * 512, &[7; 512]).expect("written");
+    disk.close().expect("closed");
+    let file = File::options().write(true).open(&path).expect("opened");
+    file.set_modified(before.modified().expect("a time")).expect("set");
+    assert_eq!(file.metadata().expect("it exists").len(), before.len());
+    drop(file);
+
+    run(fabric, failback);
+    assert!(content(&fabric.seen("web").await) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_over_vm_is_not_left_off_by_a_host_that_has_lost_its_record() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    run(fabric, "standby failover --vm web --planned");
+    let config = std::fs::read_to_string(fabric.dir().join("node-dr1.toml")).expect("read");
+    let config: outrider_node::Config = toml::from_str(&config).expect("a configuration");
+    let records = config.standby_state_dir().join("standbys");
+    std::fs::rename(&records, records.with_extension("lost")).expect("moved");
+
+    refuses(fabric, "standby failback --vm web --dry-run", "has no record");
+    refuses(fabric, "standby failback --vm web", "while checking the standby");
+    refuses(fabric, "standby undo --vm web", "the standby runs again");
+    assert_eq!(sites.running().await, [false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_is_not_ready_with_data_that_a_restore_has_discarded() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let earlier = point_ids(fabric, "web").await.remove(0);
+    sites.assert_follows(2).await;
+
+    for (seed, option) in [(3, "--keep-guid"), (4, "")] {
+        run(fabric, &format!("restore --point {earlier} --overwrite --wait {option}"));
+        assert!(reaches(fabric, "lagging").await["problem"].to_string().contains("discarded"));
+        eventually("the plan warns", async || {
+            let arguments = ["standby", "failover", "--vm=web", "--unplanned", "--dry-run"];
+            let plan = outrider_tests::command::cli(fabric, &arguments).stdout;
+            if plan.contains("restore has discarded") { Ok(()) } else { Err(plan) }
+        })
+        .await;
+
+        fabric.lab.start_vm("web").await.expect("started");
+        sites.assert_follows(seed).await;
+    }
+}
