@@ -114,6 +114,8 @@ struct World {
     collections: u64,
     waits_for: Vec<u32>,
     jobs: Vec<Job>,
+    /// The jobs that the leader names in its orders.
+    open_jobs: Arc<BTreeSet<JobId>>,
     next_job: u32,
     points: Vec<Point>,
     /// The VM that is backed up, and the time, which is also the id of the job.
@@ -123,6 +125,9 @@ struct World {
 
 /// A running backup.
 struct Job {
+    /// The number of its first attempt.
+    id: u32,
+    /// The number of its current attempt.
     number: u32,
     chunks: Vec<ChunkId>,
     /// A page of the base that the job reuses as a whole.
@@ -157,6 +162,7 @@ impl World {
             collections: 0,
             waits_for: Vec::new(),
             jobs: Vec::new(),
+            open_jobs: Arc::default(),
             next_job: 0,
             points: Vec::new(),
             vm: 0,
@@ -273,7 +279,12 @@ impl World {
         // Asks only for the page. The base guarantees that everything below it exists.
         let reused = reused.filter(|page| self.store().contains(page).expect("asked"));
         self.next_job += 1;
-        self.jobs.push(Job { number: self.next_job, chunks: Vec::new(), reused });
+        self.jobs.push(Job {
+            id: self.next_job,
+            number: self.next_job,
+            chunks: Vec::new(),
+            reused,
+        });
     }
 
     async fn back_up(&mut self, job: usize, number: u32) -> Result<(), StoreError> {
@@ -336,7 +347,12 @@ impl World {
     async fn collect(&mut self) {
         let mut work = std::mem::take(&mut self.work);
         let manifests = self.points.iter().map(|point| point.manifest).collect();
-        let order = GcOrder { collection: self.collections, manifests, ..GcOrder::default() };
+        let order = GcOrder {
+            collection: self.collections,
+            manifests,
+            open_jobs: Arc::clone(&self.open_jobs),
+            ..GcOrder::default()
+        };
         match self.stage {
             GcStep::None => {
                 self.collections += 1;
@@ -421,10 +437,24 @@ async fn what_an_unfinished_backup_has_stored_is_kept_until_it_ends() {
     }
     let stored = world.jobs.remove(0).chunks;
     let job = world.provenance().job;
+
+    // The clock of the file system is far behind, and that of the leader far ahead.
+    world.store().sync().await.expect("synced");
+    for entry in std::fs::read_dir(world.store().segments_dir()).expect("a folder") {
+        let file = std::fs::File::options().write(true).open(entry.expect("listed").path());
+        file.and_then(|file| file.set_modified(std::time::UNIX_EPOCH)).expect("dated");
+    }
+    let open_since_ms = 1 << 43;
+
     for (collection, open_jobs, expected) in
         [(1, BTreeSet::from([job]), CHUNKS), (2, BTreeSet::from([JobId::random()]), 0)]
     {
-        let order = GcOrder { collection, open_jobs: Arc::new(open_jobs), ..GcOrder::default() };
+        let order = GcOrder {
+            collection,
+            open_jobs: Arc::new(open_jobs),
+            open_since_ms,
+            ..GcOrder::default()
+        };
         let mut work = GcRun::default();
         world.collector().mark(&order, &mut work).await.expect("marked");
         world.store().condemn(work.condemned.expect("marked"));

@@ -35,6 +35,8 @@ impl UnfinishedJobs {
     pub(super) fn new(store: &Store, order: &GcOrder) -> io::Result<Self> {
         let jobs = Arc::clone(&order.open_jobs);
         let since = SystemTime::UNIX_EPOCH + Duration::from_millis(order.open_since_ms);
+        // No job was created in the future, whatever the leader's clock has shown.
+        let since = since.min(SystemTime::now());
         let segments = match jobs.is_empty() {
             true => BTreeSet::new(),
             false => store.written_since(since.checked_sub(MAX_CLOCK_SKEW).unwrap_or(since))?,

@@ -252,22 +252,24 @@ impl Store {
         Ok(files)
     }
 
-    /// The segments that were written to since this time.
+    /// The segments that may have been written to since this time.
     pub(crate) fn written_since(
         &self,
         since: SystemTime,
     ) -> std::io::Result<BTreeSet<SegmentNumber>> {
-        let mut found = BTreeSet::new();
+        let mut dates = Vec::new();
         for entry in std::fs::read_dir(self.segments_dir())? {
             let entry = entry?;
             let Some((number, _)) = segment::parse_name(&entry.path()) else { continue };
-            // A segment that is being sealed right now has changed its name.
-            let written = entry.metadata().and_then(|metadata| metadata.modified());
-            if written.map_or(true, |at| at >= since) {
-                found.insert(number);
-            }
+            // A segment that is being sealed right now has changed its name, and shows no date.
+            dates.push((number, entry.metadata().and_then(|metadata| metadata.modified()).ok()));
         }
-        Ok(found)
+
+        // A file server has its own clock. That is behind by at most the age of the newest segment.
+        let newest_date = dates.iter().filter_map(|(_, date)| *date).max();
+        let max_lag = newest_date.and_then(|date| date.elapsed().ok()).unwrap_or_default();
+        dates.retain(|(_, date)| date.is_none_or(|date| date + max_lag >= since));
+        Ok(dates.into_iter().map(|(number, _)| number).collect())
     }
 
     /// The jobs that sent these records. Omits records that cannot be read.

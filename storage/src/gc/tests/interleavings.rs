@@ -10,6 +10,7 @@ enum Action {
     BackUp(usize, u32),
     Commit(usize),
     Fail(usize),
+    Resume(usize),
     Remove(usize),
     Collect,
     Restart,
@@ -21,10 +22,26 @@ fn act() -> impl Strategy<Value = Action> {
         12 => (0usize..3, 0..CHUNKS).prop_map(|(job, chunk)| Action::BackUp(job, chunk)),
         4 => (0usize..3).prop_map(Action::Commit),
         1 => (0usize..3).prop_map(Action::Fail),
+        2 => (0usize..3).prop_map(Action::Resume),
         3 => (0usize..4).prop_map(Action::Remove),
         8 => Just(Action::Collect),
         1 => Just(Action::Restart),
     ]
+}
+
+fn id_byte(job: &Job) -> u8 {
+    u8::try_from(job.id).expect("few jobs")
+}
+
+/// Begins the next attempt, for which no GC run waits yet. It adopts what the store confirms.
+fn resume(world: &mut World, job: usize) {
+    let store = Arc::clone(world.store());
+    let Some(job) = world.jobs.get_mut(job) else { return };
+
+    world.next_job += 1;
+    job.number = world.next_job;
+    job.reused = None;
+    job.chunks.retain(|id| store.contains(id).expect("asked"));
 }
 
 async fn play(disk_type: DiskType, index: IndexKind, acts: Vec<Action>) {
@@ -34,7 +51,11 @@ async fn play(disk_type: DiskType, index: IndexKind, acts: Vec<Action>) {
     for act in acts {
         match act {
             Action::Begin(base) => world.begin(base),
-            Action::BackUp(job, chunk) => world.back_up(job, chunk).await.expect("room"),
+            Action::BackUp(job, chunk) => {
+                world.now = world.jobs.get(job).map_or(0, id_byte);
+                world.back_up(job, chunk).await.expect("room");
+            }
+            Action::Resume(job) => resume(&mut world, job),
             Action::Commit(job) => world.commit(job).await.expect("room"),
             Action::Fail(job) => {
                 if job < world.jobs.len() {
@@ -43,6 +64,8 @@ async fn play(disk_type: DiskType, index: IndexKind, acts: Vec<Action>) {
             }
             Action::Remove(point) => world.remove(point).await.expect("room"),
             Action::Collect => {
+                let ids = world.jobs.iter().map(|job| JobId::from_bytes([id_byte(job); 16]));
+                world.open_jobs = Arc::new(ids.collect());
                 world.collect().await;
                 world.check().await;
             }
@@ -53,6 +76,7 @@ async fn play(disk_type: DiskType, index: IndexKind, acts: Vec<Action>) {
     // Without running jobs, a complete GC run leaves little more than the data that points
     // refer to.
     world.jobs.clear();
+    world.open_jobs = Arc::default();
     while world.stage != GcStep::None {
         world.collect().await;
     }
