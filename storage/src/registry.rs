@@ -175,6 +175,7 @@ impl Registry {
         self.gate.open();
         tracing::info!(leader = self.leader.target(), "attached to the leader");
         let mut reports = tokio::time::interval(self.every);
+        reports.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut progress = self.gc.progress.clone();
         let mut followed = self.followed.clone();
         let mut reported = GcStep::None;

@@ -24,6 +24,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     let outcome = {
         let ticking = async {
             let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
+            tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
             loop {
                 tick.tick().await;
                 let now = stats.snapshot();

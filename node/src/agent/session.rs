@@ -112,6 +112,7 @@ async fn attach(
         let mut renew = DEFAULT_RENEW_INTERVAL;
         let mut next_beat = Instant::now();
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
+        progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut welcomed = false;
         let mut newest_layout = LayoutEpoch(0);
         loop {
