@@ -128,10 +128,11 @@ pub(crate) async fn run(
     work: &rpc::BackupWork,
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
+    let began = Instant::now();
     let mut warnings = Vec::new();
     let ends = message.stop_after_ms.and_then(|left| {
         // An end that the clock cannot express is never reached.
-        Instant::now().checked_add(Duration::from_millis(left))
+        began.checked_add(Duration::from_millis(left))
     });
     let attempt = BackupAttempt { context, message, vm: &vm, work, stats, ends };
     if !vm.profile().has_disks {
@@ -153,6 +154,7 @@ pub(crate) async fn run(
         Err(error) => {
             // The data is not safe, but the host can still be cleaned up.
             context.sources.close().await;
+            let context = &merge::with_extended_wait(context, began.elapsed());
             let host_clean = match abandon(context, message, &vm).await {
                 Ok(()) => true,
                 Err(e) => {

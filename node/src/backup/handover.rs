@@ -6,6 +6,7 @@
 //! the cleanup task names it. One that merely appeared is removed, never bound.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId, PointId, VmKey};
@@ -60,7 +61,7 @@ pub(super) async fn after_commit(
         untracked,
     };
     convert_and_bind(context, work, &open.checkpoint, &mut journal).await?;
-    clean(context, vm, &known.duties).await
+    clean(context, vm, &known.duties, Some(manifest.taken_unix_ms)).await
 }
 
 /// The hand-over by a later attempt: the job has committed, and the rest has to be determined.
@@ -80,7 +81,8 @@ pub(super) async fn resume(
     if let Some(duty) = mine {
         finish_duty(context, vm, known, journal, point, duty, adopted.as_ref(), untracked).await?;
     }
-    clean(context, vm, &known.duties).await
+    let taken_unix_ms = adopted.map(|checkpoint| checkpoint.start.taken_unix_ms);
+    clean(context, vm, &known.duties, taken_unix_ms).await
 }
 
 #[expect(clippy::too_many_arguments, reason = "all that a later attempt finds")]
@@ -332,7 +334,11 @@ async fn clean(
     context: &JobContext,
     vm: &VmKey,
     known: &[rpc::Duty],
+    taken_unix_ms: Option<u64>,
 ) -> Result<Vec<String>, JobError> {
+    let age_ms = taken_unix_ms.map_or(0, |taken| context.clock.unix_millis().saturating_sub(taken));
+    let context = &merge::with_extended_wait(context, Duration::from_millis(age_ms));
+
     context.phase("verifying that the host is clean");
     let ask = rpc::AskRequest {
         job_id: context.lease.job().to_string(),

@@ -20,6 +20,10 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a VM may be idle with remnants before its merge counts as failed. A merge begins a
 /// moment after its checkpoint is gone.
 const MERGE_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// A merge may take this part of the time for which its checkpoint has existed, as a divisor.
+const CHECKPOINT_AGE_DIVISOR: u32 = 4;
+/// Bounds that part, because a wrong clock can give a checkpoint any age.
+const MAX_EXTENDED_WAIT: Duration = Duration::from_secs(24 * 3600);
 /// Precedes the number of older unmerged files in a checkpoint's name.
 const OLDER_FILES_MARK: &str = " unmerged=";
 
@@ -66,6 +70,15 @@ pub(super) fn name_part(older: Option<&Remnants>) -> String {
 fn older_files(checkpoint_name: &str) -> usize {
     let count = checkpoint_name.split_once(OLDER_FILES_MARK).map(|(_, rest)| rest);
     count.and_then(|rest| rest.split(' ').next()?.parse().ok()).unwrap_or(0)
+}
+
+/// The context in which a checkpoint of this age is removed. After a backup of days, its merge has
+/// the guest's writes of days to copy.
+pub(super) fn with_extended_wait(context: &JobContext, checkpoint_age: Duration) -> JobContext {
+    let extended_wait = (checkpoint_age / CHECKPOINT_AGE_DIVISOR).min(MAX_EXTENDED_WAIT);
+    let mut context = context.clone();
+    context.times.merge_wait = context.times.merge_wait.max(extended_wait);
+    context
 }
 
 /// Waits until no merge runs, and returns what is left of the removed checkpoints with these names.

@@ -26,6 +26,9 @@ const NODE_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 /// After a node did not come back, it is not waited for again until no read has needed it for this
 /// long.
 const NODE_DOWN_COOLDOWN: Duration = Duration::from_secs(300);
+/// An attempt waits at least this part of the time for which it has run, as a divisor. Its failure
+/// could cost all of that time again.
+const ATTEMPT_AGE_DIVISOR: u32 = 12;
 
 /// Retries requests that fail with [`BackendError::Unavailable`] or [`BackendError::Full`], until they
 /// succeed or have failed for `timeout`. A read also waits that long for a node that may have a chunk
@@ -34,8 +37,9 @@ pub struct RetryingStore {
     inner: Arc<dyn ChunkStore>,
     timeout: Duration,
     lease: Lease,
-    /// How long a read waits for a node that may have a chunk.
-    restart: Duration,
+    began: Instant,
+    /// How long a read waits for a node that may have a chunk. `None`: as long as any request.
+    restart: Option<Duration>,
     /// Until this time, a node that does not answer counts as gone.
     gone_until: Mutex<Option<Instant>>,
 }
@@ -44,13 +48,28 @@ impl RetryingStore {
     /// Wraps a store. The reasons for waiting are reported through the lease.
     #[must_use]
     pub fn new(inner: Arc<dyn ChunkStore>, timeout: Duration, lease: Lease) -> Self {
-        Self { inner, timeout, lease, restart: timeout, gone_until: Mutex::default() }
+        Self {
+            inner,
+            timeout,
+            lease,
+            began: Instant::now(),
+            restart: None,
+            gone_until: Mutex::default(),
+        }
     }
 
     /// Waits only briefly for a single node, because a backup can read its source instead.
     #[must_use]
     pub fn for_backup(self) -> Self {
-        Self { restart: NODE_RESTART_TIMEOUT, ..self }
+        Self { restart: Some(NODE_RESTART_TIMEOUT), ..self }
+    }
+
+    fn current_timeout(&self) -> Duration {
+        self.timeout.max(self.began.elapsed() / ATTEMPT_AGE_DIVISOR)
+    }
+
+    fn node_timeout(&self) -> Duration {
+        self.restart.unwrap_or_else(|| self.current_timeout())
     }
 
     fn gone_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -80,7 +99,7 @@ impl RetryingStore {
             };
             let pause = backoff.next_wait();
             let now = Instant::now();
-            if now + pause >= *deadline.get_or_insert(now + self.timeout) {
+            if now + pause >= *deadline.get_or_insert(now + self.current_timeout()) {
                 return Err(failure);
             }
             tracing::warn!(error = %failure, ?pause, "waiting for storage");
@@ -110,7 +129,7 @@ impl RetryingStore {
 
             let now = Instant::now();
             let is_gone = self.gone_until().is_some_and(|until| now < until);
-            if is_gone || now >= *deadline.get_or_insert(now + self.restart) {
+            if is_gone || now >= *deadline.get_or_insert(now + self.node_timeout()) {
                 *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
                 self.lease.report_wait("");
                 let failure = BackendError::Unsure { id, reason };
@@ -240,15 +259,15 @@ mod tests {
         let missing =
             |result| matches!(result, Err(BackendError::Missing { id: found }) if found == id);
 
-        assert_eq!(store.restart, hour, "a restore waits for the whole timeout");
+        assert_eq!(store.node_timeout(), hour, "a restore waits for the whole timeout");
         inner.restart_a_replica(3);
         assert!(missing(store.get(&[id]).await), "the replica is back and has no copy either");
 
         inner.restart_a_replica(usize::MAX);
-        store.restart = Duration::ZERO;
+        store.restart = Some(Duration::ZERO);
         assert!(unsure(store.get(&[id]).await), "the wait is over, and proves no loss");
         // This would take an hour if the client waited for the missing node again.
-        store.restart = hour;
+        store.restart = Some(hour);
         assert!(unsure(store.get(&[id]).await), "it is known to be gone");
     }
 }

@@ -20,6 +20,7 @@ use super::JobStore;
 use super::sessions::NodeSession;
 
 /// How long a listing waits for more than `min_durable` nodes, if it needs them to be complete.
+/// The journal of a large disk takes longer to list, so they get at least as long as the first took.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer of [`JobStore::list_named`].
@@ -51,7 +52,7 @@ impl JobStore {
             async move { session.link().put_named(space, key, fence, record).await }
         };
         let wanted = layout.nodes.len().max(layout.min_durable.into());
-        self.ask_all(&layout, space, wanted, self.inner.limits.laggards, put).await
+        self.ask_all(&layout, space, wanted, |_| self.inner.limits.laggards, put).await
     }
 
     /// The named records whose key starts with `prefix`. Combines the records of the nodes, and
@@ -65,7 +66,8 @@ impl JobStore {
         let list = |session: Arc<NodeSession>| async move {
             session.link().list_named(space, prefix.to_vec()).await
         };
-        let lists = self.ask_all(&layout, space, wanted, LISTING_TIMEOUT, list).await?;
+        let timeout = |quorum_time| LISTING_TIMEOUT.max(quorum_time);
+        let lists = self.ask_all(&layout, space, wanted, timeout, list).await?;
         let is_complete = lists.len() >= wanted;
         let mut merged: BTreeMap<Vec<u8>, NamedRecord> = BTreeMap::new();
         for named in lists.into_iter().flatten() {
@@ -78,13 +80,13 @@ impl JobStore {
     }
 
     /// Sends a request to all nodes, and collects up to `wanted` answers. After `min_durable` of
-    /// them, it waits only for preferred nodes, and no longer than `timeout`.
+    /// them, it waits only for preferred nodes, and no longer than `timeout` of the time so far.
     async fn ask_all<T, F: Future<Output = Result<T, TransportError>>>(
         &self,
         layout: &Layout,
         space: Space,
         wanted: usize,
-        timeout: Duration,
+        timeout: impl Fn(Duration) -> Duration,
         request: impl Fn(Arc<NodeSession>) -> F,
     ) -> Result<Vec<T>, ClientError> {
         let (mut open, mut requests) = (Vec::from_iter(&layout.nodes), FuturesUnordered::new());
@@ -113,6 +115,7 @@ impl JobStore {
                 requests.next().await
             } else {
                 let at = *quorum_at.get_or_insert_with(Instant::now);
+                let timeout = timeout(at - began);
                 // A node that was misjudged is about as fast as the others.
                 let is_expected = open.iter().any(|node| self.inner.health.is_preferred(node));
                 let wait = if is_expected { timeout } else { timeout.min(at - began) };
