@@ -110,6 +110,7 @@ pub fn generate(seed: u64) -> Story {
         standbys: false,
         sites: sites::has_sites(seed),
         workloads: false,
+        long_jobs: false,
         year: None,
         patches: seed >= FIRST_SEED_WITH_PATCHES && seed % 8 != 5 && seed % 5 < 3,
         disk_kib: if seed % 8 == 5 { rng.random_range(64..256) } else { 0 },

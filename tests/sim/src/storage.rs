@@ -147,6 +147,7 @@ struct Hardware {
     space: Arc<Mutex<DiskSpace>>,
     /// The node's `min_free`, bytes.
     min_free: u64,
+    scrub_interval: &'static str,
 }
 
 struct ReceiptKey(SigningKey);
@@ -186,6 +187,7 @@ impl StorageTier {
             key: Arc::new(ReceiptKey(key.expect("a new key"))),
             space: Arc::new(DiskSpace::PLENTY.into()),
             min_free: disk::MIN_FREE,
+            scrub_interval: "5m",
         };
         let machine = Machine {
             hardware,
@@ -202,6 +204,11 @@ impl StorageTier {
         let hardware = &mut self.machine(name).hardware;
         *hardware.space.lock() = DiskSpace::Size(bytes);
         hardware.min_free = disk::SMALL_MIN_FREE;
+    }
+
+    /// Lets a machine that is switched off scrub daily, instead of several times in a story.
+    pub fn scrub_daily(&self, name: &str) {
+        self.machine(name).hardware.scrub_interval = "1day";
     }
 
     /// The address that a node advertises.

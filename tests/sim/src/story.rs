@@ -64,6 +64,9 @@ pub struct Shape {
     /// workloads. It needs `standbys`.
     #[serde(default)]
     pub workloads: bool,
+    /// Whether leases last so long that an idle fabric can sleep for minutes, and restores crawl.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub long_jobs: bool,
     /// Makes the story a year of administration, with two clusters in the place of `h1` to `h3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub year: Option<YearShape>,

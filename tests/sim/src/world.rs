@@ -12,6 +12,8 @@ mod hypervisor;
 mod imports;
 mod liveness;
 mod log;
+#[cfg(test)]
+mod long_job;
 mod network;
 mod operator;
 mod recorder;
@@ -163,6 +165,9 @@ impl World {
     fn add_node(&self, name: &str) {
         let disk_type = if self.shape.hdd { DiskType::Hdd } else { DiskType::Ssd };
         self.storage.add(name, name, disk_type, self.clocks.of(name));
+        if self.shape.long_jobs {
+            self.storage.scrub_daily(name);
+        }
     }
 
     /// Checks the invariants that hold at all times. Returns when one is violated.

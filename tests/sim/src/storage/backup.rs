@@ -21,6 +21,8 @@ pub(crate) const CHUNKS_PER_LEAF: usize = 2;
 
 /// Marks a content that shares most of its bytes with others, and does not compress to nothing.
 pub(crate) const PATCHABLE: u64 = 1 << 10;
+/// The contents whose chunks do not compress.
+pub(crate) const INCOMPRESSIBLE: std::ops::Range<u64> = 1 << 62..(1 << 62) + PATCHABLE;
 
 /// Why a recovery point cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +80,9 @@ pub(crate) fn digest_of(stream: &[u8]) -> u64 {
 pub(crate) fn chunk_of(content: u64) -> Vec<u8> {
     let mut chunk = vec![0; CHUNK_SIZE as usize];
     chunk[..8].copy_from_slice(&content.to_le_bytes());
-    if content & PATCHABLE != 0 {
+    if INCOMPRESSIBLE.contains(&content) {
+        StdRng::seed_from_u64(content).fill_bytes(&mut chunk[8..]);
+    } else if content & PATCHABLE != 0 {
         StdRng::seed_from_u64(0).fill_bytes(&mut chunk[4096..7500]);
         // Every fourth content differs from the others too much for a patch.
         (2..12).for_each(|block| chunk[block * 4096] = content.is_multiple_of(4).into());

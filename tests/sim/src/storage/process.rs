@@ -173,7 +173,7 @@ impl ProcessParts {
     /// Segments are small, so that they are sealed and compacted. On hard disks they are so small that
     /// defragmentation finds work.
     fn config(&self) -> Config {
-        let Hardware { name, zone, disk_type, min_free, .. } = &self.hardware;
+        let Hardware { name, zone, disk_type, min_free, scrub_interval, .. } = &self.hardware;
         let (fabric, folder) = (self.tier.fabric, self.folder.display());
         let address = self.tier.address(name);
         let segment_size = match disk_type {
@@ -192,7 +192,7 @@ impl ProcessParts {
             advertise = ["{address}"]
             coordinators = ["leader:9600"]
             segment_size = "{segment_size} B"
-            scrub_interval = "5m"
+            scrub_interval = "{scrub_interval}"
             patches = true
             [limits]
             min_free = "{min_free} B"

@@ -1,5 +1,6 @@
 //! Tests of the simulated machines and the oracle, with a fixed layout instead of a leader.
 
+mod listing;
 mod ranking;
 mod upload;
 
@@ -43,8 +44,12 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
+        Self::start_with(Arc::new(FastLinks), 2).await
+    }
+
+    async fn start_with(links: Arc<dyn Links>, min_durable: u8) -> Self {
         let (fabric, oracle) = (FabricId::random(), Oracle::new(|| 0));
-        let (tier, mut calls) = StorageTier::new(fabric, Arc::new(FastLinks), oracle);
+        let (tier, mut calls) = StorageTier::new(fabric, links, oracle);
         let key = SigningKey::from_pkcs8(SigningKey::generate_pkcs8().expose()).expect("a key");
         let mut nodes = Vec::new();
         for name in NODES {
@@ -55,7 +60,7 @@ impl Fixture {
             nodes.push(StorageNode::try_from(&hello.node.expect("a node")).expect("valid"));
         }
         let (epoch, pgs) = (LayoutEpoch(1), assign(&nodes, 8, 2));
-        let layout = Layout { epoch, replicas: 2, min_durable: 2, nodes, pgs, ..Layout::default() };
+        let layout = Layout { epoch, replicas: 2, min_durable, nodes, pgs, ..Layout::default() };
         let facts = rpc::FabricFacts {
             fabric: fabric.to_string(),
             ticket_key: key.public_key().into(),

@@ -143,6 +143,9 @@ impl Coordinators {
             },
             "retention": { "delete_delay": format!("{}m", shape.delete_delay_minutes) },
         });
+        if shape.long_jobs {
+            config["lease"] = json!({ "cutoff": "20m", "duration": "30m" });
+        }
         if shape.year.is_some() {
             // However far the dates of a year jump, its timers advance by two minutes.
             config["orphans"] = json!({ "every": "100s", "absent_after": "100s" });

@@ -187,10 +187,12 @@ impl HostInventory for Host {
             backup: ServiceState::Running,
             ..GuestFacts::default()
         };
+        let merge_end = self.instance(vm)?.merge_end;
+        let is_merging = merge_end.is_some_and(|end| tokio::time::Instant::now() < end);
         Ok(VmState {
             vm: self.vms.summary(&*self.instance(vm)?, &self.name),
             busy: false,
-            operation: VmOperation::None,
+            operation: if is_merging { VmOperation::Merging } else { VmOperation::None },
             facts: VmFacts { guest, ..VmFacts::default() },
             volumes: Vec::new(),
         })

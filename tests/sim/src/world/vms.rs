@@ -10,6 +10,7 @@ use outrider_proto::ids::{CheckpointId, DiskId, VmGuid, VmKey, VmRole};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::recorder::Recorder;
 use super::standbys::StandbyFacts;
@@ -26,6 +27,8 @@ pub(super) const DEFINITION_FILE: &str = "definition.json";
 const BLOCKS: usize = 5;
 /// Defragmentation leaves a disk alone while its chunks on a node are in at most four places.
 const HDD_BLOCKS: usize = 16;
+/// A disk with so many blocks stands for one of many terabytes: reads and merges take hours.
+pub(super) const LARGE_BLOCKS: usize = 240;
 
 pub(super) struct Vms {
     pub(super) is_clustered: bool,
@@ -85,6 +88,8 @@ pub(super) struct Instance {
     pub(super) checkpoints: BTreeMap<CheckpointId, String>,
     /// Outrider's reference points, each with the number of writes before it.
     pub(super) reference_points: BTreeMap<String, usize>,
+    /// When the merge of its last checkpoint ends.
+    pub(super) merge_end: Option<Instant>,
 }
 
 #[derive(Clone)]
@@ -133,6 +138,7 @@ impl Instance {
             is_encrypted: false,
             checkpoints: BTreeMap::new(),
             reference_points: BTreeMap::new(),
+            merge_end: None,
         }
     }
 

@@ -134,6 +134,7 @@ pub(crate) fn generate(seed: u64) -> Story {
         patches: false,
         sites: false,
         workloads: false,
+        long_jobs: false,
         year: Some(year),
     };
     Story { shape, steps: generator.steps.into_iter().map(Step::Year).collect() }

@@ -22,6 +22,8 @@ use crate::world::rpc::{Method, method};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call looks for a leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes a second at which a tiny disk takes days. No operator can set so low a limit.
+const LONG_RESTORE_RATE: u64 = 60;
 
 type LocalTask = Box<dyn FnOnce(Rc<Agent>) -> LocalBoxFuture<'static, ()> + Send>;
 
@@ -120,10 +122,12 @@ impl Agent {
         let (to_agent, messages) = mpsc::unbounded_channel();
         Rc::clone(&self).spawn(async move {
             while let Some(mut message) = down.recv().await {
-                if let Ok(rpc::AgentDown { what: Some(rpc::agent_down::What::Lease(lease)) }) =
-                    &mut message
-                {
-                    self.observe_lease(lease);
+                match message.as_mut().ok().and_then(|message| message.what.as_mut()) {
+                    Some(rpc::agent_down::What::Lease(lease)) => self.observe_lease(lease),
+                    Some(rpc::agent_down::What::Welcome(welcome)) if self.world.shape.long_jobs => {
+                        welcome.bandwidth.get_or_insert_default().restores = LONG_RESTORE_RATE;
+                    }
+                    _ => {}
                 }
                 // An agent that has stopped listening has also ended the stream.
                 to_agent.send(message).ok();

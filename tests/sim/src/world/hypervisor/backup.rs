@@ -173,6 +173,9 @@ impl BackupSource for Host {
                 vm.reference_points
                     .insert(id.clone(), self.vms.checkpoints.lock()[&checkpoint.id].writes);
             }
+            if vm.disk.len() == vms::LARGE_BLOCKS {
+                vm.merge_end = Some(tokio::time::Instant::now() + disk::LARGE_MERGE_TIME);
+            }
             Ok(reference_point(&id))
         };
         self.mutate(lease, convert).await

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use outrider_disk::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::{FrozenSource, NewDisk};
@@ -10,9 +11,12 @@ use outrider_proto::ids::CheckpointId;
 use outrider_proto::page::FANOUT;
 
 use crate::storage::backup::{CHUNK_SIZE, CHUNKS_PER_LEAF, chunk_of, content_of};
-use crate::world::vms::{Vms, write_json};
+use crate::world::vms::{LARGE_BLOCKS, Vms, write_json};
 
 const BLOCK_BYTES: u64 = CHUNK_SIZE as u64;
+/// With two reads at a time, a large disk takes a little more than three days.
+const LARGE_READ_TIME: Duration = Duration::from_secs(73 * 60);
+pub(super) const LARGE_MERGE_TIME: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) fn offset_of(block: usize) -> u64 {
     (block / CHUNKS_PER_LEAF * FANOUT + block % CHUNKS_PER_LEAF) as u64 * BLOCK_BYTES
@@ -63,6 +67,10 @@ impl ReadDisk for OpenDisk {
             }
         }
         Ok(())
+    }
+
+    fn wait_before(&self, _bytes: u64) -> Duration {
+        if self.blocks.len() == LARGE_BLOCKS { LARGE_READ_TIME } else { Duration::ZERO }
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {
