@@ -25,14 +25,7 @@ pub(crate) async fn connect(
             Ok(Backend::Source(Arc::new(crate::without_volumes::ImageSource::new(config, fabric)?)))
         }
         #[cfg(any(target_os = "linux", windows))]
-        HypervisorKind::None => Ok(Backend::Source(Arc::new(outrider_machine::Machine::new(
-            &config.name,
-            fabric,
-            config.machine.clone(),
-            &config.scratch_dir,
-            &config.jobs,
-            tasks.child("machine"),
-        )))),
+        HypervisorKind::None => Ok(Backend::Source(Arc::new(machine(config, fabric, tasks)))),
         #[cfg(not(any(target_os = "linux", windows)))]
         HypervisorKind::None => Err(NodeError::Config {
             key: "hypervisor",
@@ -125,4 +118,21 @@ fn this_host(_config: &Config) -> Result<Backend, NodeError> {
 
 fn hypervisor(hypervisor: impl Hypervisor) -> Backend {
     Backend::Hypervisor(Arc::new(hypervisor))
+}
+
+#[cfg(any(target_os = "linux", windows))]
+pub(crate) fn machine(
+    config: &Config,
+    fabric: FabricId,
+    tasks: &TaskGroup,
+) -> outrider_machine::Machine {
+    outrider_machine::Machine::new(
+        &config.name,
+        fabric,
+        config.machine.clone(),
+        &config.scratch_dir,
+        &config.state_dir(),
+        &config.jobs,
+        tasks.child("machine"),
+    )
 }

@@ -50,7 +50,7 @@ pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
 pub use outrider_machine::lock_for_writing;
 
 #[cfg(target_os = "linux")]
-pub use outrider_machine::describe_device;
+pub use outrider_machine::{describe_device, thaw_abandoned_volumes};
 
 /// Only on Linux can a device with a file system be overwritten.
 #[cfg(not(target_os = "linux"))]
@@ -108,5 +108,30 @@ impl Backends for BuiltIn {
 
     async fn examine(&self, config: &Config) -> Vec<Finding> {
         doctor::examine(config).await
+    }
+}
+
+/// [`BuiltIn`] for the agent itself. Unlike a command beside it, it removes orphaned LVM snapshots.
+pub struct AgentBackends;
+
+#[async_trait]
+impl Backends for AgentBackends {
+    async fn connect(
+        &self,
+        config: &Config,
+        fabric: FabricId,
+        tasks: &TaskGroup,
+    ) -> Result<Backend, NodeError> {
+        #[cfg(target_os = "linux")]
+        if matches!(config.hypervisor, HypervisorKind::None) && !config.machine.is_off() {
+            let machine = connect::machine(config, fabric, tasks);
+            machine.start_removing_orphans();
+            return Ok(Backend::Source(Arc::new(machine)));
+        }
+        BuiltIn.connect(config, fabric, tasks).await
+    }
+
+    async fn examine(&self, config: &Config) -> Vec<Finding> {
+        BuiltIn.examine(config).await
     }
 }

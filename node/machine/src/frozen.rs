@@ -12,6 +12,7 @@ use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::answer::Answer;
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::derived_id;
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::layout::SavedLayout;
@@ -24,6 +25,9 @@ pub(crate) struct Settings {
     pub(crate) config: MachineConfig,
 
     pub(crate) scratch: PathBuf,
+    /// The agent's state folder. `None` in a trial.
+    #[cfg_attr(windows, expect(dead_code, reason = "only Linux remembers volumes"))]
+    pub(crate) state_dir: Option<PathBuf>,
     pub(crate) machine: Uuid,
     /// Whether the volumes are those of a shared disk, and not the machine's own.
     pub(crate) is_shared: bool,
@@ -36,6 +40,8 @@ pub(crate) struct FrozenVolume {
     pub(crate) info: DiskInfo,
     pub(crate) content: Arc<dyn ReadDisk>,
     pub(crate) is_partial: bool,
+    /// The offset and length of the last read that its device has failed.
+    pub(crate) failed_read: Arc<Mutex<Option<(u64, usize)>>>,
 }
 
 /// All volumes of a checkpoint.
@@ -83,7 +89,13 @@ impl OmittedVolume {
 impl Settings {
     /// For snapshots that belong to no backup.
     pub(crate) fn for_trial(config: MachineConfig, scratch: &Path) -> Self {
-        Self { config, scratch: scratch.to_owned(), machine: Uuid::nil(), is_shared: false }
+        Self {
+            config,
+            scratch: scratch.to_owned(),
+            state_dir: None,
+            machine: Uuid::nil(),
+            is_shared: false,
+        }
     }
 
     /// `identity` is that of the file system, so another one at its mount point is another disk.
@@ -107,18 +119,19 @@ impl Settings {
             ..disk.info().clone()
         };
         let content = Arc::new(MaskedDisk::new(disk, free));
-        FrozenVolume { name, info, content, is_partial: false }
+        FrozenVolume { name, info, content, is_partial: false, failed_read: Arc::default() }
     }
 }
 
 impl FrozenVolume {
     /// Whether it is still frozen. Each kind of device checks that after a read: an LVM snapshot or
     /// a shadow copy that has overflowed or was deleted fails it, and so does a locked device that
-    /// was written to. Blocks.
+    /// was written to. A volume with a bad sector is not intact either. Blocks.
     pub(crate) fn is_intact(&self) -> Answer {
         let probe = self.allocated().and_then(|ranges| {
-            let first = ranges.iter().next().map(|range| range.start);
-            first.map_or(Ok(()), |offset| self.read_at(offset, &mut [0]))
+            let first = ranges.iter().next().map(|range| (range.start, 1));
+            let range = self.failed_read.lock().or(first);
+            range.map_or(Ok(()), |(offset, len)| self.read_at(offset, &mut vec![0; len]))
         });
 
         match probe {
@@ -145,7 +158,11 @@ impl ReadDisk for FrozenVolume {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.content.read_at(offset, buf)
+        let result = self.content.read_at(offset, buf);
+        if result.as_ref().is_err_and(is_device_error) {
+            *self.failed_read.lock() = Some((offset, buf.len()));
+        }
+        result
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {
@@ -168,6 +185,11 @@ impl FrozenSource for FrozenVolume {
             .replace(':', "");
         vec![format!("{}.raw", if stem.is_empty() { "root" } else { &stem }).into()]
     }
+}
+
+/// Whether the operating system has failed a read, and not one of the agent's own checks.
+pub(crate) fn is_device_error(error: &DiskError) -> bool {
+    matches!(error, DiskError::Io { source, .. } if source.raw_os_error().is_some())
 }
 
 /// Reads any range from a device that `read` reads in whole sectors.

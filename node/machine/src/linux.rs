@@ -6,12 +6,13 @@
 //! | `disks`, `content` | the tree of devices, and what each holds |
 //! | `volume` | finds each configured volume, and chooses how it is frozen |
 //! | `coverage` | which data is in no backup; pure |
+//! | `known_volumes` | which volumes of earlier backups have vanished |
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `plan` | which volumes a backup holds, and which it lacks |
 //! | `live` | runs each capture, and reads volumes without snapshots while they are in use |
 //! | `trace`, `free_space` | what is written to them meanwhile, and what need not be read |
 //! | `settle`, `long_operation` | whether a freeze would be short |
-//! | `freeze` | blocks writes for a limited time, also if the agent dies |
+//! | `freeze`, `freeze_record` | blocks writes for a limited time, also if the agent dies |
 //! | `layout`, `span`, `raid` | where the volumes lie on their disks |
 //! | `ciphertext` | reads an encrypted volume as its disks hold it |
 //! | `lvm` | LVM's snapshots |
@@ -28,7 +29,9 @@ mod doctor;
 mod error;
 mod free_space;
 mod freeze;
+mod freeze_record;
 mod inventory;
+mod known_volumes;
 mod layout;
 mod live;
 mod long_operation;
@@ -51,6 +54,7 @@ pub use self::device::lock_for_writing;
 pub use self::disks::describe_device;
 pub use self::doctor::examine;
 pub(crate) use self::error::MachineError;
+pub use self::freeze_record::thaw_abandoned_volumes;
 use self::inventory::DeviceInventory;
 pub(crate) use self::inventory::is_mounted;
 pub(crate) use self::live::LiveCapture;

@@ -1,9 +1,13 @@
 //! The machine as the agent sees it: one running VM, whose disks are the configured volumes. Each shared disk
 //! that it owns is another one.
 
+#[cfg(target_os = "linux")]
+mod orphans;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -51,6 +55,8 @@ struct VolumeSet {
     open: Mutex<Option<OpenCheckpoint>>,
     /// The volumes that did not stay frozen. On Linux, that job starts over without them.
     spoiled: Mutex<Vec<(JobId, PathBuf)>>,
+    /// Also at the start, for those of an earlier process. It changes only while `open` is locked.
+    may_have_snapshots: AtomicBool,
 }
 
 impl VolumeSet {
@@ -75,6 +81,13 @@ impl VolumeSet {
         verdict
     }
 
+    /// Blocks.
+    fn remove_snapshots(&self) -> Result<(), HypervisorError> {
+        platform::remove_snapshots(&self.settings)?;
+        self.may_have_snapshots.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// A node that does not own a shared disk must not touch it, not even its snapshots. Blocks.
     fn is_here(&self) -> bool {
         !self.settings.is_shared
@@ -93,7 +106,8 @@ struct OpenCheckpoint {
     checkpoint: Checkpoint,
     frozen: FrozenMachine,
     job: JobId,
-    /// Of the attempt that has the rest of its partial volumes. No other can use the checkpoint.
+    /// On Linux, the checkpoint ends with this lease: snapshots slow writes down and fill up, and
+    /// only this attempt has the rest of the partial volumes.
     lease: Option<Lease>,
 }
 
@@ -111,16 +125,18 @@ impl PreCopy for PendingCheckpoint {
         let mut open = self.set.open.lock();
         self.lease.may_mutate()?;
         let round = self.capture.next_round(&self.set.settings);
+        if !matches!(round, Ok(PreCopyRound::Store(_))) {
+            self.set.may_have_snapshots.store(true, Ordering::Relaxed);
+        }
 
         Ok(match round.map_err(platform::MachineError::for_job)? {
             PreCopyRound::Store(ranges) => PreCopyRound::Store(ranges),
             PreCopyRound::Done(frozen) => {
-                let is_partial = frozen.volumes.iter().any(|volume| volume.is_partial);
                 *open = Some(OpenCheckpoint {
                     checkpoint: self.checkpoint.clone(),
                     frozen,
                     job: self.lease.job(),
-                    lease: is_partial.then(|| self.lease.clone()),
+                    lease: Some(self.lease.clone()),
                 });
                 PreCopyRound::Done(self.checkpoint.clone())
             }
@@ -140,6 +156,7 @@ impl Machine {
         fabric: FabricId,
         config: MachineConfig,
         scratch: &Path,
+        state_dir: &Path,
         times: &JobTimes,
         tasks: TaskGroup,
     ) -> Self {
@@ -147,9 +164,16 @@ impl Machine {
             let machine = VmGuid::of_machine(fabric, &name).0;
             Arc::new(VolumeSet {
                 name,
-                settings: Settings { config, scratch: scratch.to_owned(), machine, is_shared },
+                settings: Settings {
+                    config,
+                    scratch: scratch.to_owned(),
+                    state_dir: Some(state_dir.to_owned()),
+                    machine,
+                    is_shared,
+                },
                 open: Mutex::default(),
                 spoiled: Mutex::default(),
+                may_have_snapshots: AtomicBool::new(true),
             })
         };
         let shared = config.shared.iter().filter_map(|(disk, mounts)| {
@@ -340,7 +364,7 @@ impl BackupSource for Machine {
     /// and never read.
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
         self.run(vm, "list the snapshots", |settings, open| {
-            open.take_if(|it| it.lease.as_ref().is_some_and(|lease| lease.check().is_err()));
+            open.take_if(|open| open.is_abandoned());
             if let Some(open) = open {
                 return Ok(vec![open.checkpoint.clone()]);
             }
@@ -436,11 +460,12 @@ impl BackupSource for Machine {
         checkpoint: &Checkpoint,
     ) -> Result<(), HypervisorError> {
         let (lease, id) = (lease.clone(), checkpoint.id);
-        self.run(vm, "remove the snapshots", move |settings, open| {
+        let set = self.set(vm)?.clone();
+        self.run(vm, "remove the snapshots", move |_, open| {
             lease.may_mutate()?;
             open.take_if(|open| open.checkpoint.id == id);
             if open.is_none() {
-                platform::remove_snapshots(settings)?;
+                set.remove_snapshots()?;
             }
             Ok(())
         })
@@ -449,6 +474,10 @@ impl BackupSource for Machine {
 }
 
 impl OpenCheckpoint {
+    fn is_abandoned(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.check().is_err())
+    }
+
     fn path_of(&self, volume: &FrozenVolume) -> PathBuf {
         format!("{}:{}:{}", self.checkpoint.path, self.checkpoint.id, volume.name.display()).into()
     }

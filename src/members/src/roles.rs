@@ -113,6 +113,10 @@ pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> CommandRe
 }
 
 pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> CommandResult {
+    // It comes first, because the log may be on one of those volumes.
+    #[cfg(target_os = "linux")]
+    outrider_backends::thaw_abandoned_volumes();
+
     let config: outrider_node::Config = load(ProcessRole::Node, &args.config)?;
     let process = ProcessInfo {
         role: "node",
@@ -120,7 +124,8 @@ pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> CommandResul
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
-    let run = |ready, token| outrider_node::run(config, &outrider_backends::BuiltIn, ready, token);
+    let run =
+        |ready, token| outrider_node::run(config, &outrider_backends::AgentBackends, ready, token);
     let announce =
         |ready: Ready, bound: outrider_node::error::BoundAddresses| match bound.observability {
             Some(address) => ready.with("metrics", address),

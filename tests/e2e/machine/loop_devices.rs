@@ -73,6 +73,9 @@ async fn an_imported_image_is_written_only_to_a_free_device_that_is_large_enough
     server.sh(&format!("cmp -n 41943552 ext.img target; cmp -i 41943552 before target; mkdir back; mount {device} back"));
     refused(fabric, &write(&device, "--overwrite"), "mounted or in use");
 
+    server.sh(&format!("umount back; mount -o loop {device} back"));
+    refused(fabric, &write(&device, "--overwrite"), "mounted or in use");
+
     server.sh("umount back");
     refused(fabric, &write(&device, "")[..8], "(ext4) with disk");
     assert!(corruption::corrupt(&fabric.storage_dir(0), SegmentKind::Data, 0) > 0);

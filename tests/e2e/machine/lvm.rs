@@ -2,6 +2,7 @@
 
 mod busy_volumes;
 mod debian;
+mod failures;
 mod guest;
 mod installer_layouts;
 mod omitted_volumes;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde::de::DeserializeOwned;
 
@@ -17,7 +17,12 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<Vec<u8>, MachineE
         .env("LC_ALL", "C")
         .env("LVM_SUPPRESS_FD_WARNINGS", "1")
         .process_group(0);
-    let output = command.output().map_err(|error| failed(program, arguments, error))?;
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let process = command.spawn().map_err(|error| failed(program, arguments, error))?;
+    // Nor must the OOM killer. A user other than root may not set this, and suspends nothing.
+    let _ = std::fs::write(format!("/proc/{}/oom_score_adj", process.id()), "-1000");
+
+    let output = process.wait_with_output().map_err(|error| failed(program, arguments, error))?;
     match output.status.success() {
         true => Ok(output.stdout),
         false => Err(failed(program, arguments, String::from_utf8_lossy(&output.stderr))),

@@ -13,6 +13,8 @@ const INACTIVE: &str =
     "it is an inactive logical volume; activate and mount it, or add it to `[machine] exclude`";
 const ABSENT: &str = "it is in /etc/fstab, and its device is missing; attach and mount it, or add \
     it to `[machine] exclude`";
+const VANISHED: &str = "an earlier backup saw it, and its device is missing; attach and mount it, \
+    or add its mount point to `[machine] exclude`";
 const POOL_MEMBER: &str = "it belongs to a ZFS pool; back that up as a stream (`zfs send`), and \
     add the device to `[machine] exclude`";
 
@@ -24,6 +26,8 @@ pub(super) struct BackupScope {
     pub(super) excluded: Vec<PathBuf>,
     /// The mount points of shared disks, which have backups of their own.
     pub(super) shared: Vec<PathBuf>,
+    /// The volumes of earlier backups whose devices are missing.
+    pub(super) vanished: Vec<PathBuf>,
 }
 
 pub(super) struct Coverage {
@@ -55,6 +59,12 @@ impl DeviceInventory {
                 let name = entry.target.display().to_string();
                 disks.push(BlockDevice { name: name.clone(), ..BlockDevice::default() });
                 omitted.push(OmittedVolume { name, why: ABSENT });
+            }
+        }
+        for name in scope.vanished.iter().map(|path| path.display().to_string()) {
+            if omitted.iter().all(|volume| volume.name != name) {
+                disks.push(BlockDevice { name: name.clone(), ..BlockDevice::default() });
+                omitted.push(OmittedVolume { name, why: VANISHED });
             }
         }
         omitted.retain(|it| !scope.shared.iter().any(|path| path == Path::new(&it.name)));

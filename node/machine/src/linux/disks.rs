@@ -1,8 +1,12 @@
 //! The tree of block devices. Blocks.
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use outrider_proto::seal::is_zero;
+use parking_lot::Mutex;
 use rustix::fs::{Dev, major, makedev, minor};
 use serde::{Deserialize, Deserializer};
 
@@ -23,6 +27,11 @@ const DATA_PARTITIONS: [&str; 2] = ["0x83", "0fc63daf-8483-4772-8e79-3d69d8477de
 const LOCALLY_SERVED_DISKS: [&str; 3] = ["/nbd", "/ublk", "/tcm_loop"];
 /// Likewise, of disks whose server is usually another machine.
 const NETWORK_DISKS: [&str; 2] = ["/session", "/nvme-fabrics"];
+/// Long enough for a disk to spin up.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The reads that have timed out, by device. Nothing interrupts them, so no device gets a second one.
+static HUNG_PROBES: Mutex<Vec<(String, JoinHandle<()>)>> = Mutex::new(Vec::new());
 
 /// A node of the tree that `lsblk` prints.
 #[derive(Default, Deserialize)]
@@ -158,8 +167,30 @@ impl Node {
         }
     }
 
+    /// `None` if the device fails or hangs, which must not stop the listing of the others.
     fn head(&self, len: u64) -> Option<Vec<u8>> {
-        Device::read_once(self.name.as_ref(), 0, self.size.min(len) as usize).ok()
+        if self.is_hung() {
+            return None;
+        }
+
+        let path = PathBuf::from(&self.name);
+        let len = self.size.min(len) as usize;
+        let (sender, receiver) = sync_channel(1);
+        let read = move || drop(sender.send(Device::read_once(&path, 0, len)));
+        let thread = std::thread::Builder::new().name("probe".into()).spawn(read).ok()?;
+
+        let Ok(result) = receiver.recv_timeout(PROBE_TIMEOUT) else {
+            HUNG_PROBES.lock().push((self.name.clone(), thread));
+            return None;
+        };
+        result.ok()
+    }
+
+    /// Whether a read of it has timed out, and has still not ended.
+    pub(super) fn is_hung(&self) -> bool {
+        let mut probes = HUNG_PROBES.lock();
+        probes.retain(|(_, thread)| !thread.is_finished());
+        probes.iter().any(|(name, _)| *name == self.name)
     }
 
     /// Tells it from another device under the same `name`, as far as anything does.

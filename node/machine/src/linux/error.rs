@@ -1,7 +1,7 @@
 //! Why volumes cannot be frozen or released.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_disk::DiskError;
@@ -9,6 +9,7 @@ use outrider_hypervisor::lease::LeaseLost;
 use outrider_hypervisor::{BackendError, HypervisorError, RetryHint};
 
 use super::settle::BusyReason;
+use crate::frozen::is_device_error;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MachineError {
@@ -18,8 +19,8 @@ pub(crate) enum MachineError {
     #[error("cannot back up volume {}: {why}", volume.display())]
     Unsuitable { volume: PathBuf, why: &'static str },
     #[error(
-        "cannot freeze volume {}: {source}; if `dmesg` shows that it has failed, repair it, or \
-         unmount or exclude it so that the others are backed up",
+        "cannot flush, freeze or read volume {}: {source}; if `dmesg` shows that it has failed, \
+         repair it",
         volume.display()
     )]
     Freeze { volume: PathBuf, source: io::Error },
@@ -29,7 +30,7 @@ pub(crate) enum MachineError {
     Command { command: String, output: String },
     #[error(
         "volume {} was thawed before its snapshot was complete; check why its disk or LVM took \
-         longer than `[machine] freeze_timeout`, which is {timeout:?}, or do without snapshots \
+         longer than {timeout:.0?}, raise `[machine] freeze_timeout`, or do without snapshots \
          (`[machine] snapshot_percent = 0`)",
         volume.display()
     )]
@@ -58,6 +59,19 @@ pub(crate) enum MachineError {
 }
 
 impl MachineError {
+    /// The volume without which the backup can go on, if the error concerns only that one.
+    pub(super) fn culprit(&self) -> Option<(&Path, BusyReason)> {
+        match self {
+            Self::Busy { volume, reason } => Some((volume, *reason)),
+            Self::Untraced { volume, .. } => Some((volume, BusyReason::Untraced)),
+            Self::Freeze { volume, .. } => Some((volume, BusyReason::Failed)),
+            Self::Read(error @ DiskError::Io { path, .. }) if is_device_error(error) => {
+                Some((path, BusyReason::Failed))
+            }
+            _ => None,
+        }
+    }
+
     /// Unlike `into`, lets the job recognize the loss of its lease.
     pub(crate) fn for_job(self) -> HypervisorError {
         match self {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,13 +15,18 @@ use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
 
 use super::command::failed;
 use super::error::MachineError;
-use super::snapshot::cannot_open;
+use super::freeze_record::{FreezeRecord, FreezeTarget};
+use super::lvm;
+use super::settle::BusyReason;
 use super::volume::Volume;
+
+/// Begins each script. With this score, the OOM killer spares a process even if it ends the whole
+/// control group.
+const SURVIVE: &str = "trap '' HUP INT TERM PIPE; echo -1000 2>/dev/null >/proc/self/oom_score_adj";
 
 /// Arguments: the tool, its two verbs, the volume, seconds. Exits with 0 only if the volume stayed
 /// frozen until standard input was closed.
 const SCRIPT: &str = r#"
-trap '' HUP INT TERM PIPE
 "$0" "$1" "$3" >&2 || exit
 echo
 timeout -s KILL "$4" cat
@@ -32,7 +38,6 @@ held=$?
 /// ends it. It repeats after the timeout, because a freeze may still have been under way.
 /// Each volume is thawed by a process of its own, since one whose freeze hangs blocks that process.
 const WATCHDOG: &str = r#"
-trap '' HUP INT TERM PIPE
 seconds=$0 tool=$1 verb=$2
 shift 2
 command -v "$tool" >/dev/null || { echo "it is not installed" >&2; exit 1; }
@@ -75,13 +80,13 @@ impl Freeze {
         let failed =
             |output: String| failed(tool[0], &[tool[1], &volume.to_string_lossy()], output);
         let mut shell = Command::new("sh");
-        shell.args(["-c", SCRIPT]).args(tool).arg(volume).arg(timeout.as_secs().max(1).to_string());
+        shell
+            .args(["-c", &[SURVIVE, SCRIPT].concat()])
+            .args(tool)
+            .arg(volume)
+            .arg(timeout.as_secs().max(1).to_string());
         let process = start_shell(&mut shell).map_err(failed)?;
         Ok(Self { process, volume: volume.to_owned(), timeout })
-    }
-
-    pub(crate) fn begin_thaw(&mut self) {
-        self.process.stdin = None;
     }
 
     /// Fails unless the volume was frozen until now.
@@ -101,7 +106,10 @@ impl Freeze {
 impl Drop for Freeze {
     fn drop(&mut self) {
         // This closes its standard input first.
-        let _ = self.process.wait();
+        let was_killed = self.process.wait().is_ok_and(|status| status.code().is_none());
+        if was_killed {
+            lvm::resume(&self.volume);
+        }
     }
 }
 
@@ -126,6 +134,8 @@ pub(crate) struct FreezeStack {
     frozen: Vec<(PathBuf, File)>,
     /// It starts before the first freeze, so that writes wait for no program.
     watchdog: Option<Watchdog>,
+    /// After the watchdog, so that it outlasts each thaw.
+    record: Option<FreezeRecord>,
     frozen_since: Option<Instant>,
     pub(super) longest_pause: LongestPause,
 }
@@ -149,29 +159,31 @@ impl FreezeStack {
             return Ok(Self {
                 frozen: Vec::new(),
                 watchdog: None,
+                record: None,
                 frozen_since: None,
                 longest_pause,
             });
         }
 
         let paths = mounts.iter().map(|(_, mount)| *mount);
+        let targets = paths.clone().map(|path| FreezeTarget::MountPoint(path.to_owned()));
+        let record = FreezeRecord::write(&Vec::from_iter(targets));
         let watchdog = Watchdog::start(["fsfreeze", "--unfreeze"], paths, timeout)?;
         let mut stack = Self {
             frozen: Vec::new(),
             watchdog: Some(watchdog),
+            record,
             frozen_since: Some(Instant::now()),
             longest_pause,
         };
 
         for (volume, mount) in mounts {
-            let folder = File::open(mount).map_err(cannot_open(volume))?;
-            control::<FIFREEZE>(&folder)
-                .map_err(|source| MachineError::Freeze { volume: mount.to_owned(), source })?;
-            stack.frozen.push((mount.to_owned(), folder));
+            stack.frozen.push((volume.name.clone(), freeze_file_system(volume, mount)?));
 
             // The watchdog has thawed the earlier ones, so further freezes would be in vain.
             if stack.watchdog.as_ref().is_some_and(Watchdog::is_late) {
-                return Err(MachineError::Thawed { volume: mount.to_owned(), timeout });
+                let reason = BusyReason::SlowFreeze;
+                return Err(MachineError::Busy { volume: volume.name.clone(), reason });
             }
         }
         Ok(stack)
@@ -196,8 +208,33 @@ impl FreezeStack {
             return Err(MachineError::Thawed { volume, timeout });
         }
         watchdog.dismiss();
+        self.record = None;
         Ok(())
     }
+}
+
+/// Returns the open mount point.
+fn freeze_file_system(volume: &Volume, mount: &Path) -> Result<File, MachineError> {
+    let failed = |source| MachineError::Freeze { volume: volume.name.clone(), source };
+    let folder = File::open(mount).map_err(failed)?;
+
+    // After an unmount, the path leads to the file system below, which must not be frozen.
+    if Some(folder.metadata().map_err(failed)?.dev()) != volume.mount_device {
+        return Err(MachineError::Changed { volume: volume.name.clone() });
+    }
+
+    match control::<FIFREEZE>(&folder) {
+        Ok(()) => Ok(folder),
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+            Err(MachineError::Busy { volume: volume.name.clone(), reason: BusyReason::Frozen })
+        }
+        Err(error) => Err(failed(error)),
+    }
+}
+
+pub(super) fn thaw_if_frozen(mount: &Path) {
+    // The kernel refuses to thaw a file system that is not frozen.
+    let _ = File::open(mount).and_then(|folder| control::<FITHAW>(&folder));
 }
 
 /// Thaws each volume on a thread of its own, because a thaw writes to its disk, which may hang or
@@ -241,7 +278,10 @@ impl Watchdog {
     ) -> Result<Self, MachineError> {
         let (seconds, started) = (timeout.as_secs().max(1), Instant::now());
         let mut shell = Command::new("sh");
-        shell.args(["-c", WATCHDOG, &seconds.to_string()]).args(tool).args(mounts);
+        shell
+            .args(["-c", &[SURVIVE, WATCHDOG].concat(), &seconds.to_string()])
+            .args(tool)
+            .args(mounts);
         let process = start_shell(&mut shell).map_err(|why| failed(tool[0], &tool[1..], why))?;
         Ok(Self { process, started, timeout: Duration::from_secs(seconds) })
     }

@@ -142,6 +142,9 @@ pub(crate) fn survey(
     machine.invalid_volumes.dedup();
     let mut live = Vec::new();
     for disk in needed {
+        if disk.is_hung() {
+            return Err(io::Error::other(format!("{} answers no reads", disk.name)));
+        }
         let mut metadata = RangeSet::new();
         let patches = arrays.iter().flat_map(|it| &it.patches);
         let patches = Vec::from_iter(patches.filter(|it| disk.number() == Some(it.disk)).cloned());

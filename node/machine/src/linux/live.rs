@@ -16,7 +16,7 @@ use outrider_hypervisor::pre_copy::{LiveRanges, PreCopyRound, PreCopySummary};
 
 use self::pause::{NextStep, PauseLimits};
 use self::volume::LiveVolume;
-use super::device::{changed_sectors, has_statistics};
+use super::device::{Device, changed_sectors, has_statistics};
 use super::error::MachineError;
 use super::freeze::{FreezeStack, LongestPause};
 use super::inventory::{DeviceInventory, memory_bytes};
@@ -38,6 +38,7 @@ pub(crate) struct LiveCapture {
     live: Vec<LiveVolume>,
     /// Without one, all used blocks are read during the freeze.
     trace: io::Result<WriteTrace>,
+    chunk: u32,
     limits: PauseLimits,
     /// The bytes that were left before each round.
     rounds: Vec<u64>,
@@ -71,19 +72,16 @@ impl LiveCapture {
             };
             plan.leave_out(settings, name, reason)?;
         }
+
+        let is_dead = |volume: &&Volume| Device::open(&volume.device).is_err();
+        while let Some(volume) = plan.volumes.iter().find(is_dead).cloned() {
+            plan.leave_out(settings, &volume.name, BusyReason::Failed)?;
+        }
         Ok(Self { lease: Some(lease.clone()), ..Self::of(settings, plan, chunk)? })
     }
 
     fn of(settings: &Settings, plan: CapturePlan, chunk: u32) -> Result<Self, MachineError> {
-        let chosen = Vec::from_iter(plan.volumes.iter().filter(|volume| volume.is_live()));
-        let live = chosen.iter().map(|volume| LiveVolume::open(settings, volume, chunk.into()));
-        let live = live.collect::<Result<Vec<_>, _>>()?;
-
-        let trace = if chosen.is_empty() {
-            Err(io::Error::other("no volume is read in use"))
-        } else {
-            WriteTrace::start(&chosen, chunk.into(), &settings.scratch)
-        };
+        let (live, trace) = start_reading(settings, &plan, chunk)?;
 
         let available = memory_bytes("MemAvailable").unwrap_or(MAX_REMAINDER_BYTES);
         let limits = PauseLimits {
@@ -95,6 +93,7 @@ impl LiveCapture {
             lease: None,
             live,
             trace,
+            chunk,
             limits,
             rounds: Vec::new(),
             unfrozen: None,
@@ -132,25 +131,51 @@ impl LiveCapture {
         }
     }
 
-    /// A volume that is too busy is left out, unless it is the only one.
+    /// A volume that is too busy or has failed is left out, unless it is the only one.
     pub(crate) fn next_round(
         &mut self,
         settings: &Settings,
     ) -> Result<PreCopyRound<FrozenMachine>, MachineError> {
         loop {
-            match self.try_round(settings) {
-                Err(MachineError::Busy { volume, reason }) => {
-                    self.leave_out(settings, &volume, reason)?;
+            let error = match self.try_round(settings) {
+                Ok(round) => return Ok(round),
+                Err(error) => error,
+            };
+
+            match error.culprit() {
+                Some((name, reason)) if self.plan.can_leave_out(name) => {
+                    tracing::warn!(%error, "cannot capture a volume");
+                    self.leave_out(settings, name, reason)?;
                 }
-                result => return result,
+                _ => self.do_without_snapshots(settings, error)?,
             }
         }
+    }
+
+    /// Starts over and reads the volumes in use, if `error` says that LVM has failed or was too slow.
+    fn do_without_snapshots(
+        &mut self,
+        settings: &Settings,
+        error: MachineError,
+    ) -> Result<(), MachineError> {
+        let blames_lvm =
+            matches!(error, MachineError::Command { .. } | MachineError::Thawed { .. });
+        if !blames_lvm || self.lease.is_none() || !self.plan.read_all_in_use() {
+            return Err(error);
+        }
+
+        self.warnings.push(format!("the volumes were read in use, without LVM snapshots: {error}"));
+        super::remove_snapshots(settings)?;
+        (self.live, self.trace) = start_reading(settings, &self.plan, self.chunk)?;
+        self.rounds.clear();
+        Ok(())
     }
 
     fn try_round(
         &mut self,
         settings: &Settings,
     ) -> Result<PreCopyRound<FrozenMachine>, MachineError> {
+        self.live.iter().try_for_each(LiveVolume::check_reads)?;
         if self.trace.is_ok() && self.rounds.is_empty() && !self.live.is_empty() {
             return self.first_round();
         }
@@ -176,6 +201,7 @@ impl LiveCapture {
         if let NextStep::Freeze(limit) = step
             && let Some(volumes) = self.finish(settings, limit)?
         {
+            self.plan.remember(settings);
             return Ok(PreCopyRound::Done(self.plan.complete(volumes)));
         }
 
@@ -214,7 +240,7 @@ impl LiveCapture {
     fn store(&mut self) -> PreCopyRound<FrozenMachine> {
         let round = Vec::from_iter(self.live.iter_mut().map(|live| LiveRanges {
             slot: live.volume.name.display().to_string(),
-            disk: live.disk.clone(),
+            disk: live.round_reader.clone(),
             ranges: std::mem::take(&mut live.unstored),
         }));
 
@@ -231,6 +257,17 @@ impl LiveCapture {
 
         let live = volumes.iter().copied().filter(|volume| volume.is_live());
         FreezeStack::of(live, self.limits.timeout, self.longest_pause.clone())
+    }
+
+    /// Finds a file system that is frozen already or has failed. LVM would fail on it halfway, while
+    /// the other volumes wait.
+    fn probe_snapshot_origins(&self) -> Result<(), MachineError> {
+        for volume in self.plan.volumes.iter().filter(|volume| volume.snapshot_origin().is_some()) {
+            settle(&[volume], self.limits.timeout)?;
+            self.lease.iter().try_for_each(Lease::may_mutate)?;
+            FreezeStack::of([volume], self.limits.timeout, self.longest_pause.clone())?.thaw()?;
+        }
+        Ok(())
     }
 
     /// What no round has stored as it is now.
@@ -275,6 +312,10 @@ impl LiveCapture {
         limit: Duration,
     ) -> Result<Option<Vec<FrozenVolume>>, MachineError> {
         self.unfrozen = None;
+        self.probe_snapshot_origins()?;
+        let _record =
+            lvm::record_suspension(self.plan.volumes.iter().filter_map(Volume::snapshot_origin));
+
         let frozen = self.freeze(&Vec::from_iter(&self.plan.volumes))?;
         let before = self.written_sectors()?;
         self.flush_fat()?;
@@ -393,6 +434,22 @@ impl LiveCapture {
         self.rounds.truncate(1);
         Ok(())
     }
+}
+
+/// Opens and traces the volumes that are read in use.
+fn start_reading(
+    settings: &Settings,
+    plan: &CapturePlan,
+    chunk: u32,
+) -> Result<(Vec<LiveVolume>, io::Result<WriteTrace>), MachineError> {
+    let chosen = Vec::from_iter(plan.volumes.iter().filter(|volume| volume.is_live()));
+    if chosen.is_empty() {
+        return Ok((Vec::new(), Err(io::Error::other("no volume is read in use"))));
+    }
+
+    let live = chosen.iter().map(|volume| LiveVolume::open(settings, volume, chunk.into()));
+    let live = live.collect::<Result<_, _>>()?;
+    Ok((live, WriteTrace::start(&chosen, chunk.into(), &settings.scratch)))
 }
 
 fn total_bytes(ranges: &[RangeSet]) -> u64 {

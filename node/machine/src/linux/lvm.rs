@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::command::{report, run};
 use super::disks::attribute;
 use super::error::MachineError;
+use super::freeze_record::{FreezeRecord, FreezeTarget};
 use super::inventory::device_number;
 
 /// Begins the names and tags of the agent's snapshots.
@@ -113,10 +114,42 @@ pub(super) fn snapshots(all: &[LogicalVolume], tag: &str) -> Vec<String> {
 }
 
 pub(super) fn remove_snapshots(all: &[LogicalVolume], tag: &str) -> Result<(), MachineError> {
+    // LVM suspends the origin for a moment.
+    let origins = Vec::from_iter(all.iter().filter(|origin| {
+        origin.thick_snapshots(all).any(|snapshot| snapshot.is_snapshot_with(tag))
+            && !is_suspended(&origin.lv_dm_path)
+    }));
+    let _record = record_suspension(origins.iter().copied());
+
     let remove =
         |name: &String| run("lvm", &["lvremove", "--yes", "--autobackup=n", name]).map(drop);
     let results: Vec<_> = snapshots(all, tag).iter().map(remove).collect();
+    if results.iter().any(Result::is_err) {
+        for origin in origins {
+            resume(&origin.lv_dm_path);
+        }
+    }
     results.into_iter().collect()
+}
+
+pub(super) fn record_suspension<'a>(
+    volumes: impl Iterator<Item = &'a LogicalVolume>,
+) -> Option<FreezeRecord> {
+    let targets = volumes.map(|lv| FreezeTarget::LogicalVolume(lv.lv_dm_path.clone()));
+    FreezeRecord::write(&Vec::from_iter(targets))
+}
+
+/// A command of LVM that is killed leaves its volume suspended, perhaps with hidden devices below it.
+pub(super) fn resume(device: &Path) {
+    if is_suspended(device) {
+        // The caller reports the first failure. No log can be written while volumes are frozen.
+        let _ = run("lvm", &["lvchange", "--refresh", "--autobackup=n", &device.to_string_lossy()]);
+    }
+}
+
+fn is_suspended(device: &Path) -> bool {
+    let flag = device_number(device).and_then(|number| attribute(number, "dm/suspended"));
+    flag.is_some_and(|flag| flag == "1")
 }
 
 /// Removes what an interrupted `outrider node doctor` has left. Returns whether there was any.
@@ -209,18 +242,8 @@ impl LogicalVolume {
                 &self.full_name(),
             ],
         )
-        .inspect_err(|_| self.resume())?;
+        .inspect_err(|_| resume(&self.lv_dm_path))?;
         Ok(["/dev", &self.vg_name, &name].iter().collect())
-    }
-
-    /// An `lvcreate` that is killed leaves it suspended, perhaps with hidden devices below it.
-    fn resume(&self) {
-        let flag =
-            device_number(&self.lv_dm_path).and_then(|device| attribute(device, "dm/suspended"));
-        if flag.is_some_and(|flag| flag == "1") {
-            // The caller reports the first failure. No log can be written while volumes are frozen.
-            let _ = run("lvm", &["lvchange", "--refresh", "--autobackup=n", &self.full_name()]);
-        }
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -229,11 +252,13 @@ impl LogicalVolume {
 
     /// Whether removing the snapshot with this tag freezes it. LVM does that if another one remains.
     pub(super) fn is_frozen_by_removal(&self, all: &[Self], tag: &str) -> bool {
-        let mut snapshots = all
-            .iter()
-            .filter(|lv| lv.vg_name == self.vg_name && lv.origin == self.lv_name && !lv.is_thin());
-        snapshots.clone().any(|lv| lv.is_snapshot_with(tag))
-            && snapshots.any(|lv| !lv.is_snapshot_with(tag))
+        self.thick_snapshots(all).any(|lv| lv.is_snapshot_with(tag))
+            && self.thick_snapshots(all).any(|lv| !lv.is_snapshot_with(tag))
+    }
+
+    fn thick_snapshots<'a>(&'a self, all: &'a [Self]) -> impl Iterator<Item = &'a Self> {
+        all.iter()
+            .filter(|lv| lv.vg_name == self.vg_name && lv.origin == self.lv_name && !lv.is_thin())
     }
 
     /// A pool holds only the data of its volumes, and a snapshot that of its origin, unless it is

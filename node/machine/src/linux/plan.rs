@@ -9,9 +9,10 @@ use rustix::fs::Dev;
 
 use super::error::MachineError;
 use super::inventory::DeviceInventory;
-use super::layout;
+use super::known_volumes::{self, KnownVolume};
 use super::settle::BusyReason;
-use super::volume::{Volume, VolumeSelection};
+use super::volume::{Method, Volume, VolumeSelection};
+use super::{layout, trace};
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 use crate::layout::SavedLayout;
 
@@ -25,6 +26,8 @@ pub(super) struct CapturePlan {
     busy: Vec<(String, &'static str)>,
     /// All other data that the backup lacks, as of the last check.
     unplanned: Vec<(String, &'static str)>,
+    /// What the next backup is to expect.
+    known: Vec<KnownVolume>,
 }
 
 impl CapturePlan {
@@ -41,7 +44,7 @@ impl CapturePlan {
     /// Knows nothing of the machine's disks and other volumes.
     pub(super) fn of_volumes(volumes: Vec<Volume>) -> Self {
         let machine = FrozenMachine { volumes: Vec::new(), devices: Vec::new(), layout: Ok(None) };
-        Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new() }
+        Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new(), known: Vec::new() }
     }
 
     /// Notes which data of the machine the backup lacks by now.
@@ -74,6 +77,7 @@ impl CapturePlan {
             .filter(|(name, _)| self.busy.iter().all(|(busy_name, _)| busy_name != name))
             .collect();
 
+        self.known = inventory.volumes_to_remember(settings, &present);
         self.machine.devices = inventory.coverage(&inventory.scope(settings, &self.volumes)).disks;
         Ok(())
     }
@@ -88,8 +92,7 @@ impl CapturePlan {
         name: &Path,
         reason: BusyReason,
     ) -> Result<Dev, MachineError> {
-        let has_others = |device: &Dev| self.volumes.iter().any(|volume| volume.number != *device);
-        let Some(device) = self.device_of(name).filter(has_others) else {
+        let Some(device) = self.device_of(name).filter(|_| self.can_leave_out(name)) else {
             return Err(MachineError::Busy { volume: name.to_owned(), reason });
         };
 
@@ -103,6 +106,34 @@ impl CapturePlan {
         self.check(settings, &inventory)?;
         self.save_layout(settings, &inventory);
         Ok(device)
+    }
+
+    /// Whether it is in the plan, and not the only one.
+    pub(super) fn can_leave_out(&self, name: &Path) -> bool {
+        let has_others = |device| self.volumes.iter().any(|volume| volume.number != device);
+        self.device_of(name).is_some_and(has_others)
+    }
+
+    /// Gives up the snapshots of all volumes that can be read in use. Returns whether there was any.
+    pub(super) fn read_all_in_use(&mut self) -> bool {
+        let mut has_changed = false;
+        for volume in self.volumes.iter_mut().filter(|volume| !volume.is_live()) {
+            if volume.mount.is_some()
+                && trace::is_in_kernel()
+                && !trace::misses_writes_to(volume.number)
+            {
+                volume.method = Method::Live;
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Lets later backups notice that one of the volumes is gone.
+    pub(super) fn remember(&self, settings: &Settings) {
+        if let Err(error) = known_volumes::save(settings, &self.known) {
+            tracing::warn!(%error, "cannot save the list of volumes; the next backup will retry");
+        }
     }
 
     /// The volumes with data that the backup lacks, each with the reason.

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
-use super::device::changed_sectors;
+use super::device::{Device, changed_sectors};
 use super::error::MachineError;
 use super::long_operation;
 use super::volume::Volume;
@@ -28,6 +28,10 @@ pub(crate) enum BusyReason {
     HungDisk,
     FastChange,
     Suspended,
+    Frozen,
+    SlowFreeze,
+    Failed,
+    Untraced,
     Overflow,
     WrittenWhileLocked,
     WrittenWhileFrozen,
@@ -46,8 +50,8 @@ impl BusyReason {
                  them for too long; back up at a quieter time, or raise `[machine] freeze_timeout`"
             }
             Self::HungDisk => {
-                "its disk has completed no write within `[machine] freeze_timeout`; check the disk \
-                 and its paths with `dmesg`"
+                "its disk has completed no write or no read within `[machine] freeze_timeout`; \
+                 check the disk and its paths with `dmesg`"
             }
             Self::FastChange => {
                 "it changes faster than it is stored; back up at a quieter time, put it on LVM \
@@ -55,13 +59,27 @@ impl BusyReason {
                  files as a stream"
             }
             Self::Suspended => "another program has suspended it; back up when it is resumed",
+            Self::Frozen => {
+                "another program has frozen it; back up when it is thawed (`fsfreeze --unfreeze`)"
+            }
+            Self::SlowFreeze => {
+                "its freeze was not complete within `[machine] freeze_timeout`; check its disk \
+                 with `dmesg`, or back up at a quieter time"
+            }
+            Self::Failed => {
+                "its disk or its file system reports errors; see `dmesg`, and repair it"
+            }
+            Self::Untraced => {
+                "it has no snapshots, its writes cannot be traced, and it is too large for a short \
+                 freeze; `outrider node doctor` shows why"
+            }
             Self::Overflow => {
                 "its LVM snapshot has overflowed, or its disk has failed; raise `[machine] \
                  snapshot_percent`, and check the kernel's log"
             }
             Self::WrittenWhileLocked => {
-                "a program wrote to the device during the backup; stop it with a pre-backup hook, \
-                 or move its data to LVM"
+                "a program wrote to the device during the backup, or its disk has failed; stop \
+                 that program with a pre-backup hook, and check the kernel's log"
             }
             Self::WrittenWhileFrozen => {
                 "a program keeps writing to it during a freeze, which stops no writes to FAT or to \
@@ -132,6 +150,9 @@ pub(super) fn flush(volume: &Volume, timeout: Duration) -> Result<Duration, Mach
 }
 
 fn write_back(volume: &Volume) -> io::Result<()> {
+    // Without dirty pages, a flush would not notice that the disk hangs.
+    Device::read_once(&volume.device, 0, 1)?;
+
     match &volume.mount {
         Some(mount) => Ok(rustix::fs::syncfs(File::open(&mount.target)?)?),
         None => File::open(&volume.device)?.sync_all(),

@@ -1,7 +1,9 @@
 //! Freezes all volumes at one instant. Each is blocked from before it until it has its own snapshot,
 //! or has been read. Blocks.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,10 +13,25 @@ use outrider_disk::{RangeSet, RawDisk, ReadDisk};
 
 use super::device::{Device, ReopenedDevice};
 use super::error::MachineError;
-use super::freeze::{Freeze, FreezeStack};
-use super::lvm;
+use super::freeze::{Freeze, FreezeStack, LongestPause};
+use super::lvm::{self, LogicalVolume};
 use super::volume::{Method, Volume};
 use crate::frozen::{FrozenVolume, Settings};
+
+/// The part of `freeze_timeout` for which a logical volume waits for its snapshot, as a divisor.
+const WAIT_SHARE: u32 = 3;
+
+struct PendingSnapshot<'v> {
+    /// Unique in the backup.
+    number: usize,
+    volume: &'v Volume,
+    origin: &'v LogicalVolume,
+    /// Holds the volume at the common instant, since that time.
+    suspension: Option<(Freeze, Instant)>,
+}
+
+/// A volume, and the device of its snapshot.
+type TakenSnapshot<'v> = (&'v Volume, PathBuf);
 
 impl Settings {
     /// Marks the LVM snapshots of this agent.
@@ -27,47 +44,84 @@ impl Settings {
     pub(crate) fn snapshot(
         &self,
         volumes: &[Volume],
-        mut live: FreezeStack,
+        live: FreezeStack,
     ) -> Result<Vec<FrozenVolume>, MachineError> {
-        let timeout = self.config.freeze_timeout;
-        let (mut devices, mut to_snapshot) = (Vec::new(), Vec::new());
-        for volume in volumes {
-            match &volume.method {
-                Method::Lock => devices.push((volume, lock(volume)?)),
-                Method::Live => {}
-                Method::Snapshot { origin, may_wait } => {
-                    to_snapshot.push((volume, origin, *may_wait, None));
-                }
-            }
+        let mut devices = Vec::new();
+        for volume in volumes.iter().filter(|volume| matches!(volume.method, Method::Lock)) {
+            devices.push((volume, lock(volume)?));
         }
-        to_snapshot.sort_by_key(|(_, _, may_wait, _)| *may_wait);
-        let suspended_since = Instant::now();
-        // The instant is that of the first snapshot, unless LVM needs a volume that is frozen.
-        let thaws_first = volumes.iter().any(Volume::blocks_lvm);
-        for (_, origin, may_wait, freeze) in to_snapshot.iter_mut().skip((!thaws_first).into()) {
-            *freeze = may_wait
-                .then(|| Freeze::logical_volume(&origin.lv_dm_path, timeout))
-                .transpose()?;
-        }
-        if thaws_first {
-            live.thaw()?;
-        }
-        let mut taken = Vec::new();
-        for (number, (volume, origin, _, mut freeze)) in to_snapshot.into_iter().enumerate() {
-            let blocked_since = if freeze.is_some() { suspended_since } else { Instant::now() };
-            let snapshot = origin.snapshot(&self.tag(), number, self.config.snapshot_percent)?;
-            freeze.iter_mut().for_each(Freeze::begin_thaw);
-            live.longest_pause.note(blocked_since.elapsed());
-            live.thaw()?;
-            taken.push((volume, snapshot, freeze));
-        }
-        live.thaw()?;
-        for (volume, snapshot, freeze) in taken {
-            freeze.map(Freeze::thaw).transpose()?;
+        for (volume, snapshot) in self.take_snapshots(volumes, live)? {
             devices.push((volume, Device::snapshot(&snapshot).map_err(cannot_open(volume))?));
         }
-        devices.sort_by_key(|(own, _)| volumes.iter().position(|it| it.name == own.name));
+
+        devices.sort_by_key(|(own, _)| volumes.iter().position(|volume| volume.name == own.name));
         devices.into_iter().map(|(volume, device)| self.open(volume, device)).collect()
+    }
+
+    /// A volume is released as soon as the common instant no longer needs it.
+    fn take_snapshots<'v>(
+        &self,
+        volumes: &'v [Volume],
+        mut live: FreezeStack,
+    ) -> Result<Vec<TakenSnapshot<'v>>, MachineError> {
+        let pause = live.longest_pause.clone();
+        let origins = volumes.iter().filter_map(|volume| Some((volume, volume.snapshot_origin()?)));
+
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        let mut unblocked = Vec::new();
+        for (number, (volume, origin)) in origins.enumerate() {
+            let mut pending = PendingSnapshot { number, volume, origin, suspension: None };
+            if volume.is_never_blocked() || volumes.len() == 1 {
+                unblocked.push(pending);
+                continue;
+            }
+
+            let since = Instant::now();
+            let timeout = self.config.freeze_timeout / WAIT_SHARE;
+            pending.suspension =
+                Some((Freeze::logical_volume(&origin.lv_dm_path, timeout)?, since));
+            groups.entry(&origin.vg_name).or_default().push(pending);
+        }
+
+        // One volume that cannot be blocked shares the instant, if all others wait for its snapshot.
+        // That is impossible if LVM needs one of them.
+        let mut taken = Vec::new();
+        if !unblocked.is_empty() && !volumes.iter().any(Volume::blocks_lvm) {
+            taken = self.take_in_turn(vec![unblocked.remove(0)], &pause)?;
+        }
+        live.thaw()?;
+
+        // LVM locks a volume group for each snapshot, so only different groups run side by side.
+        let results = std::thread::scope(|scope| {
+            let start = |group| scope.spawn(|| self.take_in_turn(group, &pause));
+            let threads = Vec::from_iter(groups.into_values().map(start));
+            Vec::from_iter(threads.into_iter().map(std::thread::ScopedJoinHandle::join))
+        });
+        for result in results {
+            taken.extend(result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        }
+
+        taken.extend(self.take_in_turn(unblocked, &pause)?);
+        Ok(taken)
+    }
+
+    fn take_in_turn<'v>(
+        &self,
+        snapshots: Vec<PendingSnapshot<'v>>,
+        pause: &LongestPause,
+    ) -> Result<Vec<TakenSnapshot<'v>>, MachineError> {
+        let mut taken = Vec::new();
+        for PendingSnapshot { number, volume, origin, suspension } in snapshots {
+            let (freeze, since) = suspension.unzip();
+            let blocked_since = since.unwrap_or_else(Instant::now);
+
+            let snapshot = origin.snapshot(&self.tag(), number, self.config.snapshot_percent);
+            pause.note(blocked_since.elapsed());
+
+            taken.push((volume, snapshot?));
+            freeze.map(Freeze::thaw).transpose()?;
+        }
+        Ok(taken)
     }
 
     fn open(&self, volume: &Volume, device: Device) -> Result<FrozenVolume, MachineError> {

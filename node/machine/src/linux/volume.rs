@@ -41,6 +41,8 @@ pub(crate) struct Volume {
     /// The UUID of its file system, or else an id of its device.
     pub(crate) identity: String,
     pub(crate) mount: Option<Mount>,
+    /// The device that `stat` gives for the mount point. On Btrfs it differs from `number`.
+    pub(super) mount_device: Option<Dev>,
     pub(crate) method: Method,
     pub(crate) loop_depth: usize,
     /// Whether a program serves its disk, perhaps from a file on another volume of this machine.
@@ -74,6 +76,14 @@ impl Volume {
 
     pub(crate) fn is_live(&self) -> bool {
         matches!(self.method, Method::Live)
+    }
+
+    /// Its logical volume, if it is read from a snapshot.
+    pub(super) fn snapshot_origin(&self) -> Option<&LogicalVolume> {
+        match &self.method {
+            Method::Snapshot { origin, .. } => Some(origin),
+            Method::Live | Method::Lock => None,
+        }
     }
 
     /// Whether it has to be thawed before LVM runs.
@@ -199,6 +209,7 @@ impl DeviceInventory {
         BackupScope {
             devices: devices.chain(volumes.iter().map(|it| it.number)).collect(),
             shared: settings.config.shared.values().flatten().cloned().collect(),
+            vanished: self.vanished_volumes(settings),
             excluded,
         }
     }
@@ -210,7 +221,7 @@ impl DeviceInventory {
                 own == device || node.children.iter().any(|it| reaches(it, device, barred))
             })
         }
-        let BackupScope { devices, excluded, shared } = self.scope(settings, &[]);
+        let BackupScope { devices, excluded, shared, .. } = self.scope(settings, &[]);
         let shared = self.mounts.iter().filter(|it| shared.contains(&it.target));
         let barred = Vec::from_iter(shared.filter_map(|it| it.device).chain(devices));
         let is_local = |mount: &&Mount| match mount.device {
@@ -261,6 +272,12 @@ impl DeviceInventory {
                 reason: BusyReason::Suspended,
             });
         }
+        if node.is_hung() {
+            return Err(MachineError::Busy {
+                volume: name.to_owned(),
+                reason: BusyReason::HungDisk,
+            });
+        }
         let identity = node.identity(name);
         if let Some(mount) = mount {
             if mount.target.metadata().is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::IO))
@@ -294,6 +311,7 @@ impl DeviceInventory {
             size: node.size,
             identity,
             mount: mount.cloned(),
+            mount_device: mount.and_then(|mount| Some(mount.target.metadata().ok()?.dev())),
             method: if mount.is_some() { Method::Live } else { Method::Lock },
             loop_depth: self.loop_depth(number),
             is_served: self.tree.iter().any(|disk| disk.carries(number) && disk.is_served()),
@@ -313,10 +331,7 @@ impl DeviceInventory {
                 volume.loop_depth > 0 || served_disks.any(|disk| disk.carries(number));
             // Btrfs would take a snapshot for its own device.
             let is_unsafe = may_be_in_file || may_wait && may_hold_file || node.holds("btrfs");
-            let others = earlier.iter().filter_map(|it| match &it.method {
-                Method::Snapshot { origin, .. } => Some(&**origin),
-                _ => None,
-            });
+            let others = earlier.iter().filter_map(Volume::snapshot_origin);
             let percent = settings.config.snapshot_percent;
             if percent > 0 && !is_unsafe && origin.can_snapshot(&self.logical, others, percent) {
                 volume.method = Method::Snapshot { origin: Box::new(origin.clone()), may_wait };

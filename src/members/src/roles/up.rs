@@ -238,8 +238,9 @@ impl MemberConfigs {
     fn into_group(self, paths: SitePaths) -> Vec<GroupMember<CommandError>> {
         let mut members = Vec::new();
         if let Some(config) = self.node {
-            let run =
-                |ready, stop| outrider_node::run(config, &outrider_backends::BuiltIn, ready, stop);
+            let run = |ready, stop| {
+                outrider_node::run(config, &outrider_backends::AgentBackends, ready, stop)
+            };
             members.push(GroupMember::new(run, |_| Addresses::new()));
         }
         for config in self.storage {

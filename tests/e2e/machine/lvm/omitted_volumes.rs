@@ -10,7 +10,7 @@ use super::{LEASE_MS, journal, sh};
 use crate::machine::{NAME, ended, fabric, held_backup, release};
 
 const SETTINGS: &str = "freeze_timeout = '20s'";
-const SETUP: &str = "
+pub(super) const SETUP: &str = "
 volume() { mkdir $2; mkfs.ext4 -q -b 4096 $1; mount -t ext4 $1 $2; echo rows >$2/journal; }
 mkdir /cgroup; mount -t cgroup2 none /cgroup
 echo '+memory +io' >/cgroup/cgroup.subtree_control; mkdir /cgroup/writer /cgroup/agent
@@ -117,7 +117,7 @@ async fn a_busy_volume_costs_no_other_its_backup_if_all_have_snapshots() {
 }
 
 /// The job's point has `/quiet`, and lacks exactly these volumes, for these reasons.
-async fn assert_lacks(fabric: &Fabric, job: &Job, lacks: &[(&str, &str)]) {
+pub(super) async fn assert_lacks(fabric: &Fabric, job: &Job, lacks: &[(&str, &str)]) {
     let job = ended(fabric, job).await;
     let shown = cli(fabric, &["job", "show", &job.job_id]).stdout;
     println!("{shown}");

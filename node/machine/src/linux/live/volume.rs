@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use outrider_disk::block_file::ByteSource;
 use outrider_disk::{DiskError, DiskInfo, MaskedDisk, RangeSet, RawDisk, ReadDisk};
+use parking_lot::Mutex;
 
-use crate::frozen::{FrozenVolume, Settings};
+use crate::frozen::{FrozenVolume, Settings, is_device_error};
 use crate::linux::device::{Device, ReopenedDevice};
 use crate::linux::disks::{attribute, sysfs};
 use crate::linux::error::MachineError;
@@ -25,7 +26,8 @@ const SAMPLE_CHUNKS: u64 = 16;
 
 pub(super) struct LiveVolume {
     pub(super) volume: Volume,
-    pub(super) disk: Arc<dyn ReadDisk>,
+    disk: Arc<dyn ReadDisk>,
+    pub(super) round_reader: Arc<RoundReader>,
     /// Chunks that were taken from the trace, and that no round has stored since.
     pub(super) unstored: RangeSet,
     mount: Mount,
@@ -53,9 +55,11 @@ impl LiveVolume {
         };
         let disk = Arc::new(RawDisk::from_source(name.clone(), device)?);
         let disk = settings.frozen_volume(name, &volume.identity, disk, sector, RangeSet::new());
+        let disk = Arc::new(disk);
         Ok(Self {
             volume: volume.clone(),
-            disk: Arc::new(disk),
+            round_reader: Arc::new(RoundReader { disk: disk.clone(), failure: Mutex::default() }),
+            disk,
             unstored: RangeSet::new(),
             mount,
             stamp,
@@ -74,6 +78,12 @@ impl LiveVolume {
         }
     }
 
+    /// Fails for good once a round could not read it.
+    pub(super) fn check_reads(&self) -> Result<(), MachineError> {
+        let failed = |source| MachineError::Freeze { volume: self.volume.name.clone(), source };
+        self.round_reader.check().map_err(failed)
+    }
+
     pub(super) fn flush(&self, timeout: Duration) -> Result<(), MachineError> {
         self.check_mount()?;
         flush(&self.volume, timeout).map(drop)
@@ -81,8 +91,13 @@ impl LiveVolume {
 
     /// The chunks with data. Any other has to be written before it has some.
     pub(super) fn used(&self) -> RangeSet {
-        let free = free_space::of_mounted(&self.mount.target, self.chunk).unwrap_or_default();
         let size = self.volume.size;
+        // A journal that was not replayed refers to blocks that still count as free.
+        if self.mount.options.split(',').any(|option| option == "norecovery") {
+            return RangeSet::single(0, size);
+        }
+
+        let free = free_space::of_mounted(&self.mount.target, self.chunk).unwrap_or_default();
         RangeSet::single(0, size).subtract(&free).align_out(self.chunk, size)
     }
 
@@ -113,7 +128,7 @@ impl LiveVolume {
         let zeros = RangeSet::single(0, if is_partial { 0 } else { info.size }).subtract(&ranges);
         let read = ChunksInMemory { name: name.clone(), info: info.clone(), ranges, chunks };
         let content = Arc::new(MaskedDisk::new(Arc::new(read), zeros));
-        Ok(Some(FrozenVolume { name, info, content, is_partial }))
+        Ok(Some(FrozenVolume { name, info, content, is_partial, failed_read: Arc::default() }))
     }
 
     fn chunks(&self, ranges: &RangeSet) -> impl Iterator<Item = u64> {
@@ -140,6 +155,43 @@ fn mount_stamp(volume: &Volume, mount: &Mount) -> [Option<u64>; 3] {
         mount.target.metadata().ok().map(|it| it.dev()),
         attribute(volume.number, "size").and_then(|it| it.parse().ok()),
     ]
+}
+
+/// Reads a volume for the rounds. All volumes share a round, which an error would end. So this gives
+/// zeros after an error of the device, and [`Self::check`] then keeps the volume out of the point.
+pub(super) struct RoundReader {
+    disk: Arc<dyn ReadDisk>,
+    failure: Mutex<Option<DiskError>>,
+}
+
+impl RoundReader {
+    fn check(&self) -> io::Result<()> {
+        self.failure
+            .lock()
+            .as_ref()
+            .map_or(Ok(()), |error| Err(io::Error::other(error.to_string())))
+    }
+}
+
+impl ReadDisk for RoundReader {
+    fn info(&self) -> &DiskInfo {
+        self.disk.info()
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        if self.check().is_ok() {
+            match self.disk.read_at(offset, buf) {
+                Err(error) if is_device_error(&error) => *self.failure.lock() = Some(error),
+                result => return result,
+            }
+        }
+        buf.fill(0);
+        Ok(())
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        self.disk.allocated()
+    }
 }
 
 /// What was read during the freeze, by offset.

@@ -1,0 +1,140 @@
+//! Remembers the volumes of earlier backups, because a detached disk that is not in `/etc/fstab`
+//! leaves no other sign. Blocks.
+
+use std::io;
+use std::path::PathBuf;
+
+use outrider_process::io::fs::write_atomic;
+use serde::{Deserialize, Serialize};
+
+use super::disks::Node;
+use super::inventory::DeviceInventory;
+use super::volume::Volume;
+use crate::frozen::Settings;
+
+/// In the agent's state folder.
+const FILE: &str = "volumes.json";
+
+/// The fields are those of [`Volume`], and their names are the file's format.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct KnownVolume {
+    name: PathBuf,
+    device: PathBuf,
+    identity: String,
+}
+
+impl DeviceInventory {
+    /// The names of the known volumes that are not excluded, and of which nothing is left.
+    pub(super) fn vanished_volumes(&self, settings: &Settings) -> Vec<PathBuf> {
+        let known = self.expected_volumes(settings);
+        let vanished = known.iter().filter(|volume| {
+            self.mounts.iter().all(|mount| mount.target != volume.name || mount.device.is_none())
+                && self.logical.iter().all(|lv| !lv.is_named(&volume.device))
+                && self.find_known(volume, &known).is_none()
+        });
+        vanished.map(|volume| volume.name.clone()).collect()
+    }
+
+    /// The present `volumes`, and the known ones that were neither replaced, moved nor excluded.
+    pub(super) fn volumes_to_remember(
+        &self,
+        settings: &Settings,
+        volumes: &[Volume],
+    ) -> Vec<KnownVolume> {
+        let covered_devices = self.scope(settings, volumes).devices;
+        let is_covered = |device| {
+            let mut carriers = covered_devices.iter().filter_map(|covered| self.node(*covered));
+            carriers.any(|carrier| carrier.carries(device))
+        };
+        let known = self.expected_volumes(settings);
+        let lacking = known.iter().filter(|old| {
+            volumes.iter().all(|volume| volume.name != old.name)
+                && !self.find_known(old, &known).and_then(Node::number).is_some_and(is_covered)
+        });
+
+        // The data of an image stays in its file.
+        let lasting =
+            volumes.iter().filter(|volume| volume.loop_depth == 0 && volume.ciphertext.is_none());
+        let current = lasting.map(|volume| KnownVolume {
+            name: volume.name.clone(),
+            device: volume.device.clone(),
+            identity: volume.identity.clone(),
+        });
+        current.chain(lacking.cloned()).collect()
+    }
+
+    /// The known volumes that the configuration does not exclude.
+    fn expected_volumes(&self, settings: &Settings) -> Vec<KnownVolume> {
+        let config = &settings.config;
+        let mut known = load(settings);
+        for name in config.exclude.iter().chain(config.shared.values().flatten()) {
+            // Another disk may have the name of its device by now.
+            known.retain(|volume| {
+                volume.name != *name && (volume.device != *name || self.device_at(name).is_some())
+            });
+        }
+        known
+    }
+
+    /// A clone has the same UUID, so one that is mounted where it was before does not count.
+    fn find_known(&self, volume: &KnownVolume, known: &[KnownVolume]) -> Option<&Node> {
+        let is_clone = |node: &Node| {
+            let mount = node.number().and_then(|device| self.first_mount(device));
+            let name = mount.map(|mount| self.name_of(mount)).filter(|name| *name != volume.name);
+            known.iter().any(|other| other.identity == volume.identity && name == Some(&other.name))
+        };
+        self.nodes()
+            .find(|node| node.identity(node.name.as_ref()) == volume.identity && !is_clone(node))
+    }
+}
+
+pub(super) fn save(settings: &Settings, volumes: &[KnownVolume]) -> io::Result<()> {
+    let Some(file) = file(settings).filter(|_| load(settings) != volumes) else { return Ok(()) };
+    write_atomic(&file, &serde_json::to_vec(volumes)?).map_err(io::Error::other)
+}
+
+fn load(settings: &Settings) -> Vec<KnownVolume> {
+    let content = file(settings).and_then(|file| std::fs::read(file).ok());
+    content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default()
+}
+
+/// `None` if the configuration lists the volumes, since a missing one then fails the backup.
+fn file(settings: &Settings) -> Option<PathBuf> {
+    let folder = settings.state_dir.as_ref().filter(|_| settings.config.volumes.is_none())?;
+    Some(folder.join(FILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_hypervisor::config::MachineConfig;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_has_vanished_unless_it_was_moved_replaced_or_excluded() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let config =
+            MachineConfig { exclude: vec!["/excluded".into()], ..MachineConfig::default() };
+        let mut settings = Settings::for_trial(config, folder.path());
+        settings.state_dir = Some(folder.path().to_owned());
+
+        let known = [
+            ("/kept", "a"),
+            ("/clone", "a"),
+            ("/moved", "b"),
+            ("/replaced", "c"),
+            ("/excluded", "d"),
+            ("/gone", "e"),
+        ];
+        let known = known.map(|(name, id)| json!({"name": name, "device": "", "identity": id}));
+        std::fs::write(folder.path().join(FILE), json!(known).to_string()).expect("written");
+
+        let inventory = json!({
+            "tree": [{"maj:min": "0:1", "uuid": "a"}, {"maj:min": "0:2", "uuid": "b"}],
+            "mounts": [{"target": "/kept", "device": 1}, {"target": "/replaced", "device": 2}],
+        });
+        let inventory: DeviceInventory = serde_json::from_value(inventory).expect("valid");
+        assert_eq!(inventory.vanished_volumes(&settings), ["/clone", "/gone"].map(PathBuf::from));
+    }
+}
