@@ -1,5 +1,6 @@
 //! A full disk that takes no space: a sparse, fixed VHDX whose content is generated as it is read.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, open_disk};
@@ -17,6 +18,8 @@ const WRITE_BYTES: u64 = 4096;
 
 pub(super) struct GeneratedDisk {
     path: PathBuf,
+    /// Where the content begins in the file.
+    start: u64,
     /// In bytes; a number of whole blocks.
     pub(super) size: u64,
 }
@@ -42,7 +45,7 @@ impl GeneratedDisk {
         let fabric =
             BenchFabric::start(scratch, &volume, std::slice::from_ref(&path), settings).await?;
         fabric.lab.set_fault(Fault::new(content)).await?;
-        Ok((Self { path, size }, fabric))
+        Ok((Self { path, start, size }, fabric))
     }
 
     /// Lets the guest make small writes, evenly spread over the disk.
@@ -62,10 +65,16 @@ impl GeneratedDisk {
     /// The hash of what the guest sees. The VM must be off, and have no checkpoint.
     pub(super) async fn hash(&self) -> Result<blake3::Hash, CommandError> {
         let disk = open_disk(&self.path)?;
+        let file = File::open(&self.path)?;
+
         let mut hasher = blake3::Hasher::new();
         let mut bytes = vec![0; READ_BYTES];
         for offset in (0..self.size).step_by(READ_BYTES) {
-            disk.read_at(offset, &mut bytes)?;
+            if generated::is_hole(&file, self.start + offset, READ_BYTES) {
+                bytes.fill(0);
+            } else {
+                disk.read_at(offset, &mut bytes)?;
+            }
             generated::fill(offset, &mut bytes);
             hasher.update(&bytes);
             // Ctrl-C is noticed only between two polls.

@@ -125,7 +125,12 @@ impl HostFile for LabFile {
         let answer = link.call(Ask::Read { length: wanted })?;
         let Answer::Granted(granted) = answer else { return Err(self.broken()) };
         let granted = usize::try_from(granted.min(wanted)).map_err(io::Error::other)?;
+
         let mut done = 0;
+        if self.generated_start.is_some() && generated::is_hole(&self.file, offset, granted) {
+            buf[..granted].fill(0);
+            done = granted;
+        }
         // The lab has counted these bytes, so read all of them.
         while done < granted {
             let n = positional_read(&self.file, &mut buf[done..granted], offset + done as u64)?;

@@ -4,6 +4,8 @@
 //! Each 256 KiB repeat a sector of noise of their own. So all chunks of the default size differ, and
 //! each compresses to little more than that sector.
 
+use std::fs::File;
+
 const SECTOR_BYTES: usize = 512;
 const PATTERN_BYTES: u64 = 256 << 10;
 
@@ -25,6 +27,22 @@ pub fn fill(mut offset: u64, mut bytes: &mut [u8]) {
             pattern = noise(offset / PATTERN_BYTES);
         }
     }
+}
+
+/// Whether a range of the file is known to hold only zeros. Reading it would fill the page cache
+/// with them, which costs more than its backup.
+#[cfg(unix)]
+pub fn is_hole(file: &File, offset: u64, len: usize) -> bool {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Ok(next_data) => next_data >= offset + len as u64,
+        Err(error) => error == rustix::io::Errno::NXIO,
+    }
+}
+
+/// This system is not asked for holes.
+#[cfg(not(unix))]
+pub fn is_hole(_file: &File, _offset: u64, _len: usize) -> bool {
+    false
 }
 
 /// SplitMix64, which gives another word for each input.
