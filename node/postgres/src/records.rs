@@ -74,6 +74,8 @@ pub struct WalScanner {
     /// The folders outside the data folder to which replaying the log writes, each with the LSN of
     /// the record that creates it.
     pub tablespaces: Vec<(u64, String)>,
+    /// The highest `max_prepared_transactions` that a change of settings has logged.
+    pub max_prepared_transactions: u32,
     /// No record of the current segment is read, because its version or page size is unknown.
     pub is_unknown_format: bool,
     /// The rest of the segment is unused.
@@ -267,8 +269,15 @@ impl WalScanner {
             }
             // The end of a recovery.
             (XLOG, 9) => promoted_ms = Some(time_us().div_ceil(1000)),
-            // No recovery gets past `wal_level = minimal`.
-            (XLOG, 6) if u32_at(data, 20) == 0 => self.previous = Some(NO_RECORD),
+            // A change of settings.
+            (XLOG, 6) => {
+                self.max_prepared_transactions =
+                    self.max_prepared_transactions.max(u32_at(data, 12));
+                // No recovery gets past `wal_level = minimal`.
+                if u32_at(data, 20) == 0 {
+                    self.previous = Some(NO_RECORD);
+                }
+            }
             (TABLESPACE, 0) => {
                 // A path that is longer than what is kept may be anywhere.
                 let path = std::ffi::CStr::from_bytes_until_nul(data.get(4..).unwrap_or_default());

@@ -199,6 +199,7 @@ impl DataFolder {
         let replayed = log.tablespaces.iter().filter(|(lsn, _)| stop.replays(*lsn));
         self.tablespaces = replayed.map(|(_, path)| path.clone()).collect();
         self.write_histories(plan, timeline).await.map_err(failed)?;
+        self.allow_prepared_transactions(log.max_prepared_transactions).await.map_err(failed)?;
         let timeline = if timeline == plan.base_timeline {
             "current".to_owned()
         } else {
@@ -329,6 +330,24 @@ impl DataFolder {
         Ok(())
     }
 
+    /// Follows a limit that was raised after the base backup, or else the recovery would fail. The
+    /// setting stays, because prepared transactions outlast a restart.
+    async fn allow_prepared_transactions(&mut self, limit: u32) -> io::Result<()> {
+        /// The offset of `max_prepared_xacts` in `ControlFileData`.
+        const LIMIT_OFFSET: usize = 192;
+
+        let control = fs::read(self.path.join(PENDING_CONTROL)).await?;
+        let field = control.get(LIMIT_OFFSET..).and_then(<[u8]>::first_chunk);
+        if limit <= field.copied().map_or(0, u32::from_ne_bytes) {
+            return Ok(());
+        }
+
+        let path = self.entry(AUTO_CONF);
+        let mut file = fs::File::options().append(true).create(true).open(path).await?;
+        file.write_all(format!("\nmax_prepared_transactions = '{limit}'\n").as_bytes()).await?;
+        file.flush().await
+    }
+
     async fn configure(&mut self, stop: &str, timeline: &str, archives: bool) -> io::Result<()> {
         let remove = if cfg!(windows) { "del" } else { "rm" };
         // The backup may have the settings of an earlier recovery, or of a replica.
@@ -358,7 +377,7 @@ impl DataFolder {
         };
         for (name, content) in [
             ("postgresql.conf", PLAIN_CONF),
-            ("pg_hba.conf", "local all all peer\n"),
+            ("pg_hba.conf", "local all all peer\nlocal replication all peer\n"),
             ("pg_ident.conf", ""),
             ("recovery.signal", ""),
         ] {

@@ -20,6 +20,39 @@ impl Database {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_has_room_for_the_prepared_transactions_of_its_base_and_its_log() {
+    let Some(database) = Database::start().await else { return };
+    let restart_with = |limit: u32| {
+        database.sh(&format!(
+            "echo 'max_prepared_transactions = {limit}' >>live/postgresql.conf
+            pg_ctl -s -D live stop; start live"
+        ))
+    };
+    let two_phase_work = r#"for id in a b; do sql "begin; prepare transaction '$id'"; done
+        for id in a b; do sql "commit prepared '$id'"; done; work"#;
+
+    restart_with(2);
+    database.sh(two_phase_work);
+    assert_eq!(database.count_at("latest"), "200|t");
+
+    database.base_backup().await;
+    database.sh(two_phase_work);
+    restart_with(1);
+    database.sh("work");
+    assert_eq!(database.count_at("latest"), "400|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_without_access_rules_of_its_own_allows_base_backups() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"sql "create user \"$(id -un)\" superuser"; rm live/pg_hba.conf"#);
+    database.base_backup().await;
+
+    database.sh("export PGPORT=5433 PGUSER=$(id -un); prepare copy --to latest; open copy
+        pg_basebackup -D - -Ft -X fetch -c fast >/dev/null");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_leaves_production_its_space_and_its_log_files() {
     let Some(database) = Database::start().await else { return };
     let site = &database.site;
