@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `source` | describes a file that a server archives |
 //! | `server` | tells from its data folder what a server is doing |
+//! | `links` | finds data that a base backup leaves out |
 //! | `watch` | notices that no running primary archives |
 //! | `wait_budget` | bounds how long a server waits for the fabric |
 //! | `folder` | prepares a data folder for a recovery |
 //! | `test_restore` | lets PostgreSQL recover such a folder |
 
 mod folder;
+pub(crate) mod links;
 mod server;
 mod source;
 pub(crate) mod test_restore;

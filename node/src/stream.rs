@@ -109,6 +109,12 @@ pub enum StreamError {
     )]
     Tablespace,
     #[error(
+        "{} in the server's data folder is a symbolic link, whose data `pg_basebackup` leaves out; \
+         stop the server, and replace the link with that data or with a bind mount",
+        .0.display()
+    )]
+    LinkedData(std::path::PathBuf),
+    #[error(
         "the backup is of another PostgreSQL cluster than the one in {}, which archives under this \
          name; give the stream's command that server's port with `-p`",
         .0.display()
@@ -143,10 +149,11 @@ pub struct StreamSources {
 }
 
 impl StreamSources {
-    /// Refuses the base backup of a server that may not be production. This precedes its root
-    /// record, from which offline commands and recovered coordinators would list it.
+    /// Refuses the base backup of a server that may not be production, or has data elsewhere. This
+    /// precedes its root record, from which offline commands and recovered coordinators would list it.
     pub(crate) async fn admit(&self, name: &str, backup: &BaseBackup) -> Result<(), StreamError> {
         self.watch.check_origin(name, backup).await?;
+        self.watch.check_layout(name).await?;
 
         let server = self.server.get().and_then(Weak::upgrade).ok_or(StreamError::Interrupted)?;
         let log = LogEntry::Base(backup.clone()).to_json();

@@ -79,9 +79,7 @@ async fn run_command(
     let config =
         context.streams.configured.get(&message.vm_name).filter(|it| !it.command.is_empty());
     let config = config.ok_or(StreamError::NoInput)?;
-    if context.streams.watch.has_tablespace(&message.vm_name).await {
-        return Err(StreamError::Tablespace.into());
-    }
+    context.streams.watch.check_layout(&message.vm_name).await?;
 
     context.store.resumed().await;
     hooks::before(context, message, vm, work, warnings).await?;

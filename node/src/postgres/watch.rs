@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::WalSource;
 use super::server::{has_tablespace, is_running, is_running_primary, lacks_archiver};
 use super::source::head;
+use super::{WalSource, links};
 use crate::stream::StreamError;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -107,11 +107,17 @@ impl ArchiveWatch {
         blocking::spawn(exists).await.unwrap_or(true)
     }
 
-    /// Whether the running primary of this stream has an additional tablespace.
-    pub(crate) async fn has_tablespace(&self, name: &str) -> bool {
-        let Some(server) = self.server(name) else { return false };
-        let exists = move || server.primary().is_some_and(|(folder, _)| has_tablespace(folder));
-        blocking::spawn(exists).await.unwrap_or(false)
+    /// Refuses a base backup while the running primary keeps data outside its data folder.
+    pub(crate) async fn check_layout(&self, name: &str) -> Result<(), StreamError> {
+        let Some(server) = self.server(name) else { return Ok(()) };
+        let refusal = blocking::spawn(move || {
+            let (folder, _) = server.primary()?;
+            if has_tablespace(folder) {
+                return Some(StreamError::Tablespace);
+            }
+            links::find_in_folder(folder).map(StreamError::LinkedData)
+        });
+        refusal.await.ok().flatten().map_or(Ok(()), Err)
     }
 
     /// Refuses a base backup of another cluster than the primaries that archive here, or of a later

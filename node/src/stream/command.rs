@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use super::{StreamConfig, StreamError, StreamInput};
 use crate::hooks::{self, HookConfig, OutputTail, ProcessTree};
+use crate::postgres::links;
 
 const READ_BYTES: usize = 256 << 10;
 
@@ -18,7 +19,10 @@ pub(crate) fn output(config: StreamConfig) -> StreamInput {
         let mut errors = OutputTail::default();
         let ended = tokio::time::timeout(config.timeout, run(&config, &sender, &mut errors)).await;
         let how = match ended {
-            Ok(Ok(())) => return None,
+            Ok(Ok(())) => {
+                let link = links::find_in_warnings(&errors.text())?;
+                return Some(Err(StreamError::LinkedData(link)));
+            }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("killed after its `timeout` of {:?}", config.timeout),
         };
@@ -60,10 +64,10 @@ async fn run(
         status = copying => status?,
         never = reading.as_mut().then(|()| std::future::pending()) => never,
     };
+    let _ = tokio::time::timeout(hooks::OUTPUT_DRAIN_TIMEOUT, reading).await;
     if status.success() {
         return Ok(());
     }
-    let _ = tokio::time::timeout(hooks::OUTPUT_DRAIN_TIMEOUT, reading).await;
     Err(std::io::Error::other(status.to_string()))
 }
 

@@ -139,6 +139,34 @@ async fn an_additional_tablespace_is_refused_and_raises_an_alarm_until_it_is_dro
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_base_backup_that_lacks_the_data_behind_a_symbolic_link_is_refused() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    database.sh("mkdir temporary; rm -rf live/base/pgsql_tmp
+        ln -s $PWD/temporary live/base/pgsql_tmp; ln -s $PWD/temporary live/log");
+    database.base_backup().await;
+
+    let table = database.sh(r#"sql "select pg_relation_filepath('pgbench_history')""#);
+    for path in ["base/1", &table] {
+        database.sh(&format!(
+            "mv live/{path} moved; ln -s $PWD/moved live/{path}
+            pg_basebackup -D - -Ft -X fetch -c fast >base.tar"
+        ));
+        let why = format!("{path} in the server's data folder is a symbolic link");
+        site.fails("outrider backup stream --name main <base.tar", &why);
+        site.fails("outrider backup run --vm main --wait", &why);
+        database.sh(&format!("rm live/{path}; mv moved live/{path}"));
+    }
+
+    // The agent does not know the folder of a server that has never archived.
+    database.sh("archived; stop live; mv live other; mv other/base/1 moved
+        ln -s $PWD/moved other/base/1; echo 'archive_mode = off' >>other/postgresql.conf
+        start other");
+    site.fails("outrider backup run --vm main --wait", "is a symbolic link");
+    assert_eq!(site.fabric.operator.points("main").await.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wal_of_an_unknown_version_comes_back_but_extends_no_window() {
     let Some(database) = Database::start().await else { return };
     let site = &database.site;
