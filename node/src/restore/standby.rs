@@ -8,6 +8,7 @@
 //! | `redo` | the log that makes an update atomic |
 //! | `failover` | tests and starts it, and ends a failover |
 //! | `failback` | writes its data into the original's disks |
+//! | `layout` | which files the original had when it was stopped |
 //! | `growth` | how much space an update or a failback takes |
 //! | `plan` | the checks before a switch of sides |
 //! | `power` | shuts a side down, and keeps it off |
@@ -16,6 +17,7 @@
 mod failback;
 mod failover;
 mod growth;
+mod layout;
 mod local;
 mod open;
 mod plan;

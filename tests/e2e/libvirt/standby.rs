@@ -168,3 +168,50 @@ async fn a_standby_follows_new_and_resized_disks_and_keeps_what_an_administrator
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+    let refuses = |line: &str, why: &str| {
+        let outcome = site.operator().cli(&Vec::from_iter(line.split(' ')));
+        assert!(outcome.code != Some(0) && format!("{outcome:?}").contains(why), "{outcome:?}");
+    };
+
+    let host = &site.hosts[1];
+    let base = host.disk(&host.virsh("list --all --name"), "vda");
+    let overlay = format!("{IMAGES}/clone.qcow2");
+    let definition = format!("{IMAGES}/clone.xml");
+    let xml = "<domain type='qemu'><name>clone</name><memory>65536</memory>\
+               <os><type>hvm</type></os></domain>";
+    std::fs::write(site.image(&definition), xml).expect("written");
+    host.run(&["qemu-img", "create", "-f", "qcow2", "-F", "qcow2", "-b", &base, &overlay]);
+    host.virsh(&format!("define {definition}"));
+    host.virsh(&format!("attach-disk clone {overlay} vda --subdriver qcow2 --config"));
+    for verb in ["update", "resync", "remove"] {
+        refuses(&format!("standby {verb} --vm web"), "with another VM");
+    }
+    host.virsh("undefine clone");
+    site.outrider("standby failover --vm web --planned --turn-off");
+
+    let host = &site.hosts[0];
+    let failback = "standby failback --vm web --turn-off";
+    let own_file = host.disk("web", "vda");
+    let replace_disk = |file: &str| {
+        host.virsh("detach-disk web vda --config");
+        host.virsh(&format!("attach-disk web {file} vda --subdriver qcow2 --config"));
+    };
+    let foreign_file = format!("{IMAGES}/foreign.qcow2");
+    host.run(&["qemu-img", "create", "-f", "qcow2", &foreign_file, "4M"]);
+    host.run(&["qemu-io", "-c", "write -P 7 0 1M", &foreign_file]);
+    replace_disk(&foreign_file);
+    refuses(failback, "has data of its own");
+
+    let moved_file = Path::new(&own_file).with_extension("moved");
+    host.run(&["mv", &own_file, text(&moved_file)]);
+    replace_disk(text(&moved_file));
+    site.outrider(failback);
+}

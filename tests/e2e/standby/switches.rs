@@ -16,7 +16,7 @@ use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run}
 
 pub(super) const NO_START: u64 = 2;
 
-fn empty(mib: u64) -> DiskSource {
+pub(super) fn empty(mib: u64) -> DiskSource {
     DiskSource::Empty { size: mib * MIB, block_size: 1 << 20 }
 }
 

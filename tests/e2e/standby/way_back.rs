@@ -5,7 +5,7 @@ use std::fs::File;
 use outrider_disk::DiskWriter;
 use outrider_tests::{Fabric, eventually};
 
-use super::switches::{NO_START, failing};
+use super::switches::{NO_START, empty, failing};
 use super::{Sites, content, holds, reaches, refuses, run};
 
 async fn point_ids(fabric: &Fabric, vm: &str) -> Vec<String> {
@@ -111,4 +111,38 @@ async fn a_standby_is_not_ready_with_data_that_a_restore_has_discarded() {
         fabric.lab.start_vm("web").await.expect("started");
         sites.assert_follows(seed).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_failback_spares_a_disk_that_was_attached_in_between() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let failback = "standby failback --vm web";
+    run(fabric, "standby failover --vm web --planned");
+    let written = sites.standby_writes(2).await;
+    sites.second.lab.set_fault(failing("InitiateShutdown")).await.expect("in force");
+    refuses(fabric, failback, "while shutting the standby down");
+    sites.second.lab.clear_faults().await.expect("cleared");
+
+    for lab in [&fabric.lab, &sites.second.lab] {
+        lab.add_disk("web", empty(2)).await.expect("added");
+    }
+    let added_file = fabric.seen("web").await.disks.remove(1).chain.remove(0);
+    let fill = |byte| {
+        let mut disk = DiskWriter::open(&added_file).expect("opened");
+        disk.write_at(0, &[byte; 512]).expect("written");
+        disk.close().expect("closed");
+    };
+    fill(1);
+    eventually("the plan knows of both disks", async || {
+        let arguments = ["standby", "failback", "--vm=web", "--dry-run"];
+        let plan = outrider_tests::command::cli(fabric, &arguments).stdout;
+        if plan.contains("has data of its own") { Ok(()) } else { Err(plan) }
+    })
+    .await;
+    refuses(fabric, failback, "has data of its own");
+
+    fill(0);
+    run(fabric, failback);
+    assert!(content(&fabric.seen("web").await) == written);
 }

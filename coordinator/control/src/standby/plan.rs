@@ -280,7 +280,7 @@ fn original_obstacle(
 
 /// The point that an unplanned failover starts from.
 fn started_point<'s>(state: &'s State, standby: &Standby, of: &Operation) -> Option<&'s Point> {
-    of.point.map_or(state.standby_point(standby), |id| state.points.get(&id))
+    of.point.map_or(state.point_on_standby(standby), |id| state.points.get(&id))
 }
 
 pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
@@ -393,6 +393,14 @@ fn precautions(state: &State, live: &LeaderFacts, key: &VmKey, kind: Kind) -> Ve
         warnings.push(format!(
             "the agent on host {host} is not connected, so the original may still be running: \
              make sure that it is off"
+        ));
+    }
+
+    if kind == Kind::UnplannedFailover && standby.to_verify.is_some() {
+        warnings.push(format!(
+            "the comparison of the standby with its last backup needs the storage nodes: if they \
+             are lost, start the standby as it is with {}",
+            sides::local_failover(standby)
         ));
     }
 

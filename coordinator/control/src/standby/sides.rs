@@ -5,7 +5,9 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::StandbyOperation as Kind;
+use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{RestorePurpose, Work};
 use outrider_state::standby::{Operation, Standby};
 
@@ -43,7 +45,24 @@ pub(super) fn obstacle(
     let standby = &state.standbys.vms[original];
     let side = standby.active().unwrap_or(original);
 
+    if matches!(operation.kind, Kind::Failback | Kind::Undo)
+        && let Some((key, moved)) = moved_original(state, original)
+        && is_watched(live, moved)
+    {
+        return Some(second_copy(&key, moved));
+    }
+
     match operation.kind {
+        Kind::UnplannedFailover
+            if operation.point.is_none() && state.has_undone_data(original, standby) =>
+        {
+            Some(format!(
+                "it still has the changes that its undo has discarded: add `--point latest` to \
+                 start it with the original's data; if the storage nodes are lost, start it with \
+                 those changes with {}",
+                local_failover(standby)
+            ))
+        }
         Kind::PlannedFailover | Kind::UnplannedFailover | Kind::Undo => {
             let twin = running_twin(state, live, side).filter(|_| !operation.options.force);
             twin.or_else(|| replacing_restore(state, live, original))
@@ -58,19 +77,52 @@ pub(super) fn obstacle(
 
 /// A side that seems to be off or deleted may have been moved to another realm.
 fn running_twin(state: &State, live: &LeaderFacts, side: &VmKey) -> Option<String> {
-    let (key, twin) = possible_moves(state, live, side).find(|(_, vm)| {
-        vm.state == "running" && vm.host.iter().all(|host| live.attached.contains_key(host))
-    })?;
-    let place = match &twin.host {
+    let (key, twin) = possible_moves(state, live, side)
+        .find(|(_, vm)| vm.state == "running" && is_watched(live, vm))?;
+    Some(second_copy(&key, twin))
+}
+
+/// The original of a failover, if it is running in another realm. Its known copies do not count.
+pub(super) fn moved_original<'s>(state: &'s State, original: &'s VmKey) -> Option<(VmKey, &'s Vm)> {
+    let standby = &state.standbys.vms[original];
+    let failover = standby.failover.as_ref()?;
+
+    state.elsewhere(original).find(|(key, vm)| {
+        let is_known = state.is_restored_copy(key)
+            || state.workloads.instances(original).contains(key)
+            || standby.lost_original.as_ref() == Some(key);
+        let has_moved = vm.first_seen_ms >= failover.since_ms || present(state, original).is_none();
+        vm.state == "running" && vm.gone_since_ms.is_none() && has_moved && !is_known
+    })
+}
+
+fn is_watched(live: &LeaderFacts, vm: &Vm) -> bool {
+    vm.host.iter().all(|host| live.attached.contains_key(host))
+}
+
+/// A duplicate has no host.
+pub(super) fn place(key: &VmKey, vm: &Vm) -> String {
+    match &vm.host {
         Some(host) => format!("on host {host}"),
         None => format!("in {:?}", key.realm),
-    };
+    }
+}
 
-    Some(format!(
-        "VM {:?} has its GUID, and is running {place}, so two copies would run: turn that VM off \
-         first",
-        twin.name
-    ))
+fn second_copy(key: &VmKey, twin: &Vm) -> String {
+    format!(
+        "VM {:?} has its GUID, and is running {}, so two copies would run: turn that VM off first",
+        twin.name,
+        place(key, twin)
+    )
+}
+
+/// How to start a standby without the storage nodes, whatever its disks hold.
+pub(super) fn local_failover(standby: &Standby) -> String {
+    format!(
+        "`outrider node standby --failover {} --force` on host {}",
+        quote(&standby.name),
+        standby.host
+    )
 }
 
 /// A restore on a host that is lost must not hold up a failover.

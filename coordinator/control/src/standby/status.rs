@@ -8,7 +8,7 @@ use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::points::Point;
 use outrider_state::standby::{INTERRUPTION_WATCH_MS, Standby, StandbyResult, Step};
 
-use super::sides::{is_running, is_standby_gone, is_standby_off};
+use super::sides::{is_running, is_standby_gone, is_standby_off, moved_original, place};
 use super::steps::{LOST_HOST_MS, present};
 use crate::alarm::{Alarm, AlarmCode};
 
@@ -33,10 +33,14 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             let shown = match &standby.failover {
                 Some(failover) if failover.is_permanent => "permanent",
                 None if !is_attached(&standby.host) => "unreachable",
-                None if standby.to_verify.is_some() => "verifying",
+                None if standby.to_verify.is_some() || state.has_undone_data(key, standby) => {
+                    "verifying"
+                }
                 _ => standby.report.phase().name(),
             };
-            let (what, next) = left_behind(state, standby).unwrap_or_default();
+            let (what, next) = unwatched_failover(state, standby, &is_attached)
+                .or_else(|| left_behind(state, standby))
+                .unwrap_or_default();
             (shown, what, next)
         });
         // The points of a standby that has run do not list the disks that it never had.
@@ -183,6 +187,26 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         .collect()
 }
 
+/// The problem and the remedy, if the standby has taken over and its host is unreachable.
+fn unwatched_failover(
+    state: &State,
+    standby: &Standby,
+    is_attached: impl Fn(&str) -> bool,
+) -> Option<(String, String)> {
+    let host = super::plan::host_of(state, standby.active()?).unwrap_or(&standby.host);
+    (!is_attached(host)).then(|| {
+        let what = format!(
+            "the agent on host {host} is not connected, so the VM is not backed up, and may be down"
+        );
+        let next = format!(
+            "start that agent; if the host is lost, run `outrider host remove {} --force`, and \
+             fail back",
+            quote(host)
+        );
+        (what, next)
+    })
+}
+
 /// The problem and the remedy, if the VM has failed to switch with others that have.
 fn left_behind(state: &State, standby: &Standby) -> Option<(String, String)> {
     let own = standby.last_operation.as_ref().filter(|it| !it.failure.is_empty())?;
@@ -283,6 +307,15 @@ impl Subject<'_> {
                 ),
             };
             return Some(("split-brain", what, next));
+        }
+
+        if let Some((key, moved)) = moved_original(state, vm) {
+            let what = format!(
+                "the standby has taken over, but VM {:?} has the original's GUID, and is running {}",
+                moved.name,
+                place(&key, moved)
+            );
+            return Some(("split-brain", what, "turn that VM off".to_owned()));
         }
 
         if standby.operation.as_ref().is_some_and(|operation| !operation.kind.is_routine()) {

@@ -4,7 +4,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{StandbyAction, StandbyOperation as Kind};
 use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
-use outrider_state::facts::BackupKind;
+use outrider_state::facts::{BackupKind, DiskInfo};
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
 use outrider_state::points::Point;
@@ -284,9 +284,7 @@ impl CurrentStep<'_> {
                 )
             }
             Step::Verify => {
-                let held = standby
-                    .to_verify
-                    .map_or(state.standby_point(standby), |id| state.points.get(&id));
+                let held = state.point_on_standby(standby);
                 at_standby(
                     StandbyAction::Verify,
                     Some(held.ok_or(
@@ -461,11 +459,8 @@ impl CurrentStep<'_> {
         let excluded = cx.state.excluded_disks(standby.active().unwrap_or(original)).iter();
         let excluded = excluded.chain(cx.state.excluded_disks(original)).filter(|_| is_current);
         let group_test = operation.steps.contains(&Step::EndTest).then(|| operation.id.to_string());
-        let is_untouched = step == Step::CheckOriginal && standby.overwritten.is_none();
-        let common = cx.state.standby_point(standby).filter(|_| is_untouched);
-        let common = common.into_iter().flat_map(|it| it.disks.iter());
         let work = StandbyWork {
-            common_slots: common.map(|it| it.slot.clone()).collect(),
+            common_slots: self.common_slots().unwrap_or_default(),
             start_action: if is_current && step != Step::Activate {
                 standby.report.start_action
             } else {
@@ -493,6 +488,43 @@ impl CurrentStep<'_> {
             is_urgent: !self.operation.kind.is_routine(),
         };
         Work::Standby(Box::new(StandbyJob { host: host.to_owned(), step: self.step, work }))
+    }
+
+    /// The slots whose data may overwrite a disk of the original that is not blank. `None`: all.
+    fn common_slots(&self) -> Option<Vec<String>> {
+        let Self { original, standby, operation, step, .. } = *self;
+        if step != Step::CheckOriginal || !operation.options.to_host.is_empty() {
+            return None;
+        }
+
+        let state = self.cx.state;
+        let own_disks = &state.vms.get(original)?.disks;
+        // The disks of a rebuilt original may have new ids.
+        let is_among = |disk: &DiskInfo, others: &[DiskInfo]| {
+            others.iter().any(|other| {
+                other.id == disk.id || standby.lost_original.is_some() && other.slot == disk.slot
+            })
+        };
+        let attached_slots = |point: &Point| {
+            let attached_disks = point.disks.iter().filter(|disk| is_among(disk, own_disks));
+            Vec::from_iter(attached_disks.map(|disk| disk.slot.clone()))
+        };
+
+        // A repeated failback takes no backup of the original, so only the earlier one counts.
+        if let Some(backup) = standby.overwritten.and_then(|id| state.points.get(&id)) {
+            if own_disks.iter().all(|disk| is_among(disk, &backup.disks)) {
+                return None;
+            }
+            // An empty list would turn the agent's check off.
+            let slots = attached_slots(backup);
+            return Some(if slots.is_empty() { vec![String::new()] } else { slots });
+        }
+
+        match state.standby_point(standby) {
+            Some(start) => Some(start.disks.iter().map(|disk| disk.slot.clone()).collect()),
+            // It has expired. Where the sides share no disk ids, the agent compares the files.
+            None => state.latest(standby.active()?).map(attached_slots),
+        }
     }
 
     /// The hook that the host of the new side needs for the VM's backups.

@@ -55,11 +55,26 @@ impl State {
         let is_switching = standby.operation.as_ref().is_some_and(|it| !it.kind.is_routine());
         (standby.failover.is_some() || is_switching).then(|| {
             standby.refusal(
-                "has taken the original's place, or is about to, so the VM cannot be replaced: \
-                 restore a copy under another name, or first end the failover with `outrider \
-                 standby failback`, `undo` or `commit`",
+                "has taken the original's place, or is about to, so the VM cannot be started or \
+                 replaced: restore a copy under another name, or first end the failover with \
+                 `outrider standby failback`, `undo` or `commit`",
             )
         })
+    }
+
+    /// The point on the disks of an idle standby. After a failover, its host still reports the
+    /// point from which it had started, until the disks were compared with its last backup.
+    pub fn point_on_standby(&self, standby: &Standby) -> Option<&Point> {
+        standby.to_verify.map_or(self.standby_point(standby), |id| self.points.get(&id))
+    }
+
+    /// Whether an undo has started the original, and the standby still has the discarded changes.
+    pub fn has_undone_data(&self, original: &VmKey, standby: &Standby) -> bool {
+        let is_undone =
+            |point: &Point| point.vm != *original && point.vm_name.ends_with(STANDBY_SUFFIX);
+        standby.failover.is_none()
+            && standby.interrupted_ms.is_none()
+            && self.point_on_standby(standby).is_some_and(is_undone)
     }
 
     /// Why an original must not be backed up: its disks hold parts of two points.

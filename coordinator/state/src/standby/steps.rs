@@ -180,6 +180,16 @@ impl Operation {
                 &[CheckOriginal, StopOriginal, BackUpOriginal]
             }
             Kind::Undo if is_current && standby.failover.is_some() => &[CheckOriginal],
+            // No update is possible before the comparison that follows a failover.
+            Kind::UnplannedFailover
+                if self.options.force
+                    && is_current
+                    && state.has_safe_switches()
+                    && standby.to_verify.is_some()
+                    && self.point.is_some() =>
+            {
+                &[ConfirmOff, Step::Verify]
+            }
             Kind::UnplannedFailover if self.options.force && is_current => &[ConfirmOff],
             Kind::UnplannedFailover if is_current && main.contains(&StopStandby) => &[CheckStandby],
             _ if self.options.force => &[],

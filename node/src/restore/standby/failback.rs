@@ -68,11 +68,15 @@ impl Host<'_> {
         })?;
         own.retain(|disk| !plan::is_excluded(disk, work));
         let (disks, mut items) = pair(expected(&manifest.disks, &work.present_disks), own);
-        for (new, own) in disks.iter().filter(|_| !work.common_slots.is_empty()) {
-            if !work.common_slots.contains(&new.slot) && !is_blank(own).await? {
+        let layout = self.layout_change(vm).await?;
+        for (new, own) in &disks {
+            let is_common = work.common_slots.is_empty() || work.common_slots.contains(&new.slot);
+            let is_same = layout.iter().all(|layout| layout.is_same_disk(&new.slot, &own.slot));
+            if !(is_common && is_same || is_blank(own).await?) {
                 let text = format!(
-                    "the original's disk {} has data of its own, which the standby's new disk \
-                     would overwrite: detach it, and attach an empty one",
+                    "the original's disk {} has data of its own, which another disk's data would \
+                     overwrite: replace it with an empty one, or with the disk that was in its \
+                     place before",
                     own.path.display()
                 );
                 items.push(PlanItem::new(PlanItem::OBSTACLE, text));

@@ -103,6 +103,12 @@ impl OpenStandby<'_> {
                         "lacks what was written after a snapshot: run `outrider standby resync`",
                     ));
                 }
+                if let Some(change) = &self.record.change {
+                    self.notes.push(format!(
+                        "the standby may differ from its recovery point, because {change}"
+                    ));
+                }
+
                 self.unregister().await?;
                 self.save(|record| {
                     record.phase = Phase::Activating;
@@ -141,6 +147,7 @@ impl OpenStandby<'_> {
         self.unregister().await?;
         if let Some(vm) = self.record.guid {
             self.host.forget_autostart(vm).await;
+            self.host.forget_layout(vm).await;
         }
         self.save(|it| {
             it.last_active = it.guid;
@@ -166,6 +173,7 @@ impl OpenStandby<'_> {
     pub(super) async fn remove(mut self, force: bool) -> Result<(), JobError> {
         self.confirm_idle().await?;
         if !force {
+            self.require_unshared().await?;
             self.require_unchanged().await?;
         }
         self.unregister().await?;

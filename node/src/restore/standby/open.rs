@@ -278,6 +278,24 @@ impl OpenStandby<'_> {
         })
     }
 
+    /// Refuses to change disks on which another VM depends, such as a linked clone.
+    pub(super) async fn require_unshared(&self) -> Result<(), JobError> {
+        let Some(vm) = self.record.guid else { return Ok(()) };
+        // One unreadable disk of an unrelated VM must not stop the updates of all standbys.
+        let disks =
+            support(self.host.hypervisor)?.disks_at_rest(vm).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot check whether other VMs use the disks of a standby");
+                Vec::new()
+            });
+
+        let Some(disk) = disks.iter().find(|disk| disk.is_shared) else { return Ok(()) };
+        Err(self.refusal(&format!(
+            "shares its disk {} with another VM, which would be damaged: give that VM a full copy \
+             of the disk, or delete that VM",
+            disk.path.display()
+        )))
+    }
+
     pub(super) async fn require_off(&self) -> Result<(), JobError> {
         match self.vm().await?.filter(is_started) {
             Some(vm) => Err(self.refusal(&format!(

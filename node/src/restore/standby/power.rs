@@ -19,13 +19,14 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Host<'_> {
-    /// Turns its autostart off, until [`Self::start`].
+    /// Turns its autostart off and remembers its disks, until [`Self::start`].
     pub(super) async fn fence(self, vm: VmGuid) -> Result<(), JobError> {
         let support = support(self.hypervisor)?;
         if let Some(action) = support.autostart(vm).await? {
             record_file::write(self.autostart_file(vm), &action).await?;
         }
-        Ok(support.set_autostart(self.lease, vm, None).await?)
+        support.set_autostart(self.lease, vm, None).await?;
+        self.record_layout(vm).await
     }
 
     pub(super) async fn shut_down(
@@ -107,6 +108,7 @@ impl Host<'_> {
         self.hypervisor.prepare_replacement(self.lease, vm, &mut Vec::new()).await?;
         self.hypervisor.remove_vm(self.lease, vm).await?;
         self.forget_autostart(vm).await;
+        self.forget_layout(vm).await;
         Ok(())
     }
 
@@ -118,6 +120,7 @@ impl Host<'_> {
         boot_check: Option<BootCheck>,
     ) -> Result<String, JobError> {
         self.restore_autostart(vm).await?;
+        self.forget_layout(vm).await;
         let Some(check) = boot_check.as_ref().map(request::boot_check) else {
             self.hypervisor.start_vm(self.lease, vm).await?;
             return Ok(format!("VM {name:?} was started"));

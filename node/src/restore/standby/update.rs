@@ -116,6 +116,11 @@ impl OpenStandby<'_> {
         let action = work.action();
         self.confirm_idle().await?;
         self.recover().await?;
+        // A failover matters more than a clone, and this check reads the disks of every VM.
+        if action != StandbyAction::Verify && !work.is_urgent {
+            self.require_unshared().await?;
+        }
+
         match action {
             StandbyAction::Update => self.require_unchanged().await?,
             StandbyAction::Verify if self.is_reconfigured().await? => {

@@ -301,3 +301,60 @@ fn a_planned_failover_stops_if_its_backup_lacks_a_disk_of_which_the_plan_did_not
     sites.run(|_, _| Verdict::OmitDisk);
     assert_eq!(sites.running(), ["dr1"]);
 }
+
+#[test]
+fn an_original_that_runs_in_another_realm_is_a_split_brain() {
+    let mut sites = Sites::failed_over(1);
+    let moved = VmKey { realm: "third".into(), ..key(1) };
+    sites.leader.w.attach("hv3", "third");
+    sites.set_power(&moved, 1, "running");
+    assert_eq!(sites.alarms(), [AlarmCode::SplitBrain]);
+    assert_says(&sites.obstacle(Kind::Undo), "two copies would run");
+
+    sites.leader.w.apply(Change::VmGone { vm: key(1) });
+    sites.leader.w.place(&moved, "hv3");
+    assert_eq!(sites.alarms(), [AlarmCode::SplitBrain]);
+
+    sites.set_power(&moved, 1, "off");
+    assert_eq!(sites.alarms(), []);
+}
+
+#[test]
+fn a_failover_does_not_start_the_changes_that_an_undo_has_discarded() {
+    let mut sites = Sites::failed_over(1);
+    sites.begin(Kind::Undo, false);
+    sites.run(succeed);
+    assert_says(&sites.obstacle(Kind::UnplannedFailover), "its undo has discarded");
+    assert_says(&sites.plan_text(Kind::UnplannedFailover), "needs the storage nodes");
+
+    let latest = sites.state().latest(&key(1)).map(|point| point.id);
+    let mut forced = Operation::new(JobId::random(), Kind::UnplannedFailover, latest);
+    forced.options.force = true;
+    assert_eq!(sides::obstacle(sites.state(), &sites.live, &key(1), &forced), None);
+    let steps = forced.plan(&key(1), sites.state()).expect("it can begin");
+    assert_eq!(steps, [Step::ConfirmOff, Step::Verify, Step::Update, Step::Activate]);
+
+    for (kind, shown) in [(Kind::Verify, "verifying"), (Kind::Update, "ready")] {
+        sites.begin(kind, false);
+        sites.run(succeed);
+        assert_eq!(sites.shown_state(), shown);
+        assert_eq!(sites.obstacle(Kind::UnplannedFailover).is_empty(), shown == "ready");
+    }
+}
+
+#[test]
+fn a_failback_checks_for_foreign_disks_after_the_point_of_its_failover_has_expired() {
+    let mut sites = Sites::failed_over(1);
+    let disk = |id: &str, slot: &str| DiskInfo { id: id.into(), size_bytes: 1, slot: slot.into() };
+    let state = &mut sites.leader.w.state;
+    state.standbys.vms[&key(1)].report.point_id =
+        outrider_proto::ids::PointId::random().to_string();
+    state.vms.get_mut(&key(1)).expect("listed").disks =
+        vec![disk("system", "system"), disk("foreign", "data")];
+    sites.begin(Kind::Failback, true);
+    sites.run(only(1, Step::CheckOriginal, Verdict::Wait));
+
+    let (job, _) = sites.open_job(1).expect("it waits for a host");
+    let Work::Standby(check) = job.work else { panic!("not a check") };
+    assert_eq!(check.work.common_slots, ["system"]);
+}

@@ -106,3 +106,14 @@ fn a_vm_that_stops_just_before_its_host_is_lost_fails_over_with_its_group() {
         assert_eq!(plan::is_dormant(sites.state(), &sites.live, &vm, sites.standby(1)), is_skipped);
     }
 }
+
+#[test]
+fn a_standby_that_has_taken_over_shows_that_its_host_is_unreachable() {
+    let sites = Sites::failed_over(1);
+    let problem = |lost: &str| {
+        status::list(sites.state(), |host| host != lost, sites.leader.w.now).remove(0).problem
+    };
+
+    assert_says(&problem("dr1"), "may be down");
+    assert_eq!(problem("hv1"), "");
+}
