@@ -57,9 +57,9 @@ pub(super) fn obstacle(
             if operation.point.is_none() && state.has_undone_data(original, standby) =>
         {
             Some(format!(
-                "it still has the changes that its undo has discarded: add `--point latest` to \
-                 start it with the original's data; if the storage nodes are lost, start it with \
-                 those changes with {}",
+                "it still has the changes that its undo has discarded: start it with the \
+                 original's data with --vm and `--point latest`, without --force; if the storage \
+                 nodes are lost, start it with those changes with {}",
                 local_failover(standby)
             ))
         }
