@@ -175,7 +175,7 @@ impl Volumes {
         if *choice == VolumeSelector::default() {
             if self.mounts().is_empty()
                 && let Some(mounts) = self.slots.get_or_init(|| Mounts::of_slots(&self.volumes))
-                && let Ok(Ok(place)) = mounts.locate(&self.volumes, path, follow)
+                && let Ok(place) = mounts.locate(&self.volumes, path, follow)?
                 && mounts.covering(place.names()).is_some()
             {
                 return Ok(place);
@@ -197,7 +197,7 @@ impl Volumes {
         if places.is_empty() {
             for volume in chosen {
                 match volume.locate(path, follow) {
-                    Ok(place) => places.push(self.with_notes(place)),
+                    Ok(place) => places.push(self.with_notes(place, choice)),
                     Err(source) => errors.push(volume.error(source)),
                 }
             }
@@ -222,11 +222,21 @@ impl Volumes {
     }
 
     /// Notes the mounts that hide a place that was found on its own volume, or parts of it.
-    fn with_notes<'a>(&self, mut place: GuestFile<'a>) -> GuestFile<'a> {
+    /// If that volume was not chosen, it also notes the path that a machine has for the place.
+    fn with_notes<'a>(&self, mut place: GuestFile<'a>, choice: &VolumeSelector) -> GuestFile<'a> {
         let index = self.volumes.iter().position(|volume| std::ptr::eq(volume, place.volume));
         if let Some(index) = index.filter(|_| place.fs.case_sensitive()) {
             let notes = self.mounts().iter().flat_map(|m| m.notes_on(index, &place.found.names));
             place.notes = notes.collect();
+        }
+
+        if let Some(point) = place.volume.mount_point()
+            && *choice == VolumeSelector::default()
+        {
+            let path = place.path();
+            place
+                .notes
+                .push(format!("on the machine, this is {}{path}, not {path}", Name::from(point)));
         }
         place
     }
@@ -286,6 +296,12 @@ impl Volume {
     #[must_use]
     pub fn is_readable(&self) -> bool {
         matches!(self.found.content, Holds::FileSystem(_))
+    }
+
+    /// Where a machine has mounted it, unless that is `/`.
+    pub(crate) fn mount_point(&self) -> Option<&str> {
+        let slot = self.slot.as_deref()?;
+        (slot.starts_with('/') && slot != "/" && !slot.starts_with("/dev/")).then_some(slot)
     }
 
     /// Whether it may hold a file system, readable or not.

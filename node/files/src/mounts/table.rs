@@ -23,9 +23,8 @@ pub(super) struct MountEntry {
 impl MountEntry {
     /// Where a machine had mounted this volume, unless that is `/`.
     pub(super) fn of_slot(volume: &Volume) -> Option<Self> {
-        let slot = volume.slot.as_deref().filter(|it| *it != "/" && !it.starts_with("/dev/"))?;
         Some(Self {
-            point: slot.starts_with('/').then(|| slot.as_bytes().to_vec())?,
+            point: volume.mount_point()?.as_bytes().to_vec(),
             device: format!("UUID={}", volume.file_system().ok()?.facts().id),
             kind: "auto".to_owned(),
             options: String::new(),
