@@ -122,7 +122,18 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
                 .iter()
                 .any(|new| new.slot == old.slot && new.size_bytes >= old.size_bytes)
     };
-    let missing = missing(&earlier.disks, &later.disks)
+
+    // While a machine's point lacks a volume, one with its id in a new place may be its clone.
+    let may_have_clones = state.members.level >= levels::SUCCESSION
+        && !earlier.workload_kind().profile().has_definition
+        && !later.omitted.is_empty();
+    let mut later_disks = later.disks.to_vec();
+    if may_have_clones {
+        later_disks
+            .retain(|new| earlier.disks.iter().any(|old| old.id == new.id && old.slot == new.slot));
+    }
+
+    let missing = missing(&earlier.disks, &later_disks)
         .into_iter()
         .filter(|disk| is_backed_up(disk) && !is_same(disk));
     let missing: Vec<_> = missing.map(describe).collect();

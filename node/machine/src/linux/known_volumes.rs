@@ -112,6 +112,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_golden_file_is_read_and_written_unchanged() {
+        let golden = include_str!("../../tests/golden/volumes-v1.json");
+        let known: Vec<KnownVolume> = serde_json::from_str(golden).expect("readable");
+        assert_eq!(serde_json::to_string(&known).expect("written"), golden.trim_end());
+    }
+
+    #[test]
     fn a_volume_has_vanished_unless_it_was_moved_replaced_or_excluded() {
         let folder = tempfile::tempdir().expect("a folder");
         let config =

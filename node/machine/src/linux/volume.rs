@@ -280,8 +280,7 @@ impl DeviceInventory {
         }
         let identity = node.identity(name);
         if let Some(mount) = mount {
-            if mount.target.metadata().is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::IO))
-            {
+            if has_failed(mount) {
                 return Err(refuse("its file system has failed; see `dmesg`, and mount it again"));
             }
             // Each subvolume of Btrfs has a device number of its own.
@@ -345,6 +344,12 @@ impl DeviceInventory {
         }
         Ok(volume)
     }
+}
+
+/// An ext4 that was shut down still answers `stat`, and without a journal it can even be frozen.
+fn has_failed(mount: &Mount) -> bool {
+    let attribute = rustix::fs::getxattr(&mount.target, "user.outrider", &mut [0_u8; 1][..]);
+    attribute == Err(Errno::IO) || rustix::fs::stat(&mount.target).err() == Some(Errno::IO)
 }
 
 pub(super) fn spans_devices(mount: &Mount, uuid: &str) -> bool {
