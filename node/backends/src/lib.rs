@@ -50,13 +50,22 @@ pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
 pub use outrider_machine::lock_for_writing;
 
 #[cfg(target_os = "linux")]
-pub use outrider_machine::{describe_device, thaw_abandoned_volumes};
+pub use outrider_machine::{describe_device, thaw_abandoned_volumes, thin_volume};
 
 /// Only on Linux can a device with a file system be overwritten.
 #[cfg(not(target_os = "linux"))]
 #[must_use]
 pub fn describe_device(_path: &Path) -> Option<String> {
     None
+}
+
+/// Only Linux has LVM.
+///
+/// # Errors
+/// Never.
+#[cfg(not(target_os = "linux"))]
+pub fn thin_volume<T>(_path: &Path) -> std::io::Result<Option<T>> {
+    Ok(None)
 }
 
 /// Devices are written only on Linux and Windows.

@@ -18,6 +18,7 @@
 //! | `lvm` | LVM's snapshots |
 //! | `device` | reads a frozen volume, and notices when it is no longer frozen |
 //! | `doctor` | tries all that on this machine |
+//! | `target` | whether a restore may overwrite a device |
 
 mod ciphertext;
 mod command;
@@ -41,6 +42,7 @@ mod raid;
 mod settle;
 mod snapshot;
 mod span;
+mod target;
 mod trace;
 mod volume;
 
@@ -50,7 +52,6 @@ use outrider_hypervisor::{HypervisorError, VmDisk};
 use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::Consistency;
 
-pub use self::device::lock_for_writing;
 pub use self::disks::describe_device;
 pub use self::doctor::examine;
 pub(crate) use self::error::MachineError;
@@ -58,6 +59,7 @@ pub use self::freeze_record::thaw_abandoned_volumes;
 use self::inventory::DeviceInventory;
 pub(crate) use self::inventory::is_mounted;
 pub(crate) use self::live::LiveCapture;
+pub use self::target::{lock_for_writing, thin_volume};
 use self::volume::{Method, Volume};
 use crate::frozen::{FrozenMachine, OmittedVolume, Settings};
 

@@ -6,6 +6,7 @@ mod failures;
 mod guest;
 mod installer_layouts;
 mod omitted_volumes;
+mod restores;
 mod shared_disks;
 mod whole_machine;
 

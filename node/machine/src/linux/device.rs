@@ -2,14 +2,14 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use outrider_disk::block_file::ByteSource;
 use rustix::fs::{Dev, Mode, OFlags};
 
-use super::disks::{partition_of, sysfs};
-use super::inventory::{device_number, is_mounted};
+use super::disks::sysfs;
+use super::inventory::is_mounted;
 use super::settle::BusyReason;
 use crate::frozen::read_aligned;
 
@@ -115,38 +115,6 @@ impl ByteSource for ReopenedDevice {
         }
         (self.open)(&self.path)?.read_exact_at(offset, buf)
     }
-}
-
-/// Opens a block device that is not in use, and keeps it so. Returns it with its size and sector size in bytes.
-///
-/// # Errors
-/// [`io::ErrorKind::InvalidInput`] if it is no block device, [`io::ErrorKind::ResourceBusy`] if it is in use.
-pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
-    if !path.metadata()?.file_type().is_block_device() {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    if backs_loop_device(path.metadata()?.rdev()) {
-        return Err(io::ErrorKind::ResourceBusy.into());
-    }
-
-    let mut file = File::from(rustix::fs::open(
-        path,
-        OFlags::WRONLY | OFlags::EXCL | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?);
-    let (size, sector) = (file.seek(SeekFrom::End(0))?, rustix::fs::ioctl_blksszget(&file)?);
-    Ok((file, size, sector))
-}
-
-/// Whether a loop device shows it, one of its partitions, or its disk. That takes no lock on it.
-fn backs_loop_device(device: Dev) -> bool {
-    let is_part = |part, whole| partition_of(part).is_some_and(|(disk, _)| disk == whole);
-    let disks = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-
-    disks
-        .filter_map(|disk| std::fs::read_to_string(disk.path().join("loop/backing_file")).ok())
-        .filter_map(|file| device_number(file.trim_end().as_ref()))
-        .any(|backing| backing == device || is_part(backing, device) || is_part(device, backing))
 }
 
 /// The kernel's counts of written and of discarded sectors.

@@ -16,7 +16,7 @@ use super::inventory::device_number;
 const TAG_PREFIX: &str = "outrider-";
 const COLUMNS: &str = "vg_name,lv_name,lv_dm_path,lv_kernel_major,lv_kernel_minor,segtype,\
     pool_lv,metadata_percent,lv_tags,lv_size,vg_free,vg_extent_size,\
-    origin,lv_attr";
+    origin,lv_attr,data_percent,chunk_size";
 /// Snapshots may double the metadata of a thin pool.
 const MAX_METADATA_PERCENT: f64 = 40.0;
 
@@ -38,6 +38,8 @@ pub(crate) struct LogicalVolume {
     vg_extent_size: String,
     origin: String,
     lv_attr: String,
+    data_percent: String,
+    chunk_size: String,
 }
 
 #[derive(Deserialize)]
@@ -212,6 +214,30 @@ impl LogicalVolume {
     fn holds_in_full<'a>(&self, volumes: impl Iterator<Item = &'a Self>) -> bool {
         let own = volumes.filter(|lv| lv.vg_name == self.vg_name && lv.pool_lv == self.lv_name);
         own.map(|lv| bytes(&lv.lv_size)).sum::<u64>() <= bytes(&self.lv_size)
+    }
+
+    /// For a thin volume: the chunk size of its pool, and how much more it may take, in bytes.
+    pub(super) fn pool_space(&self, all: &[Self]) -> Option<(u64, u64)> {
+        let is_pool = |lv: &&Self| lv.vg_name == self.vg_name && lv.lv_name == self.pool_lv;
+        let pool = all.iter().find(is_pool).filter(|_| self.is_thin())?;
+        let chunk_bytes = bytes(&pool.chunk_size).max(1);
+        if pool.holds_in_full(all.iter()) {
+            return Some((chunk_bytes, u64::MAX));
+        }
+
+        // Rounded up, and with one percent more for the pool's other volumes.
+        let whole_percent = pool.data_percent.split('.').next().and_then(|text| text.parse().ok());
+        let free_percent = 98_u64.saturating_sub(whole_percent.unwrap_or(100));
+        Some((chunk_bytes, bytes(&pool.lv_size) / 100 * free_percent))
+    }
+
+    /// The name of a snapshot that overflows if all of this volume is overwritten.
+    pub(super) fn smaller_snapshot(&self, all: &[Self]) -> Option<String> {
+        // A snapshot also holds a header, and 16 bytes for each chunk.
+        let size = bytes(&self.lv_size);
+        let is_small =
+            |lv: &&Self| bytes(&lv.lv_size) <= size + size / bytes(&lv.chunk_size).max(1) * 16;
+        self.thick_snapshots(all).find(is_small).map(Self::full_name)
     }
 
     /// Takes a read-only snapshot, and returns its device. LVM freezes a mounted file system for it, and

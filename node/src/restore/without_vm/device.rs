@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use outrider_disk::DiskError;
+use outrider_disk::block_file::ByteSource;
+use outrider_disk::{DiskError, RangeSet};
 use outrider_hypervisor::NewDisk;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::seal::is_zero;
 use tokio::sync::oneshot;
 
 use crate::pipeline::PoolError;
@@ -18,6 +20,10 @@ use crate::restore::{MachinePoint, RestoreError, RestoreReader};
 const HEAD_BYTES: u64 = 1 << 20;
 /// The backup of a GPT, and the signatures of RAID and ZFS, lie this close to the end of a disk.
 const TAIL_BYTES: u64 = 1 << 20;
+/// The chunks of each thin pool are a multiple of this size.
+const THIN_UNIT_BYTES: usize = 64 << 10;
+/// How much of a thin volume is read at once.
+const THIN_READ_BYTES: usize = 4 << 20;
 
 /// Why a device is not written to.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +43,11 @@ pub enum DeviceRefusal {
         "it has sectors of {found} bytes, and the disk had {needed}; use a device with that size"
     )]
     Sectors { found: u32, needed: u32 },
+    #[error(
+        "its thin pool can spare {free} bytes, and the data takes up to {needed}; extend the pool \
+         with `lvextend`, or free space in it"
+    )]
+    PoolTooSmall { free: u64, needed: u64 },
     #[error("it cannot be opened for writing")]
     Io(#[from] io::Error),
 }
@@ -53,6 +64,20 @@ pub struct TargetDevice {
     position: u64,
     /// Takes the device back from the writer, which also finishes after a failure to fetch.
     written: Option<oneshot::Sender<Box<Self>>>,
+    thin: Option<ThinTarget>,
+}
+
+/// A thin volume, on which zeros would take space from the other volumes of its pool.
+struct ThinTarget {
+    content: Box<dyn ByteSource>,
+    /// What is to read as zeros in the end, and has not been written.
+    holes: RangeSet,
+}
+
+impl std::fmt::Debug for ThinTarget {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("ThinTarget").finish_non_exhaustive()
+    }
 }
 
 impl TargetDevice {
@@ -85,7 +110,34 @@ impl TargetDevice {
             head,
             position: 0,
             written: None,
+            thin: None,
         })
+    }
+
+    /// Checks that the data fits into the pool of a thin volume, and keeps its holes unallocated.
+    /// `thin_volume` is its content, the pool's chunk size, and the bytes that it may take.
+    ///
+    /// # Errors
+    /// [`DeviceRefusal::PoolTooSmall`].
+    pub async fn keep_thin(
+        &mut self,
+        thin_volume: (Box<dyn ByteSource>, u64, u64),
+        reader: &RestoreReader,
+        machine: Option<&MachinePoint>,
+        chunk_size: u32,
+    ) -> Result<(), DeviceRefusal> {
+        let (content, unit_bytes, free) = thin_volume;
+        if free < self.size_bytes {
+            let sources = MachinePoint::sources(machine, std::slice::from_ref(&self.disk));
+            let needed =
+                HEAD_BYTES + disk::allocated_bytes(reader, &sources, chunk_size, unit_bytes).await;
+            if needed > free {
+                return Err(DeviceRefusal::PoolTooSmall { free, needed });
+            }
+        }
+
+        self.thin = Some(ThinTarget { content, holes: RangeSet::new() });
+        Ok(())
     }
 
     /// Writes the disk, with zeros for its holes. What lies behind it on the device stays.
@@ -127,9 +179,36 @@ impl TargetDevice {
                 device.position = end.saturating_sub(TAIL_BYTES).max(disk.size);
                 device.write_at(end, &[])?;
             }
+            device.clear_holes().map_err(|source| device.failed(source))?;
             device.write_head()
         };
         Ok(reader.pool.run(complete).await??)
+    }
+
+    /// Zeroes what a thin volume shows in its holes. This comes after the data, because a pool that
+    /// does not zero its new chunks shows old content around each write.
+    fn clear_holes(&mut self) -> io::Result<()> {
+        let Some(thin) = self.thin.take() else { return Ok(()) };
+        self.file.sync_all()?;
+
+        let mut buffer = vec![0; THIN_READ_BYTES];
+        for hole in thin.holes.iter() {
+            for start in (hole.start..hole.end()).step_by(THIN_READ_BYTES) {
+                let found =
+                    &mut buffer[..(hole.end() - start).min(THIN_READ_BYTES as u64) as usize];
+                thin.content.read_exact_at(start, found)?;
+
+                let offsets = (start..).step_by(THIN_UNIT_BYTES);
+                for (offset, unit) in offsets.zip(found.chunks_mut(THIN_UNIT_BYTES)) {
+                    if !is_zero(unit) {
+                        unit.fill(0);
+                        self.file.seek(SeekFrom::Start(offset))?;
+                        self.file.write_all(unit)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     fn write_head(&mut self) -> Result<(), DiskError> {
@@ -151,7 +230,20 @@ impl NewDisk for TargetDevice {
         let (first, rest) = bytes.split_at(in_head.len().min(bytes.len()));
         in_head[..first.len()].copy_from_slice(first);
         self.position = self.position.max(offset + bytes.len() as u64);
-        let sought = self.file.seek(SeekFrom::Start(offset + first.len() as u64));
+
+        let start = offset + first.len() as u64;
+        if let Some(thin) = self.thin.as_mut().filter(|_| !rest.is_empty()) {
+            let len = rest.len() as u64;
+            if is_zero(rest) {
+                thin.holes.insert(start, len);
+                return Ok(());
+            }
+            if thin.holes.overlaps(start, len) {
+                thin.holes = thin.holes.subtract(&RangeSet::single(start, len));
+            }
+        }
+
+        let sought = self.file.seek(SeekFrom::Start(start));
         sought.and_then(|_| self.file.write_all(rest)).map_err(|source| self.failed(source))
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_node::restore::TargetDevice;
+use outrider_node::restore::{DeviceRefusal, TargetDevice};
 use outrider_repository::{LostRange, OpenPoint};
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
 use serde::Serialize;
@@ -71,8 +71,16 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     }
     let machine = whole_disks(&reader, &mut manifest, whole).await?;
     let disk = manifest.disks.remove(0);
-    let device = TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing)
-        .map_err(|why| CommandError::from(why).with_exit(Exit::Refused))?;
+
+    let refuse = |why: DeviceRefusal| CommandError::from(why).with_exit(Exit::Refused);
+    let mut device =
+        TargetDevice::open(&args.to, &disk, outrider_backends::lock_for_writing).map_err(refuse)?;
+    let thin_volume = outrider_backends::thin_volume(&args.to);
+    if let Some(volume) = thin_volume.map_err(|error| refuse(error.into()))? {
+        let checking = device.keep_thin(volume, &reader, machine.as_ref(), manifest.chunk_size);
+        Box::pin(checking).await.map_err(refuse)?;
+    }
+
     let content = outrider_backends::describe_device(&args.to);
     let plan = format!(
         "the first {}{} of {}{} with disk {} of {} as of {}",

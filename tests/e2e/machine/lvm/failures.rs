@@ -115,7 +115,7 @@ async fn no_freeze_or_snapshot_outlasts_a_hung_lvm_a_killed_agent_or_a_lost_leas
     assert_lacks(&fabric, &job, &[]).await;
 }
 
-async fn boot(sizes: &[&str], volumes: &str) -> Option<(Fabric, Guest)> {
+pub(super) async fn boot(sizes: &[&str], volumes: &str) -> Option<(Fabric, Guest)> {
     let tools = guest::tools()?;
     let (fabric, _) = fabric(Plan { lease_ms: LEASE_MS, ..Plan::default() }).await;
     let images = &["vda", "vdb", "vdc", "vdd", "vde"][..sizes.len()];
@@ -130,6 +130,6 @@ async fn boot(sizes: &[&str], volumes: &str) -> Option<(Fabric, Guest)> {
     Some((fabric, guest))
 }
 
-async fn start_backup(fabric: &Fabric) -> Job {
+pub(super) async fn start_backup(fabric: &Fabric) -> Job {
     fabric.operator.backup(NAME, BackupKind::Incremental).await
 }

@@ -15,7 +15,7 @@ use outrider_tests::wait::within;
 
 use crate::machine::config_of;
 
-const PROGRAMS: [&str; 5] = ["lvm", "dmsetup", "lsblk", "findmnt", "mkfs.ext4"];
+const PROGRAMS: [&str; 6] = ["lvm", "dmsetup", "lsblk", "findmnt", "mkfs.ext4", "xfs_io"];
 pub(super) const LVM_SETUP: &str = r#"
 export DM_DISABLE_UDEV=1 PATH=/bin
 mkdir -p /etc/lvm /run/lock
