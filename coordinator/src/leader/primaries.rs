@@ -161,6 +161,30 @@ impl RunningPrimaries {
         }
     }
 
+    /// The node whose primary goes on, although this host's server has begun a later timeline. Only
+    /// a new report proves that, so after a failover this waits until the last one is outdated.
+    pub(crate) async fn surviving_primary(
+        &self,
+        database: &VmKey,
+        host: &str,
+        timeline: u32,
+    ) -> Option<String> {
+        let began = Instant::now();
+        loop {
+            // A former primary that has returned after the promotion comes behind this host's.
+            let earlier =
+                self.of(database).into_iter().take_while(|primary| primary.report.host != host);
+            let rival = earlier
+                .filter(|primary| primary.report.timeline < timeline && !primary.report.is_replaced)
+                .max_by_key(|primary| primary.last_seen)?;
+
+            if rival.last_seen > began {
+                return Some(rival.report.host);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     fn reported_at(&self, database: &VmKey, host: &str) -> Option<Instant> {
         self.0.lock().get(database)?.times.get(host).copied()
     }

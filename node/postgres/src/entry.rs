@@ -77,7 +77,8 @@ pub struct SegmentRun {
     /// The server was restarted between each two of these times, and has committed nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<(u64, u64)>,
-    /// A server that had archived before this one was still running on the same machine.
+    /// A server that had archived before this one was still running: on the same machine, or, at the
+    /// beginning of a timeline, on another node of the guest cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_beside: bool,
     /// Where the server's clock was set back.

@@ -144,7 +144,9 @@ impl StreamServer {
         match request {
             Ok((Request::Backup { name, wal_file, source }, file)) => {
                 let mut source = *source.unwrap_or_default();
-                self.sources.watch.mark(&name, &mut source).await;
+                if let Err(failure) = Box::pin(self.mark_copy(&name, &mut source)).await {
+                    return write_message(&mut to, Err::<(), _>(failure)).await;
+                }
                 let input = match (source.scanned, file) {
                     (None, _) => input(from),
                     (Some(scanned), Some(file)) => {
@@ -246,6 +248,27 @@ impl StreamServer {
                 Err(Failure::new("the coordinators know no streams: upgrade them"))
             }
             reply => Ok(reply?.into_inner()),
+        }
+    }
+
+    /// Marks the segment of a server that archives beside production. Only the coordinators know the
+    /// other nodes of a guest cluster, so they are asked about the first segment of a timeline.
+    async fn mark_copy(&self, name: &str, source: &mut WalSource) -> Result<(), Failure> {
+        self.sources.watch.mark(name, source).await;
+        let Some(LogEntry::Run(run)) = &mut source.entry else { return Ok(()) };
+        if source.server.is_none() || run.is_beside || run.history.is_empty() {
+            return Ok(());
+        }
+
+        let log = LogEntry::Run(run.clone()).to_json();
+        // Older coordinators take this for a file, and must not refuse it as a conflict.
+        let request = rpc::OpenStreamRequest { log, may_fork: true, ..Default::default() };
+        match self.open(name, request).await {
+            Err(refusal) if refusal.code.as_deref() == Some(error_code::STREAM_FAILED.code) => {
+                run.is_beside = true;
+                Ok(())
+            }
+            reply => reply.map(drop),
         }
     }
 

@@ -143,6 +143,22 @@ impl AgentService {
         admission.await.map_err(|error| status(&error_code::STREAM_FAILED, error.to_string()))
     }
 
+    /// Fails if a timeline has begun beside the running primary of another node.
+    async fn confirm_failover(
+        &self,
+        database: &VmKey,
+        host: &str,
+        timeline: u32,
+    ) -> Result<(), Status> {
+        let Some(rival) = self.leader.primaries.surviving_primary(database, host, timeline).await
+        else {
+            return Ok(());
+        };
+
+        let conflict = PrimaryConflict::SplitBrain(rival, host.to_owned());
+        Err(status(&error_code::STREAM_FAILED, conflict.to_string()))
+    }
+
     /// Lets a guest that has joined a guest cluster continue its database, with history and group.
     async fn continue_database(
         &self,
@@ -299,8 +315,17 @@ impl Streams for AgentService {
         }
         self.prove().await?;
         let mut key = self.stream_key(&host, &name)?;
-        if let Some(LogEntry::Base(base)) = LogEntry::from_json(&request.log) {
-            let admission = self.admit_base_backup(&key, &host, base.start.timeline).await;
+        // An entry without a file asks whether its server is production.
+        let admission = match LogEntry::from_json(&request.log) {
+            Some(LogEntry::Base(base)) => {
+                Some(self.admit_base_backup(&key, &host, base.start.timeline).await)
+            }
+            Some(LogEntry::Run(run)) if !is_wal && !start_job => {
+                Some(self.confirm_failover(&key, &host, run.start.timeline).await)
+            }
+            _ => None,
+        };
+        if let Some(admission) = admission {
             // The reports may have gone to a new leader meanwhile.
             self.prove().await?;
             return admission.map(|()| Response::new(rpc::OpenStreamReply::default()));

@@ -6,7 +6,7 @@ use outrider_proto::ids::PointId;
 use super::{Branch, WalArchive};
 use crate::entry::agree;
 use crate::files::segment_start;
-use crate::{WalFile, WalPosition, history_text, segment_name};
+use crate::{WalFile, history_text, segment_name};
 
 /// A file that recovery needs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,12 +87,9 @@ impl WalArchive {
         let found = |it: &(PointId, _, _)| FetchAnswer::Point(it.0);
         let Some(tip) = tip else { return Ok(archived.next().map_or(FetchAnswer::End, found)) };
         if timeline > tip.timeline {
-            // A timeline without a segment is harmless if it begins right behind the log.
-            let next = tip.end..tip.end + tip.segment_bytes;
-            let is_next = |at: &WalPosition| at.timeline == tip.timeline && next.contains(&at.lsn);
-            let is_empty = self.branches.iter().all(|it| it.timeline != timeline);
-            let harmless = archived.find(|it| is_empty && it.2.last().is_some_and(is_next));
-            return Ok(harmless.map_or(FetchAnswer::End, found));
+            // Only its first segment shows whether a timeline is production's. A replica that got
+            // the history of a copy would leave its primary.
+            return Ok(FetchAnswer::End);
         }
         // PostgreSQL also asks for the numbers in between, to find the highest one.
         let switches = &tip.history[..tip.history.partition_point(|it| it.timeline < timeline)];

@@ -134,6 +134,37 @@ async fn no_base_backup_makes_a_replica_production_that_was_promoted_beside_its_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_recovery_or_replica_follows_a_copy_that_archives_on_another_node() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    let _agents = start_guest_cluster(&database).await;
+    database.sh(&format!(
+        r#"pg_basebackup -D third -R -c fast -N; archived; {CATCH_UP}
+        echo "restore_command = 'outrider postgres fetch --name shared %f %p --agent $PWD/b/socket'" \
+            >>third/postgresql.conf
+        pg_ctl -s -D next promote; PGPORT=5433 archived"#
+    ));
+    eventually("both primaries are seen", async || {
+        let alarms = site.sh("outrider alarm list");
+        alarms.contains("run a primary").then_some(()).ok_or(alarms)
+    })
+    .await;
+
+    // Production archives nothing more. The copy has archived its history, and then a segment, too.
+    let follow_production = format!(
+        "pgbench -n -t 1 >&2; PGPORT=5434 start third; {CATCH_UP}; PGPORT=5434 count; stop third"
+    );
+    assert_eq!(database.sh(&follow_production), "201|t");
+    let moment = database.sh("export PGPORT=5433; work; sql 'select now()'; work");
+    assert_eq!(database.sh(&follow_production), "202|t");
+
+    for target in ["latest", &moment] {
+        let recover = format!("outrider postgres recover --name shared --to '{target}' back");
+        site.fails(&recover, "which server was production");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_replica_gets_no_base_backup_until_the_unreachable_primary_is_removed() {
     let Some(mut database) = Database::start().await else { return };
     let mut agents = start_guest_cluster(&database).await;
