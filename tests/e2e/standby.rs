@@ -1,6 +1,7 @@
 //! Standby VMs between two simulated Hyper-V clusters. Disks are compared with the clusters' own copies.
 
 mod cluster_changes;
+mod excluded_disks;
 mod faults;
 mod switches;
 mod way_back;

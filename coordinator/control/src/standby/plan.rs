@@ -170,21 +170,44 @@ pub fn obstacle(
     if let Some(why) = sides::obstacle(state, live, key, operation) {
         return Some(why);
     }
+    if let Some(why) = excluded_disk_obstacle(state, standby, operation) {
+        return Some(why);
+    }
 
     match operation.kind {
         Kind::UnplannedFailover if is_forced && state.plans_switches(key, standby) => None,
         Kind::UnplannedFailover => running_original(state, live, key, is_forced),
         Kind::PlannedFailover if state.unusual_change_of(key).is_some() => Some(HELD.into()),
-        Kind::Failback if state.has_excluded_disk(standby) => Some(
-            "one of its disks is excluded from backups, and would not be copied back: run \
-             `outrider vm include-disk`, or detach the disk"
-                .into(),
-        ),
         Kind::PlannedFailover | Kind::Failback | Kind::Undo => {
             original_obstacle(state, live, key, operation)
         }
         _ => None,
     }
+}
+
+/// Whatever ends a failover relies on the standby's last backup to hold all its changes.
+fn excluded_disk_obstacle(
+    state: &State,
+    standby: &Standby,
+    operation: &Operation,
+) -> Option<String> {
+    if !state.has_excluded_disk(standby) {
+        return None;
+    }
+
+    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
+    let can_back_up = !state.is_standby_lost(standby) && !sides::is_standby_gone(state, standby);
+    let consequence = if operation.kind == Kind::Failback {
+        "would not be copied back"
+    } else if can_back_up && (chooses_point || operation.kind == Kind::Undo) {
+        "no recovery point would keep its changes"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "one of its disks is excluded from backups, and {consequence}: run `outrider vm \
+         include-disk`, or detach the disk"
+    ))
 }
 
 /// A host that was removed from the fabric is no obstacle, because no step waits for it.
@@ -373,7 +396,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
 fn lacking_disks(state: &State, key: &VmKey, operation: &Operation) -> usize {
     if operation.kind == Kind::UnplannedFailover {
         let point = started_point(state, &state.standbys.vms[key], operation);
-        return point.map_or(0, |point| point.missing_disks().len() + point.excluded_disks.len());
+        return point.map_or(0, |point| sides::count_lacking_disks(state, key, point));
     }
 
     // The last backup obeys today's exclusions. After a failback, the newest points are those of

@@ -9,6 +9,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{RestorePurpose, Work};
+use outrider_state::points::Point;
 use outrider_state::standby::{Operation, Standby};
 
 use super::steps::present;
@@ -33,6 +34,20 @@ pub(super) fn is_standby_gone(state: &State, standby: &Standby) -> bool {
 
     // It is also listed as gone from the failover until its host's first event.
     vm.gone_since_ms.is_some_and(|ms| ms != failover.since_ms || standby.interrupted_ms.is_some())
+}
+
+/// How many of the original's disks a standby with this recovery point lacks.
+///
+/// A point does not list the disks that were added later, nor, if it was taken of the standby,
+/// those that stayed behind. They are counted, because ids and slots may differ between the sides.
+pub(super) fn count_lacking_disks(state: &State, original: &VmKey, point: &Point) -> usize {
+    let count_disks = |side: &VmKey| state.vms.get(side).map_or(0, |vm| vm.disks.len());
+    let listed_omissions = point.missing_disks().len() + point.excluded_disks.len();
+
+    // During a failover, a disk may be added to both sides.
+    let active_disks = state.standbys.vms[original].active().map_or(0, count_disks);
+    let standby_disks = point.disks.len().max(active_disks);
+    listed_omissions.max(count_disks(original).saturating_sub(standby_disks))
 }
 
 /// Why the operation would start a second copy of the VM, or give up the only one that works.

@@ -5,10 +5,11 @@ use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
-use outrider_state::points::Point;
 use outrider_state::standby::{INTERRUPTION_WATCH_MS, Standby, StandbyResult, Step};
 
-use super::sides::{is_running, is_standby_gone, is_standby_off, moved_original, place};
+use super::sides::{
+    count_lacking_disks, is_running, is_standby_gone, is_standby_off, moved_original, place,
+};
 use super::steps::{LOST_HOST_MS, present};
 use crate::alarm::{Alarm, AlarmCode};
 
@@ -43,18 +44,6 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
                 .unwrap_or_default();
             (shown, what, next)
         });
-        // The points of a standby that has run do not list the disks that it never had.
-        let excluded = |point: &Point| {
-            let lacking = state
-                .excluded_disks(key)
-                .iter()
-                .filter(|it| point.disks.iter().all(|disk| disk.id != it.id));
-            point.excluded_disks.len().max(if point.taken_of.is_some() {
-                lacking.count()
-            } else {
-                0
-            })
-        };
         let describe = |step: &Step| match (step.describe(), &standby.host) {
             (step, host) if is_attached(host) || !state.hosts.contains_key(host) => step.to_owned(),
             (step, host) => format!(
@@ -104,7 +93,7 @@ pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> V
             last_operation: standby.last_operation.clone().map(Into::into),
             missing_disks: state
                 .standby_point(standby)
-                .map_or(0, |it| (it.missing_disks().len() + excluded(it)) as u32),
+                .map_or(0, |point| count_lacking_disks(state, key, point) as u32),
         });
     }
     for (key, vm, policy) in super::without_standby(state) {

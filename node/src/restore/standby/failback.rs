@@ -13,6 +13,7 @@ use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, PresentDisk, StandbyAction, StandbyWork};
 use outrider_proto::seal::is_zero;
+use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use super::growth::{Growth, growing_file_bytes};
@@ -60,14 +61,13 @@ impl Host<'_> {
         let (vm, support) = (parse("StandbyWork", "guid", &work.guid)?, support(hypervisor)?);
         let restore = &RestoreRequest::of_standby(work)?;
         let manifest = inputs::manifest(hypervisor, reader, restore).await?;
-        let mut own = support.disks_at_rest(vm).await.map_err(|error| {
+        let own = support.disks_at_rest(vm).await.map_err(|error| {
             JobError::HostUnsuitable(format!(
                 "{error}; if the original's disks are lost, remove its definition, and rebuild it \
                  with `outrider standby failback --to-host {host}`"
             ))
         })?;
-        own.retain(|disk| !plan::is_excluded(disk, work));
-        let (disks, mut items) = pair(expected(&manifest.disks, &work.present_disks), own);
+        let (disks, mut items) = pair(expected(&manifest.disks, &work.present_disks), own, work);
         let layout = self.layout_change(vm).await?;
         for (new, own) in &disks {
             let is_common = work.common_slots.is_empty() || work.common_slots.contains(&new.slot);
@@ -280,8 +280,12 @@ fn expected(known: &[DiskManifest], present: &[PresentDisk]) -> Vec<DiskManifest
 /// disk that was added to both sides has neither in common.
 fn pair(
     mut left: Vec<DiskManifest>,
-    mut own: Vec<DiskAtRest>,
+    own: Vec<DiskAtRest>,
+    work: &StandbyWork,
 ) -> (Vec<(DiskManifest, DiskAtRest)>, Vec<PlanItem>) {
+    let (excluded_disks, mut own): (Vec<_>, Vec<_>) =
+        own.into_iter().partition(|disk| plan::is_excluded(disk, work));
+
     let likenesses: [fn(&DiskManifest, &DiskAtRest) -> bool; 4] = [
         |new, own| own.id == Some(new.disk_id) && own.slot == new.slot,
         |new, own| own.id == Some(new.disk_id),
@@ -320,7 +324,16 @@ fn pair(
                 format!("{path}: the changed blocks are overwritten in place"),
             ),
         });
-    let added = left.iter().map(|DiskManifest { slot, size, .. }| {
+    let added = left.iter().map(|DiskManifest { disk_id, slot, size, .. }| {
+        if let Some(disk) = excluded_disks.iter().find(|disk| disk.id == Some(*disk_id)) {
+            return obstacle(format!(
+                "the original's disk {} is excluded from backups: to have it backed up and then \
+                 overwritten, run `outrider vm include-disk {} {disk_id}`; to keep it, detach the \
+                 standby's copy",
+                disk.path.display(),
+                quote(&format!("{} (original)", work.name))
+            ));
+        }
         obstacle(format!(
             "the standby has a new disk: attach an empty one of {size} bytes to the original \
              (the standby's slot is {slot})"
@@ -335,7 +348,11 @@ fn pair(
             ),
         )
     });
-    let items = paired.chain(added).chain(kept).collect();
+    let spared = excluded_disks.iter().map(|disk| {
+        let path = disk.path.display();
+        PlanItem::new("keep", format!("{path}: it stays as it is, because it is excluded"))
+    });
+    let items = paired.chain(added).chain(kept).chain(spared).collect();
     (pairs, items)
 }
 
