@@ -300,7 +300,8 @@ impl Subject<'_> {
 
         if let Some((key, moved)) = moved_original(state, vm) {
             let what = format!(
-                "the standby has taken over, but VM {:?} has the original's GUID, and is running {}",
+                "the standby has taken over, but VM {:?} has the original's GUID, and is \
+                 running {}",
                 moved.name,
                 place(&key, moved)
             );

@@ -140,8 +140,8 @@ async fn no_recovery_or_replica_follows_a_copy_that_archives_on_another_node() {
     let _agents = start_guest_cluster(&database).await;
     database.sh(&format!(
         r#"pg_basebackup -D third -R -c fast -N; archived; {CATCH_UP}
-        echo "restore_command = 'outrider postgres fetch --name shared %f %p --agent $PWD/b/socket'" \
-            >>third/postgresql.conf
+        fetch="outrider postgres fetch --name shared %f %p --agent $PWD/b/socket"
+        echo "restore_command = '$fetch'" >>third/postgresql.conf
         pg_ctl -s -D next promote; PGPORT=5433 archived"#
     ));
     eventually("both primaries are seen", async || {
