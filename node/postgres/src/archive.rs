@@ -37,6 +37,8 @@ pub struct WalArchive {
     histories: Vec<(PointId, u32, Vec<WalPosition>)>,
     /// Runs that are damaged or suspect. They show that the log went on.
     unusable: Vec<Arc<LogEntry>>,
+    /// The points of segments that arrived damaged, by their fingerprints.
+    damaged_segments: BTreeMap<u64, PointId>,
     superseded: BTreeMap<PointId, PointId>,
 }
 
@@ -125,6 +127,10 @@ impl WalArchive {
         for (point, entry, is_usable) in points {
             match &*entry {
                 _ if !is_usable => archive.unusable.push(entry),
+                LogEntry::Run(run) if run.is_damaged() => {
+                    archive.damaged_segments.insert(run.segments[0].0, point);
+                    archive.unusable.push(entry);
+                }
                 LogEntry::Run(run) => pieces.push(Piece { point, start: run.start.lsn, entry }),
                 LogEntry::History { timeline, switches } => {
                     archive.histories.push((point, *timeline, switches.clone()));
@@ -168,6 +174,16 @@ impl WalArchive {
         if let Some((_, piece)) = self.holder(new, lsn, None) {
             return Admission::Archived(piece.point);
         }
+
+        // Sent again by hand, a damaged segment would pass for an unfinished one, and hide its gap.
+        if let Some(point) = new.segment(lsn).and_then(|(hash, _)| self.damaged_segments.get(&hash))
+        {
+            return Admission::Archived(*point);
+        }
+        if new.is_damaged() {
+            return Admission::Extends(Vec::new());
+        }
+
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
         let Some(branch) = before
             .filter(|it| it.takes(new, lsn) && new.history.is_empty() && !new.is_unfinished())

@@ -118,7 +118,8 @@ impl BaseScanner {
         }
         if self.member == Member::Segment && self.content == 0 {
             let run = self.wal.end_segment(0);
-            self.anchor = self.wal.is_switched.then(|| (run.start.lsn, run.segments[0].0));
+            let is_complete = self.wal.is_switched && !self.wal.is_corrupt;
+            self.anchor = is_complete.then(|| (run.start.lsn, run.segments[0].0));
         }
     }
 

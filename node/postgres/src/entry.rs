@@ -14,6 +14,8 @@ const MAX_JSON_BYTES: usize = 256 << 10;
 const MAX_LSN: u64 = 1 << 62;
 /// Commits reach the log in the order of their times, give or take this.
 const MAX_DISORDER_MS: u64 = 5000;
+/// Stands for the last record in the link of a damaged segment. No record has an odd LSN.
+const DAMAGED_RECORD: u32 = 3;
 
 /// The part of a database in one recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -265,6 +267,18 @@ impl SegmentRun {
         self.system != 0 && self.segments.len() < MAX_RUN_SEGMENTS
     }
 
+    /// Records that its one segment was damaged before it was archived.
+    pub fn mark_damaged(&mut self) {
+        if let [(_, (_, last_record))] = &mut self.segments[..] {
+            *last_record = DAMAGED_RECORD;
+        }
+    }
+
+    /// Such a segment is stored in a run of its own, and counts as missing.
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(self.segments[..], [(_, (_, DAMAGED_RECORD))])
+    }
+
     /// Whether it is one segment that a crashed server has not written to its end.
     pub(crate) fn is_unfinished(&self) -> bool {
         matches!(self.segments[..], [(_, (1.., 0))]) && !self.is_opaque()
@@ -289,6 +303,8 @@ impl SegmentRun {
         let fits = self.segments.len() + next.segments.len() <= MAX_RUN_SEGMENTS
             && (self.system, self.segment_bytes) == (next.system, next.segment_bytes)
             && self.is_opaque() == next.is_opaque()
+            && !self.is_damaged()
+            && !next.is_damaged()
             && next.start == WalPosition { lsn: self.end(), ..self.start };
         let mut pauses = Vec::from_iter(self.pauses_since(0));
         next.continue_pauses(&mut pauses, self.until_ms);

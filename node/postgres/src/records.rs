@@ -13,6 +13,8 @@ pub const HEAD_BYTES: usize = 8192;
 /// `xlp_magic` of PostgreSQL 12 to 18. Any other version may lay its records out differently.
 const KNOWN_MAGICS: [u16; 7] = [0xD101, 0xD106, 0xD10D, 0xD110, 0xD113, 0xD116, 0xD118];
 const RECORD_HEADER: usize = 24;
+/// Of `xl_crc`, which covers the data of its record, and then the header up to here.
+const CHECKSUM_OFFSET: usize = 20;
 /// Covers the time in each record that is looked at.
 const KEPT_BYTES: usize = 128;
 /// In one segment.
@@ -82,6 +84,10 @@ pub struct WalScanner {
     pub(crate) is_switched: bool,
     /// The rest of the segment is not a log.
     pub is_lost: bool,
+    /// PostgreSQL would reject a checksum or a page header in one of the segments so far.
+    pub(crate) is_corrupt: bool,
+    /// The segment may hold only the end of a switch record that began in the one before it.
+    may_end_switch: bool,
     /// LSN of the next page.
     position: u64,
     partial_page: Vec<u8>,
@@ -89,6 +95,8 @@ pub struct WalScanner {
     started: u64,
     kept: Vec<u8>,
     remaining: usize,
+    /// Of that record's data so far.
+    checksum: u32,
     /// `xl_prev` of the first record.
     previous: Option<u64>,
     was_shut_down: bool,
@@ -142,6 +150,12 @@ impl WalScanner {
         self.run.commits.map(|(first_ms, _)| first_ms)
     }
 
+    /// Whether a recovery would end within the segment, given that its server has finished it.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.is_corrupt || self.is_lost && !self.is_unknown_format && !self.may_end_switch
+    }
+
     /// Describes the segment that was fed since the last call.
     pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
         let hash = truncate(std::mem::take(&mut self.hash).finalize());
@@ -161,23 +175,33 @@ impl WalScanner {
 
     fn page(&mut self, page: &[u8]) {
         let (flags, address) = (u16::from_ne_bytes(bytes(page, 2)), u64_at(page, 8));
+        let has_known_magic = KNOWN_MAGICS.contains(&u16::from_ne_bytes(bytes(page, 0)));
+        let continued_bytes = u32_at(page, 16) as usize;
         if self.run.segment_bytes == 0 {
             (self.run.system, self.run.start.lsn) = (u64_at(page, 24), address);
             self.run.segment_bytes = u32_at(page, 32).into();
             (self.position, self.head) = (address, fingerprint(page) as u32);
-            self.is_unknown_format = !KNOWN_MAGICS.contains(&u16::from_ne_bytes(bytes(page, 0)))
-                || u32_at(page, 36) as usize != HEAD_BYTES;
+            self.is_unknown_format = !has_known_magic || u32_at(page, 36) as usize != HEAD_BYTES;
             (self.is_switched, self.is_lost) = (false, self.is_unknown_format);
+            self.may_end_switch = matches!(continued_bytes, 8 | 16)
+                && page[40 + continued_bytes..].iter().all(|byte| *byte == 0);
         }
+
         self.is_lost |= !self.is_switched && address != self.position;
         self.position = self.position.wrapping_add(HEAD_BYTES as u64);
+        if !self.is_switched && !self.is_lost {
+            let continues_record = flags & CONTINUES_RECORD != 0 && self.remaining != 0;
+            self.is_corrupt |=
+                !has_known_magic || continues_record && continued_bytes != self.remaining;
+        }
+
         let mut at = if flags & LONG_HEADER == 0 { 24 } else { 40 };
         if flags & CONTINUES_RECORD == 0 {
             // A crash has cut the record off, and the next one does not point to it.
             self.previous = self.previous.or((flags & OVERWRITES_RECORD != 0).then_some(0));
             self.remaining = 0;
         } else if self.remaining == 0 {
-            at += (u32_at(page, 16) as usize).next_multiple_of(8);
+            at += continued_bytes.next_multiple_of(8);
         }
         while at < HEAD_BYTES && !self.is_switched && !self.is_lost {
             if self.remaining == 0 {
@@ -185,8 +209,11 @@ impl WalScanner {
                 self.is_lost = self.remaining < RECORD_HEADER;
                 self.started = address.wrapping_add(at as u64);
                 self.kept.clear();
+                self.checksum = 0;
             }
             let part = &page[at..HEAD_BYTES.min(at + self.remaining)];
+            let header_bytes = RECORD_HEADER.saturating_sub(self.kept.len()).min(part.len());
+            self.checksum = crc32c::crc32c_append(self.checksum, &part[header_bytes..]);
             self.kept.extend_from_slice(&part[..part.len().min(KEPT_BYTES - self.kept.len())]);
             self.remaining -= part.len();
             at += part.len().next_multiple_of(8);
@@ -204,6 +231,9 @@ impl WalScanner {
         }
         self.previous.get_or_insert(previous);
         self.last_record = self.started;
+
+        let checksum = crc32c::crc32c_append(self.checksum, &self.kept[..CHECKSUM_OFFSET]);
+        self.is_corrupt |= checksum != u32_at(&self.kept, CHECKSUM_OFFSET);
 
         if matches!(self.consistency, ConsistencyPoint::At(lsn) if lsn <= self.started) {
             self.consistency = ConsistencyPoint::Reached;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -91,9 +92,22 @@ fn segment(
     if scanner.is_unknown_format {
         run.first_ms = written_ms;
     }
+
+    // A server offers only finished segments, except for the last one of a timeline that it has left.
+    // Refusing a damaged one would stop all archiving, and fill the server's volume.
+    let is_damaged =
+        scanner.is_damaged() && server.is_some() && !has_promotion(path, timeline, ..run.end())?;
+    if is_damaged {
+        run.mark_damaged();
+    }
+
     // A primary makes no later commit durable before it has written the end of this segment. In a
     // copy of its folder, or on a former replica, the time of the file is that of the copying.
-    if !scanner.is_lost && server.is_some_and(is_running_primary) && !is_inherited(path, &run)? {
+    let is_finished = is_damaged || !scanner.is_lost;
+    if is_finished
+        && server.is_some_and(is_running_primary)
+        && !has_promotion(path, timeline, run.end()..)?
+    {
         run.until_ms = run.until_ms.max(written_ms);
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         if let Some(step) = ClockStep::between(start.lsn, run.until_ms, now_ms) {
@@ -116,15 +130,15 @@ fn segment(
     Ok((run, ScannedFile { id, size, used_bytes, modified }))
 }
 
-/// Whether a history file beside a segment shows a promotion behind it.
-fn is_inherited(segment: &Path, run: &SegmentRun) -> io::Result<bool> {
-    let is_behind =
-        |switch: &WalPosition| switch.timeline == run.start.timeline && switch.lsn >= run.end();
+/// Whether a history file beside a segment shows that a timeline was left at one of these LSNs.
+fn has_promotion(segment: &Path, timeline: u32, lsns: impl RangeBounds<u64>) -> io::Result<bool> {
+    let is_within =
+        |switch: &WalPosition| switch.timeline == timeline && lsns.contains(&switch.lsn);
 
     for file in std::fs::read_dir(segment.with_file_name("."))? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "history")
-            && parse_history(&std::fs::read(path).unwrap_or_default()).iter().any(is_behind)
+            && parse_history(&std::fs::read(path).unwrap_or_default()).iter().any(is_within)
         {
             return Ok(true);
         }

@@ -110,8 +110,8 @@ impl ArchiveFault {
                  `outrider postgres fetch`; upgrade to that release"
             }
             Self::Gap(_) => {
-                "if a server still has that file, run `outrider postgres archive --name NAME FILE` \
-                 there; otherwise check `archive_command`"
+                "if a server still has that file intact, run `outrider postgres archive --name \
+                 NAME FILE` there; otherwise check `archive_command`"
             }
             _ => "run `outrider postgres check` on its server",
         }

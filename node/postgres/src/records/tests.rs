@@ -29,6 +29,8 @@ impl Segment {
         record[16..18].copy_from_slice(&[kind << 4, manager]);
         record[24..26].copy_from_slice(&[255, 8]);
         record[26..34].copy_from_slice(&value.to_ne_bytes());
+        let checksum = crc32c::crc32c(&[&record[24..34], &record[..20]].concat());
+        record[20..24].copy_from_slice(&checksum.to_ne_bytes());
 
         self.last_record = START + self.bytes.len() as u64;
         self.bytes.extend(record);
@@ -82,5 +84,32 @@ fn no_record_of_an_unknown_version_is_read() {
         let run = scanner.end_segment(1);
         assert_eq!((scanner.is_unknown_format, run.commits.is_some()), (!is_known, is_known));
         assert_eq!(run.start.lsn, START);
+    }
+}
+
+#[test]
+fn any_changed_byte_of_a_record_is_damage() {
+    let mut segment = Segment::new(0xD110);
+    segment.commit(10);
+    segment.add(XLOG, 4, 0);
+    assert!(!segment.scan(0, ConsistencyPoint::Reached).is_damaged());
+
+    // A length that leads beyond this page is compared with the header of the next one.
+    for offset in (40..74).filter(|offset| !matches!(offset, 42 | 43)) {
+        segment.bytes[offset] ^= 1;
+        assert!(segment.scan(0, ConsistencyPoint::Reached).is_damaged(), "{offset}");
+        segment.bytes[offset] ^= 1;
+    }
+}
+
+#[test]
+fn the_end_of_a_switch_record_and_an_unknown_version_are_not_damage() {
+    for (magic, continued_bytes, is_damaged) in
+        [(0xD110, 8u32, false), (0xD110, 16, false), (0xD110, 24, true), (0xD119, 24, false)]
+    {
+        let mut segment = Segment::new(magic);
+        segment.bytes[2..4].copy_from_slice(&(LONG_HEADER | CONTINUES_RECORD).to_ne_bytes());
+        segment.bytes[16..20].copy_from_slice(&continued_bytes.to_ne_bytes());
+        assert_eq!(segment.scan(0, ConsistencyPoint::Reached).is_damaged(), is_damaged);
     }
 }

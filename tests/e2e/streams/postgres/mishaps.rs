@@ -108,6 +108,40 @@ async fn a_log_that_was_reset_does_not_continue_the_old_one_under_its_next_name(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_was_damaged_on_the_server_is_a_gap_until_an_intact_copy_is_archived() {
+    let Some(database) = Database::start().await else { return };
+    let archive = "outrider postgres archive --name main";
+    database.sh(&format!(
+        r#"mkdir intact; touch damage; pg_ctl -s -D live stop
+        echo "archive_command = 'sh ../damage %p && {archive} %p'" >>live/postgresql.conf
+        start live; work"#
+    ));
+
+    for damage in [
+        "dd if=/dev/zero bs=8k seek=2 count=126",
+        "printf 'changed bytes' | dd bs=1 seek=20000",
+        "printf XX | dd bs=1 seek=16384",
+    ] {
+        let moment = database.sh(&format!(
+            r#"echo "cp \$1 ../intact; {damage} of=\$1 conv=notrunc; : >../damage" >damage
+            work; sql 'select now()'; work"#
+        ));
+        let file = database.sh("ls intact | tail -n 1");
+        let alarm = database.site.fabric.alarm("wal-gap").await;
+        assert!(alarm.what.contains("is missing or damaged"), "{}", alarm.what);
+
+        database.sh(&format!("{archive} live/pg_wal/{file}"));
+        database.site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
+        let fetch = format!("outrider postgres fetch --name main {file} none");
+        assert_eq!(database.site.fails(&fetch, &format!("{file} is missing or damaged")), 255);
+
+        database.sh(&format!("{archive} intact/{file}"));
+        database.archive_has_no_gap().await;
+    }
+    assert_eq!(database.count_at("latest"), "800|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
     let Some(database) = Database::start().await else { return };
     let moment = database.sh("work; prepare new --to latest --keep-archiving; stop live
