@@ -331,7 +331,7 @@ fn pair(
                  overwritten, run `outrider vm include-disk {} {disk_id}`; to keep it, detach the \
                  standby's copy",
                 disk.path.display(),
-                quote(&format!("{} (original)", work.name))
+                quote(format!("{} (original)", work.name))
             ));
         }
         obstacle(format!(

@@ -203,7 +203,10 @@ impl Host<'_> {
         let (kind, next) = if work.options.as_ref().is_some_and(|options| options.turn_off) {
             (PlanItem::WARNING, "the contents of its memory are discarded")
         } else {
-            (PlanItem::OBSTACLE, "resume it, or add --turn-off, which discards its memory")
+            (
+                PlanItem::OBSTACLE,
+                "add --turn-off, which discards its memory, or resume it if the other side is off",
+            )
         };
         let text = format!("VM {:?} is {}: {next}", found.name, found.power.as_str());
         Ok(vec![PlanItem::new(kind, text)])
