@@ -364,7 +364,7 @@ async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
     for beat in 1..=8 {
         hv1.beat(beat).await;
         let renewed = hv1.wait(|what| match what {
-            What::Renewal(renewal) => Some(renewal),
+            What::Renewal(renewal) if renewal.beat >= beat => Some(renewal),
             _ => None,
         });
         assert_eq!(renewed.await.beat, beat);

@@ -64,8 +64,8 @@ pub struct Guest {
     vm: String,
     socket: PathBuf,
     said: PathBuf,
-    /// Number of log lines that existed before this VM was started.
-    from: usize,
+    /// Output of earlier runs on this host. A migration can end it in the middle of a line.
+    earlier_bytes: usize,
     port: Option<Port>,
 }
 
@@ -100,7 +100,7 @@ impl Guest {
     #[must_use]
     pub fn new(vm: &str, socket: &Path, said: &Path) -> Self {
         let mut guest = Self::everything(vm, socket, said);
-        guest.from = guest.lines().len();
+        guest.earlier_bytes = std::fs::read(said).unwrap_or_default().len();
         guest
     }
 
@@ -108,16 +108,16 @@ impl Guest {
     #[must_use]
     pub fn everything(vm: &str, socket: &Path, said: &Path) -> Self {
         let (socket, said) = (socket.to_owned(), said.to_owned());
-        Self { vm: vm.to_owned(), socket, said, from: 0, port: None }
+        Self { vm: vm.to_owned(), socket, said, earlier_bytes: 0, port: None }
     }
 
     /// Complete lines that the guest has printed since its start.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         let text = std::fs::read(&self.said).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
+        let text = String::from_utf8_lossy(text.get(self.earlier_bytes..).unwrap_or_default());
         let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-        whole.lines().skip(self.from).map(|l| l.trim().to_owned()).collect()
+        whole.lines().map(|l| l.trim().to_owned()).collect()
     }
 
     /// Waits for a line that starts with `word`, beginning at line `from`. Returns the line.

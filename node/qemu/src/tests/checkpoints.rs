@@ -216,7 +216,10 @@ async fn a_scratch_file_that_grows_too_large_costs_the_checkpoint_and_not_the_gu
     .await;
     vm.write(0, 3, 0, 32 * MIB).await;
     // Its bitmap continues to record, and still proves what changed since.
-    assert_eq!(agent.reference_points(vm.guid).await.expect("listed").len(), 1);
+    until("the end of its removal", || async {
+        (agent.reference_points(vm.guid).await.expect("listed").len() == 1).then_some(())
+    })
+    .await;
     vm.end().await;
 }
 
