@@ -15,7 +15,7 @@ struct Checkout {
 impl Checkout {
     fn new() -> Self {
         let checkout = Self { tree: TempDir::new().unwrap(), cache: TempDir::new().unwrap() };
-        for script in [".ci/passes.sh", ".ci/parts.sh", "packaging/release"] {
+        for script in [".ci/passes.sh", ".ci/parts.sh", "packaging/glibc.sh", "packaging/release"] {
             let copy = checkout.tree.path().join(script);
             std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
             std::fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(script), copy).unwrap();
@@ -101,6 +101,26 @@ fn a_release_is_refused_until_each_required_check_has_passed() {
 
     checkout.stdout("echo text >README.md; OUTRIDER_SKIP_KUBERNETES=1 recorded run true");
     assert!(release().unwrap().ends_with(".ci/run\n"));
+}
+
+#[test]
+fn a_program_that_needs_a_newer_c_library_than_rhel_8_has_is_recognised() {
+    if !outrider_prerequisites::have(&["git", "cc", "objdump"]) {
+        return;
+    }
+    let checkout = Checkout::new();
+    let is_accepted = |program| {
+        let script = format!("source packaging/glibc.sh; runs_on_oldest_glibc {program}");
+        checkout.run(&script).status.success()
+    };
+
+    // glibc has had these functions since 2.9, 2.28 and 2.30.
+    for (function, is_old) in [("pipe2", true), ("statx", true), ("gettid", false)] {
+        let source = format!("int {function}(void); int call(void) {{ return {function}(); }}");
+        checkout.stdout(&format!("echo '{source}' | cc -x c -shared -fPIC -o program -"));
+        assert_eq!(is_accepted("program"), is_old, "{function}");
+    }
+    assert!(!is_accepted("lib.rs"), "a file that is no program");
 }
 
 #[test]
