@@ -1,11 +1,12 @@
 //! Members of an earlier release and of this one work together while backups run, whichever is
 //! upgraded first.
 //!
-//! `OUTRIDER_EARLIER` is the path of the earlier release's program, built from 50ea187 or 3a40f23: see
-//! `docs/operations/upgrades.md`.
+//! `OUTRIDER_EARLIER` is the path of the earlier release's program. `.ci/full upgrades` builds each.
+
+mod restores;
 
 use outrider_lab::{GateSpec, WaitFor};
-use outrider_proto::rpc::{Alarm, BackupKind};
+use outrider_proto::rpc::{Alarm, BackupKind, Point};
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
@@ -16,7 +17,7 @@ use rand::seq::SliceRandom;
 
 const VM: &str = "archive";
 /// The level of Raft commands that the last release understands.
-const LAST_RELEASED_LEVEL: u32 = 10;
+const LAST_RELEASED_LEVEL: u32 = 11;
 
 /// A process of the fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,13 +27,17 @@ enum Member {
     Agent(usize),
 }
 
-/// All members in a random order that depends on the seed.
-fn members(seed: u64) -> Vec<Member> {
+/// All members in a random order, which `OUTRIDER_UPGRADE_SEED` repeats.
+fn shuffled_members() -> Vec<Member> {
+    let seed = std::env::var("OUTRIDER_UPGRADE_SEED").ok().and_then(|seed| seed.parse().ok());
+    let seed = seed.unwrap_or_else(rand::random);
+
     let mut all: Vec<Member> = (0..3)
         .flat_map(|place| [Member::Coordinator(place), Member::Storage(place)])
         .chain([Member::Agent(0), Member::Agent(1)])
         .collect();
     all.shuffle(&mut StdRng::seed_from_u64(seed));
+    println!("OUTRIDER_UPGRADE_SEED={seed}: {all:?}");
     all
 }
 
@@ -44,6 +49,22 @@ async fn replace(fabric: &mut Fabric, member: Member, program: Program) {
     };
     process.replace(program).await;
     process.ready().await;
+}
+
+/// Returns the recovery point of that backup.
+async fn upgrade_during_backup(fabric: &mut Fabric, member: Member, seed: u64) -> Point {
+    fabric.write(VM, 6 * MIB, seed).await;
+    let gate = GateSpec { vm: VM.to_owned(), host: None, budget: 2 * MIB };
+    let gate = fabric.lab.set_gate(gate).await.expect("a gate");
+    let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
+    fabric.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("the job reads");
+
+    println!("{member:?} is upgraded in the middle of a backup");
+    replace(fabric, member, Program::native()).await;
+
+    fabric.lab.release_gate(gate).await.expect("open");
+    let job = fabric.operator.done(&job.job_id).await;
+    fabric.operator.point(VM, &job.point_id).await
 }
 
 /// Waits until the leader sees every member, so that the next one can be upgraded.
@@ -84,25 +105,12 @@ fn plan() -> Plan {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn members_are_upgraded_in_any_order_while_backups_run() {
-    let seed = std::env::var("OUTRIDER_UPGRADE_SEED").ok().and_then(|s| s.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random);
-    let order = members(seed);
-    println!("OUTRIDER_UPGRADE_SEED={seed}: {order:?}");
     let mut fabric = Fabric::start(plan()).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    for (turn, member) in (1..).zip(order) {
+    for (turn, member) in (1..).zip(shuffled_members()) {
         whole(&fabric).await;
-        fabric.write(VM, 6 * MIB, turn).await;
-        let gate = GateSpec { vm: VM.to_owned(), host: None, budget: 2 * MIB };
-        let gate = fabric.lab.set_gate(gate).await.expect("a gate");
-        let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
-        fabric.lab.wait(WaitFor::GateBlocked { gate }, DEADLINE).await.expect("the job reads");
-        println!("{member:?} is upgraded in the middle of a backup");
-        replace(&mut fabric, member, Program::native()).await;
-        fabric.lab.release_gate(gate).await.expect("open");
-        let job = fabric.operator.done(&job.job_id).await;
-        let point = fabric.operator.point(VM, &job.point_id).await;
+        let point = upgrade_during_backup(&mut fabric, member, turn).await;
         fabric.assert_restores_exactly(&point, "beta").await;
     }
     whole(&fabric).await;
