@@ -18,7 +18,7 @@ use outrider_disk::guest::resolve::{MAX_LINKS, ResolvedPath};
 use outrider_disk::guest::{FileKind, GuestError, Name, path};
 
 use crate::error::FilesError;
-use crate::volumes::{GuestFile, Volume, path_of};
+use crate::volumes::{GuestFile, Volume, outside_of, path_of};
 use device::Device;
 use table::{MountEntry, MountTable};
 
@@ -27,8 +27,9 @@ use table::{MountEntry, MountTable};
 pub(crate) struct Mounts {
     /// Index of the volume at `/`.
     pub(crate) root: usize,
-    /// The directory of that volume that is `/`.
-    base: ResolvedPath,
+    /// The directory of that volume that is `/`. `None` if the point of a machine lacks its root
+    /// volume; `root` then means nothing.
+    base: Option<ResolvedPath>,
     /// By the mount point, with its links resolved.
     points: BTreeMap<Vec<Name>, Mount>,
     /// Why the guest's table of mounts could not be read.
@@ -78,6 +79,10 @@ impl Mount {
 impl Mounts {
     /// The Linux installations on the volumes; usually one or none.
     pub(crate) fn read(volumes: &[Volume]) -> Vec<Self> {
+        if volumes.iter().any(Volume::has_known_place) {
+            return Self::of_machine(volumes);
+        }
+
         let tables = volumes.iter().enumerate().flat_map(|(at, volume)| {
             table::installations(volume).into_iter().map(move |(base, table)| ((at, base), table))
         });
@@ -101,21 +106,38 @@ impl Mounts {
             })
             .collect();
         retain_some(&mut tables, |((at, _), _)| !mounted.contains(at));
-        tables.into_iter().map(|(root, table)| Self::build(volumes, root, table)).collect()
+        let build = |((root, base), table)| Self::build(volumes, root, Some(base), table);
+        tables.into_iter().map(build).collect()
     }
 
-    /// The mounts of a machine whose point has no `fstab`. Its root directory means nothing.
-    pub(crate) fn of_slots(volumes: &[Volume]) -> Option<Self> {
-        let at = volumes.iter().position(|it| MountEntry::of_slot(it).is_some())?;
-        Some(Self::build(volumes, (at, volumes[at].root().ok()?.found), Ok(Vec::new())))
+    /// Only the volume that the agent found at `/` is the root, whichever others have an `fstab`.
+    fn of_machine(volumes: &[Volume]) -> Vec<Self> {
+        let Some(root) = volumes.iter().position(Volume::is_machine_root) else {
+            return vec![Self::build(volumes, 0, None, Ok(Vec::new()))];
+        };
+
+        let installations = table::installations(&volumes[root]);
+        if installations.is_empty() {
+            let base = volumes[root].root().ok().map(|place| place.found);
+            return vec![Self::build(volumes, root, base, Ok(Vec::new()))];
+        }
+        let build = |(base, table)| Self::build(volumes, root, Some(base), table);
+        installations.into_iter().map(build).collect()
     }
 
-    fn build(volumes: &[Volume], (root, base): Node, table: MountTable) -> Self {
+    fn build(
+        volumes: &[Volume],
+        root: usize,
+        base: Option<ResolvedPath>,
+        table: MountTable,
+    ) -> Self {
         let unreadable = table.as_ref().err().cloned();
         let mut mounts = Self { root, base, points: BTreeMap::new(), unreadable };
         let mut entries = table.unwrap_or_default();
         for mounted in volumes.iter().filter_map(MountEntry::of_slot) {
             let names = reversed_parts(&mounted.point);
+            // What the agent saw counts, but only the table knows the subvolume.
+            entries.retain(|entry| reversed_parts(&entry.point) != names || entry.has_subvolume());
             if entries.iter().all(|it| reversed_parts(&it.point) != names) {
                 entries.push(mounted);
             }
@@ -238,7 +260,8 @@ impl Mounts {
             }
             _ => None,
         });
-        let in_root = names.strip_prefix(&self.base.names[..]).filter(|_| self.root == volume);
+        let root_folder = self.base.as_ref().filter(|_| self.root == volume);
+        let in_root = root_folder.and_then(|folder| names.strip_prefix(&folder.names[..]));
         let Some(whole) =
             in_root.map(|it| [&[][..], it]).or_else(|| Some([mounted.next()?, names]))
         else {
@@ -263,8 +286,13 @@ impl Mounts {
         follow: bool,
     ) -> (Vec<Name>, Result<Node, FilesError>) {
         // For the root and each name: the file, or the index of the error that hides it.
-        let mut nodes: Vec<Result<Node, usize>> = vec![Ok((self.root, self.base.clone()))];
+        let mut nodes: Vec<Result<Node, usize>> =
+            vec![self.base.clone().map(|base| (self.root, base)).ok_or(0)];
         let (mut names, mut errors, mut links) = (Vec::new(), Vec::new(), 0);
+        if self.base.is_none() {
+            errors.push(outside_of(volumes, path));
+        }
+
         let mut parts = reversed_parts(path);
         while let Some(name) = parts.pop() {
             if name.as_bytes() == b".." {

@@ -26,8 +26,6 @@ pub struct Volumes {
     pub(crate) unrecognised_sizes: Vec<u64>,
     /// The mounts of each Linux installation.
     mounts: OnceLock<Vec<Mounts>>,
-    /// Used if there is no installation.
-    slots: OnceLock<Option<Mounts>>,
 }
 
 /// A volume of one of a VM's disks.
@@ -89,7 +87,6 @@ impl Volumes {
             doubts: Vec::new(),
             unrecognised_sizes: Vec::new(),
             mounts: OnceLock::new(),
-            slots: OnceLock::new(),
         };
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {
@@ -173,13 +170,22 @@ impl Volumes {
         let mut chosen = self.choose(choice)?;
         let (mut places, mut errors) = (Vec::<GuestFile<'_>>::new(), Vec::new());
         if *choice == VolumeSelector::default() {
-            if self.mounts().is_empty()
-                && let Some(mounts) = self.slots.get_or_init(|| Mounts::of_slots(&self.volumes))
-                && let Ok(place) = mounts.locate(&self.volumes, path, follow)?
-                && mounts.covering(place.names()).is_some()
+            // The point of a machine records where each volume was, so no other one is tried.
+            if self.volumes.iter().any(Volume::has_known_place) {
+                chosen.clear();
+            } else if let Some(drive) = drive_of(path)
+                && self
+                    .volumes
+                    .iter()
+                    .filter_map(|volume| volume.slot.as_ref())
+                    .any(|slot| drive_of(slot.as_bytes()).is_some())
             {
-                return Ok(place);
+                chosen.retain(|volume| volume.is_drive(drive));
+                if chosen.is_empty() {
+                    return Err(outside_of(&self.volumes, path));
+                }
             }
+
             for mounts in self.mounts() {
                 chosen
                     .retain(|volume| !std::ptr::eq(*volume, &raw const self.volumes[mounts.root]));
@@ -222,7 +228,7 @@ impl Volumes {
     }
 
     /// Notes the mounts that hide a place that was found on its own volume, or parts of it.
-    /// If that volume was not chosen, it also notes the path that a machine has for the place.
+    /// If that volume was not chosen, it also notes that the guest has no such path.
     fn with_notes<'a>(&self, mut place: GuestFile<'a>, choice: &VolumeSelector) -> GuestFile<'a> {
         let index = self.volumes.iter().position(|volume| std::ptr::eq(volume, place.volume));
         if let Some(index) = index.filter(|_| place.fs.case_sensitive()) {
@@ -230,13 +236,12 @@ impl Volumes {
             place.notes = notes.collect();
         }
 
-        if let Some(point) = place.volume.mount_point()
-            && *choice == VolumeSelector::default()
-        {
-            let path = place.path();
-            place
-                .notes
-                .push(format!("on the machine, this is {}{path}, not {path}", Name::from(point)));
+        if *choice == VolumeSelector::default() && !self.mounts().is_empty() {
+            let note = format!(
+                "the guest's root volume has no {}, so the path begins at the root of this volume",
+                place.path()
+            );
+            place.notes.push(note);
         }
         place
     }
@@ -302,6 +307,20 @@ impl Volume {
     pub(crate) fn mount_point(&self) -> Option<&str> {
         let slot = self.slot.as_deref()?;
         (slot.starts_with('/') && slot != "/" && !slot.starts_with("/dev/")).then_some(slot)
+    }
+
+    pub(crate) fn is_machine_root(&self) -> bool {
+        self.slot.as_deref() == Some("/")
+    }
+
+    /// Whether the agent of a Linux machine has recorded where it was mounted.
+    pub(crate) fn has_known_place(&self) -> bool {
+        self.is_machine_root() || self.mount_point().is_some()
+    }
+
+    /// Whether a Windows machine had it as this drive, such as `D:`.
+    fn is_drive(&self, drive: &[u8]) -> bool {
+        self.slot.as_ref().is_some_and(|slot| slot.as_bytes().eq_ignore_ascii_case(drive))
     }
 
     /// Whether it may hold a file system, readable or not.
@@ -405,6 +424,21 @@ impl fmt::Display for Volume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "volume {} of disk {} ({})", self.name, self.disk, self.describe())
     }
+}
+
+/// The error for a path of a machine that leads to none of the volumes in its point.
+pub(crate) fn outside_of(volumes: &[Volume], path: &[u8]) -> FilesError {
+    let slots = volumes.iter().filter_map(|volume| volume.slot.as_deref());
+    let slots = Vec::from_iter(slots.map(|slot| Name::from(slot).to_string())).join(", ");
+    FilesError::Mount {
+        path: Name::from_bytes(path).to_string(),
+        mount: format!("it is on no readable volume of this recovery point, which has {slots}"),
+    }
+}
+
+/// The `D:` with which a Windows path begins.
+fn drive_of(path: &[u8]) -> Option<&[u8]> {
+    path.get(..2).filter(|drive| drive[0].is_ascii_alphabetic() && drive[1] == b':')
 }
 
 /// Splits `FILE:STREAM`. File names on Windows file systems contain no colons.

@@ -23,9 +23,12 @@ pub(super) struct MountEntry {
 impl MountEntry {
     /// Where a machine had mounted this volume, unless that is `/`.
     pub(super) fn of_slot(volume: &Volume) -> Option<Self> {
+        let point = volume.mount_point().filter(|_| volume.is_readable())?;
+        // A damaged file system still hides what lies beneath it.
+        let id = volume.file_system().map_or_else(|_| "?".to_owned(), |fs| fs.facts().id.clone());
         Some(Self {
-            point: volume.mount_point()?.as_bytes().to_vec(),
-            device: format!("UUID={}", volume.file_system().ok()?.facts().id),
+            point: point.as_bytes().to_vec(),
+            device: format!("UUID={id}"),
             kind: "auto".to_owned(),
             options: String::new(),
         })
@@ -45,6 +48,10 @@ impl MountEntry {
             }
         };
         Ok(volume.locate(&path, true)?.found)
+    }
+
+    pub(super) fn has_subvolume(&self) -> bool {
+        self.options.split(',').any(|option| option.starts_with("subvol"))
     }
 
     pub(super) fn is_bind(&self) -> bool {

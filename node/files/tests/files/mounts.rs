@@ -70,6 +70,22 @@ fn open(images: &[&Path]) -> Volumes {
     Volumes::open(images.iter().map(source).collect())
 }
 
+/// The partitions of these disks, as the volumes of a machine with these names.
+fn machine(volumes: &[(&str, &PathBuf)]) -> Volumes {
+    let source = |(slot, image): &(&str, &PathBuf)| {
+        let volume = image.with_extension("volume");
+        let bytes = std::fs::read(image).expect("just made");
+        std::fs::write(&volume, &bytes[1 << 20..]).expect("written");
+        GuestSource {
+            slot: (*slot).to_owned(),
+            name: "volume".into(),
+            disk: Arc::new(RawDisk::open(&volume).expect("just made")),
+            left_out: RangeSet::new(),
+        }
+    };
+    Volumes::open(volumes.iter().map(source).collect())
+}
+
 fn get(volumes: &Volumes, path: &str) -> Result<String, String> {
     let place = volumes
         .locate(&VolumeSelector::default(), path.as_bytes(), true)
@@ -237,6 +253,7 @@ fn links_binds_units_and_nested_mounts_give_the_tree_of_the_guest() {
     ] {
         assert_eq!(get(&volumes, path).as_deref(), Ok(content), "{path}");
     }
+    assert!(place(&volumes, "/table").doubts().concat().contains("root volume has no /table"));
     let (report, files) = restore(&volumes, "/");
     assert_eq!((report.problem_count, report.mounts.len()), (0, 2), "{report:?}");
     assert!(
@@ -269,4 +286,44 @@ fn paths_are_refused_if_the_table_of_mounts_cannot_be_read() {
     let volumes = open(&[&root(&dir, &"#\n".repeat(200_000), &[])]);
     let refused = get(&volumes, "/var/db/table").expect_err("its mounts are unknown");
     assert!(refused.contains("/etc/fstab: it is larger than 256 KiB"), "{refused}");
+}
+
+#[test]
+fn a_path_of_a_machine_is_read_only_from_the_volume_that_was_mounted_there() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let current = data(&dir);
+    let old_root = root(&dir, "", &[("only", "stale"), ("link", "->/var/db")]);
+    let bare_root = disk(&dir, &[("var/db/table", "stale")], &[]);
+    let outdated_root = root(&dir, "/old/var/db /var/db none bind", &[]);
+
+    for system in [None, Some(("/", &bare_root)), Some(("/", &outdated_root))] {
+        let others = [("/old", &old_root), ("/var/db", &current)];
+        let volumes = machine(&[&others[..], system.as_slice()].concat());
+        assert_eq!(get(&volumes, "/var/db/table").as_deref(), Ok("current"));
+        assert_eq!(get(&volumes, "/old/only").as_deref(), Ok("stale"));
+        for path in ["/only", "/table", "/link/table", "/var/db/old", "/old/../only"] {
+            get(&volumes, path).expect_err(path);
+        }
+    }
+
+    let volumes = machine(&[("/", &bare_root), ("/var/db", &current)]);
+    assert_eq!(restore(&volumes, "/var").1, ["var/db/sub/deep=deep", "var/db/table=current"]);
+}
+
+#[test]
+fn a_drive_letter_selects_the_volume_of_a_windows_machine() {
+    if !have(&TOOLS) {
+        return;
+    }
+    // On ext4, the drive letter is the name of a folder.
+    let dir = tempfile::tempdir().expect("a folder");
+    let system = disk(&dir, &[("d:/both", "stale"), ("d:/only", ""), ("e:/only", "")], &[]);
+    let volumes = machine(&[("C:", &system), ("D:", &disk(&dir, &[("d:/both", "current")], &[]))]);
+
+    assert_eq!(get(&volumes, "d:/both").as_deref(), Ok("current"));
+    get(&volumes, "d:/only").expect_err("it is on another drive");
+    assert!(get(&volumes, "e:/only").expect_err("no such drive").contains("C:, D:"));
 }

@@ -1,16 +1,17 @@
 //! `outrider files list`
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use outrider_api::files::{FileEntry, GuestVolumes};
 use outrider_disk::guest::FileKind;
+use outrider_files::GuestFile;
 use outrider_reader::views::{entries_json, stat_json, volume_json};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::source::{OpenVolumes, Source, warn};
+use super::source::{OpenVolumes, Source, failure, warn};
 use crate::disk::guest::shown::row;
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +32,7 @@ struct AtPath<T> {
 }
 
 impl<T> AtPath<T> {
-    fn new(place: &outrider_files::GuestFile<'_>, found: T) -> Self {
+    fn new(place: &GuestFile<'_>, found: T) -> Self {
         Self {
             disk: place.volume.disk,
             volume: place.volume.name.clone(),
@@ -53,7 +54,17 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         let chosen = opened.choice.disk.is_some() || opened.choice.volume.is_some();
         match path {
             None if !chosen && opened.volumes.volumes.len() != 1 => volumes(opened, json),
-            path => directory(opened, &path.unwrap_or_else(|| "/".into()), json),
+            None if !chosen => {
+                let readable = opened.volumes.choose(&opened.choice).map_err(failure)?;
+                // A machine's only volume need not be the one at `/`.
+                let root =
+                    opened.locate(b"/", true).or_else(|_| readable[0].root().map_err(failure))?;
+                directory(opened, &root, json)
+            }
+            path => {
+                let path = path.unwrap_or_else(|| "/".into());
+                directory(opened, &opened.locate(path.as_encoded_bytes(), true)?, json)
+            }
         }
     };
     Box::pin(args.source.with(list)).await
@@ -94,25 +105,24 @@ fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn directory(opened: &OpenVolumes, path: &OsStr, json: bool) -> CommandResult {
-    let place = opened.locate(path.as_encoded_bytes(), true)?;
-    warn(&place);
+fn directory(opened: &OpenVolumes, place: &GuestFile<'_>, json: bool) -> CommandResult {
+    warn(place);
 
     if place.found.kind != FileKind::Directory {
-        let stat = place.stat().map_err(super::source::failure)?;
+        let stat = place.stat().map_err(failure)?;
         if json {
-            opened.print_json(true, &AtPath::new(&place, stat_json(&stat)));
+            opened.print_json(true, &AtPath::new(place, stat_json(&stat)));
         } else {
             show(vec![row(&place.path(), &stat)]);
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let listing = outrider_files::list(&place);
+    let listing = outrider_files::list(place);
     let whole = listing.trouble.is_none();
     if json {
         let entries = entries_json(&listing);
         let trouble = listing.trouble.as_ref().map(ToString::to_string);
-        opened.print_json(whole, &AtPath::new(&place, Directory { entries, trouble }));
+        opened.print_json(whole, &AtPath::new(place, Directory { entries, trouble }));
     } else {
         show(
             listing

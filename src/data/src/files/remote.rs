@@ -36,10 +36,11 @@ impl Remote {
         json: bool,
     ) -> CommandResult {
         Box::pin(source.select_point()).await?;
+        let disk = Box::pin(source.disk_number()).await?;
 
         let files = rpc::WantedFiles {
             paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
-            disk: source.disk.unwrap_or(0).try_into()?,
+            disk: disk.unwrap_or(0).try_into()?,
             volume: source.volume.unwrap_or_default(),
         };
         let request = rpc::RestoreFilesRequest {

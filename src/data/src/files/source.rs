@@ -2,6 +2,7 @@
 
 use clap::Args;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
+use outrider_proto::model::find_disk;
 use outrider_reader::with_volumes;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
@@ -26,9 +27,9 @@ pub(super) struct Source {
         conflicts_with_all = ["point", "without_coordinators"]
     )]
     before: Option<u64>,
-    /// Only this disk of the VM: its number from 1
-    #[arg(long, value_name = "N")]
-    pub(super) disk: Option<usize>,
+    /// Only this disk of the VM: its number from 1, its id, or its slot
+    #[arg(long)]
+    disk: Option<String>,
     /// Only this volume, as `files list` names it
     #[arg(long, value_name = "NAME")]
     pub(super) volume: Option<String>,
@@ -54,6 +55,20 @@ impl Source {
         }
     }
 
+    /// The number of `--disk`, for a job. A name also fixes the point, since a later one may
+    /// number its disks differently.
+    pub(super) async fn disk_number(&mut self) -> Result<Option<usize>, CommandError> {
+        if let Ok(number) = self.disk.as_deref().map(str::parse::<usize>).transpose() {
+            return Ok(number);
+        }
+
+        let point = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
+        let (point, number) = Box::pin(select_disk(point, self.disk.as_deref())).await?;
+        self.which = PointSelector { point: Some(point.id.to_string()), vm: None };
+        point.close().await;
+        Ok(number)
+    }
+
     /// Runs `work` on the open recovery point, in a thread that may block on storage.
     pub(super) async fn with<T: Send + 'static>(
         mut self,
@@ -62,7 +77,8 @@ impl Source {
         Box::pin(self.select_point()).await?;
         let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
         let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
-        let choice = VolumeSelector { disk: self.disk, volume: self.volume };
+        let (reading, disk) = Box::pin(select_disk(reading, self.disk.as_deref())).await?;
+        let choice = VolumeSelector { disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = OpenVolumes { volumes, choice, reading };
             let result = work(&opened);
@@ -100,6 +116,30 @@ impl OpenVolumes {
     /// The file at a path. With `follow`, a link at the end of the path is resolved.
     pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, CommandError> {
         self.volumes.locate(&self.choice, path, follow).map_err(failure)
+    }
+}
+
+/// Finds the number of the disk that `--disk` names. A failure closes the point.
+pub(super) async fn select_disk(
+    point: OpenPoint,
+    wanted: Option<&str>,
+) -> Result<(OpenPoint, Option<usize>), CommandError> {
+    let Some(wanted) = wanted else { return Ok((point, None)) };
+    if let Ok(number) = wanted.parse() {
+        return Ok((point, Some(number)));
+    }
+
+    let found = point.manifest().await.map_err(CommandError::from).and_then(|manifest| {
+        let disks =
+            manifest.disks.iter().map(|disk| (disk.disk_id.to_string(), disk.slot.as_str()));
+        find_disk(disks, wanted).map_err(|error| CommandError::usage(error.to_string()))
+    });
+    match found {
+        Ok(index) => Ok((point, Some(index + 1))),
+        Err(error) => {
+            point.close().await;
+            Err(error)
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use outrider_reader::with_volumes;
 use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, CommandResult, output};
 
-use super::source::{MEMORY, failure};
+use super::source::{MEMORY, failure, select_disk};
 use crate::connect::Connection;
 use crate::without_coordinators::{Fabric, OfflineAccess};
 
@@ -24,9 +24,9 @@ pub(crate) struct Args {
     /// The VM, by name or id
     #[arg(long)]
     vm: String,
-    /// Only this disk of the VM: its number from 1
-    #[arg(long, value_name = "N")]
-    disk: Option<usize>,
+    /// Only this disk of the VM: its number from 1, its id, or its slot
+    #[arg(long)]
+    disk: Option<String>,
     /// Only this volume, as `files list` names it
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
@@ -85,7 +85,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         );
     } else {
         show(&points);
-        eprintln!("restore a version with `outrider files get --point POINT {}`", quote(&path));
+        let mut arguments = vec![quote(&path)];
+        arguments.extend(args.disk.iter().map(|disk| format!("--disk {}", quote(disk))));
+        arguments.extend(args.volume.iter().map(|volume| format!("--volume {}", quote(volume))));
+        eprintln!(
+            "restore a version with `outrider files get --point POINT {}`",
+            arguments.join(" ")
+        );
         if !left.is_empty() {
             eprintln!("{} older recovery points were not read; raise --limit", left.len());
         }
@@ -105,7 +111,8 @@ async fn read(
         PointSource::Offline(fabric) => fabric.read(point, "").await?,
     };
     let (path, max_size) = (args.path.clone(), args.max_size);
-    let choice = VolumeSelector { disk: args.disk, volume: args.volume.clone() };
+    let (point, disk) = Box::pin(select_disk(point, args.disk.as_deref())).await?;
+    let choice = VolumeSelector { disk, volume: args.volume.clone() };
     let found = with_volumes(point, MEMORY, move |volumes, point| {
         (versions::identify(&volumes, &choice, path.as_encoded_bytes(), max_size), point)
     });
