@@ -50,13 +50,24 @@ pub fn libvirt_hook(root: &Path) -> Option<PathBuf> {
 pub use outrider_machine::lock_for_writing;
 
 #[cfg(target_os = "linux")]
-pub use outrider_machine::{describe_device, thaw_abandoned_volumes, thin_volume};
+pub use outrider_machine::{
+    describe_device, forget_old_partitions, thaw_abandoned_volumes, thin_volume,
+};
 
 /// Only on Linux can a device with a file system be overwritten.
 #[cfg(not(target_os = "linux"))]
 #[must_use]
 pub fn describe_device(_path: &Path) -> Option<String> {
     None
+}
+
+/// Only on Linux can a disk with partitions be overwritten.
+///
+/// # Errors
+/// Never.
+#[cfg(not(target_os = "linux"))]
+pub fn forget_old_partitions(_path: &Path) -> std::io::Result<()> {
+    Ok(())
 }
 
 /// Only Linux has LVM.

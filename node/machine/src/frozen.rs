@@ -56,7 +56,7 @@ pub(crate) struct FrozenMachine {
 }
 
 /// A volume with data that is neither backed up nor excluded. It makes the machine incomplete.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct OmittedVolume {
     pub(crate) name: String,
     /// With the remedy.

@@ -26,7 +26,9 @@ mod windows_coverage;
 #[cfg(target_os = "linux")]
 use self::linux as platform;
 #[cfg(target_os = "linux")]
-pub use self::linux::{describe_device, thaw_abandoned_volumes, thin_volume};
+pub use self::linux::{
+    describe_device, forget_old_partitions, thaw_abandoned_volumes, thin_volume,
+};
 pub use self::platform::{examine, lock_for_writing};
 pub use self::source::Machine;
 #[cfg(windows)]

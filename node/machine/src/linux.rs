@@ -59,7 +59,7 @@ pub use self::freeze_record::thaw_abandoned_volumes;
 use self::inventory::DeviceInventory;
 pub(crate) use self::inventory::is_mounted;
 pub(crate) use self::live::LiveCapture;
-pub use self::target::{lock_for_writing, thin_volume};
+pub use self::target::{forget_old_partitions, lock_for_writing, thin_volume};
 use self::volume::{Method, Volume};
 use crate::frozen::{FrozenMachine, OmittedVolume, Settings};
 

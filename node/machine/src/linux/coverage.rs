@@ -6,15 +6,15 @@ use outrider_proto::rpc::BlockDevice;
 use rustix::fs::Dev;
 
 use super::disks::Node;
-use super::inventory::{DeviceInventory, WITHOUT_DATA};
+use super::inventory::{DeviceInventory, FSTAB, WITHOUT_DATA};
 use crate::frozen::{NOT_LISTED, NOT_MOUNTED, OmittedVolume};
 
 const INACTIVE: &str =
     "it is an inactive logical volume; activate and mount it, or add it to `[machine] exclude`";
 const ABSENT: &str = "it is in /etc/fstab, and its device is missing; attach and mount it, or add \
     it to `[machine] exclude`";
-const VANISHED: &str = "an earlier backup saw it, and its device is missing; attach and mount it, \
-    or add its mount point to `[machine] exclude`";
+const UNREADABLE_FSTAB: &str = "this file cannot be read, so a volume that it names may be \
+    missing; repair it, or let the agent read it";
 const POOL_MEMBER: &str = "it belongs to a ZFS pool; back that up as a stream (`zfs send`), and \
     add the device to `[machine] exclude`";
 
@@ -27,7 +27,7 @@ pub(super) struct BackupScope {
     /// The mount points of shared disks, which have backups of their own.
     pub(super) shared: Vec<PathBuf>,
     /// The volumes of earlier backups whose devices are missing.
-    pub(super) vanished: Vec<PathBuf>,
+    pub(super) vanished: Vec<OmittedVolume>,
 }
 
 pub(super) struct Coverage {
@@ -61,10 +61,13 @@ impl DeviceInventory {
                 omitted.push(OmittedVolume { name, why: ABSENT });
             }
         }
-        for name in scope.vanished.iter().map(|path| path.display().to_string()) {
-            if omitted.iter().all(|volume| volume.name != name) {
-                disks.push(BlockDevice { name: name.clone(), ..BlockDevice::default() });
-                omitted.push(OmittedVolume { name, why: VANISHED });
+        let fstab = self
+            .is_fstab_unreadable
+            .then(|| OmittedVolume { name: FSTAB.to_owned(), why: UNREADABLE_FSTAB });
+        for missing in scope.vanished.iter().cloned().chain(fstab) {
+            if omitted.iter().all(|volume| volume.name != missing.name) {
+                disks.push(BlockDevice { name: missing.name.clone(), ..BlockDevice::default() });
+                omitted.push(missing);
             }
         }
         omitted.retain(|it| !scope.shared.iter().any(|path| path == Path::new(&it.name)));
@@ -108,6 +111,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_unreadable_fstab_makes_the_machine_incomplete() {
+        let inventory = DeviceInventory { is_fstab_unreadable: true, ..DeviceInventory::default() };
+        let coverage = inventory.coverage(&BackupScope::default());
+        assert_eq!(coverage.omitted[0].name, FSTAB);
+        assert!(!coverage.disks[0].is_backed_up);
+    }
 
     #[test]
     fn each_volume_with_data_is_backed_up_excluded_or_omitted() {

@@ -1,5 +1,6 @@
 //! The devices of this machine, what is built on them, and where they are mounted. Blocks.
 
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +12,7 @@ use super::disks::{self, Node};
 use super::error::MachineError;
 use super::lvm::{self, LogicalVolume, PhysicalVolume};
 
+pub(super) const FSTAB: &str = "/etc/fstab";
 /// File systems that are complete on their device while they are frozen.
 const FREEZABLE: [&str; 5] = ["ext2", "ext3", "ext4", "xfs", "btrfs"];
 /// Swap, and the file systems of installation media and packages.
@@ -27,6 +29,7 @@ pub(crate) struct DeviceInventory {
     pub(super) mounts: Vec<Mount>,
     /// The local file systems that `/etc/fstab` mounts at boot.
     pub(super) expected: Vec<Mount>,
+    pub(super) is_fstab_unreadable: bool,
     pub(super) swap_files: Vec<PathBuf>,
     pub(super) logical: Vec<LogicalVolume>,
     pub(super) physical: Vec<PhysicalVolume>,
@@ -81,7 +84,9 @@ impl DeviceInventory {
                 "--output=TARGET,SOURCE,FSTYPE,OPTIONS,MAJ:MIN,FSROOT",
             ],
         )?;
-        let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
+        let fstab = read_if_present(FSTAB.as_ref());
+        let is_fstab_unreadable = fstab.is_err();
+        let fstab = fstab.ok().flatten().unwrap_or_default();
         let mut expected = parse_fstab(&String::from_utf8_lossy(&fstab));
         let swaps = std::fs::read("/proc/swaps").unwrap_or_default();
         let swap_files = parse_swap_files(&String::from_utf8_lossy(&swaps));
@@ -102,7 +107,7 @@ impl DeviceInventory {
                 Err(error) => tracing::debug!(%error, "LVM is not usable"),
             }
         }
-        Ok(Self { mounts, expected, ..found })
+        Ok(Self { mounts, expected, is_fstab_unreadable, ..found })
     }
 
     /// Without udev there are no links by UUID.
@@ -176,6 +181,13 @@ impl DeviceInventory {
     pub(super) fn backs_loop(&self, device: Dev) -> bool {
         let mut files = self.tree.iter().filter_map(|it| it.backing_file.as_deref());
         files.any(|it| self.device_with(it) == Some(device))
+    }
+}
+
+pub(super) fn read_if_present(file: &Path) -> io::Result<Option<Vec<u8>>> {
+    match std::fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -2,18 +2,23 @@
 //! leaves no other sign. Blocks.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use outrider_process::io::fs::write_atomic;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Node;
-use super::inventory::DeviceInventory;
+use super::inventory::{DeviceInventory, read_if_present};
 use super::volume::Volume;
-use crate::frozen::Settings;
+use crate::frozen::{OmittedVolume, Settings};
 
 /// In the agent's state folder.
 const FILE: &str = "volumes.json";
+
+const VANISHED: &str = "an earlier backup saw it, and its device is missing or empty; attach and \
+    mount it, or add its mount point to `[machine] exclude`";
+const UNREADABLE: &str = "this list of the machine's volumes is damaged or unreadable, so a \
+    detached one would go unnoticed; check that all volumes are mounted, then delete the file";
 
 /// The fields are those of [`Volume`], and their names are the file's format.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -24,29 +29,42 @@ pub(super) struct KnownVolume {
 }
 
 impl DeviceInventory {
-    /// The names of the known volumes that are not excluded, and of which nothing is left.
-    pub(super) fn vanished_volumes(&self, settings: &Settings) -> Vec<PathBuf> {
-        let known = self.expected_volumes(settings);
+    /// The known volumes that are not excluded, and of which nothing is left. A list that cannot be
+    /// read stands for the volumes that it may name.
+    pub(super) fn vanished_volumes(&self, settings: &Settings) -> Vec<OmittedVolume> {
+        let omit = |path: &Path, why| OmittedVolume { name: path.display().to_string(), why };
+        let Ok(known) = self.expected_volumes(settings) else {
+            return Vec::from_iter(file(settings).map(|file| omit(&file, UNREADABLE)));
+        };
+
         let vanished = known.iter().filter(|volume| {
             self.mounts.iter().all(|mount| mount.target != volume.name || mount.device.is_none())
-                && self.logical.iter().all(|lv| !lv.is_named(&volume.device))
+                && !self.may_be_on_logical_volume(volume)
                 && self.find_known(volume, &known).is_none()
         });
-        vanished.map(|volume| volume.name.clone()).collect()
+        vanished.map(|volume| omit(&volume.name, VANISHED)).collect()
+    }
+
+    /// An inactive logical volume shows no UUID.
+    fn may_be_on_logical_volume(&self, volume: &KnownVolume) -> bool {
+        self.logical.iter().filter(|lv| lv.is_named(&volume.device)).any(|lv| {
+            !self.nodes().any(|node| node.is_blank && lv.lv_dm_path == Path::new(&node.name))
+        })
     }
 
     /// The present `volumes`, and the known ones that were neither replaced, moved nor excluded.
+    /// `None` if the list cannot be read. It then stays, until an administrator deletes it.
     pub(super) fn volumes_to_remember(
         &self,
         settings: &Settings,
         volumes: &[Volume],
-    ) -> Vec<KnownVolume> {
+    ) -> Option<Vec<KnownVolume>> {
         let covered_devices = self.scope(settings, volumes).devices;
         let is_covered = |device| {
             let mut carriers = covered_devices.iter().filter_map(|covered| self.node(*covered));
             carriers.any(|carrier| carrier.carries(device))
         };
-        let known = self.expected_volumes(settings);
+        let known = self.expected_volumes(settings).ok()?;
         let lacking = known.iter().filter(|old| {
             volumes.iter().all(|volume| volume.name != old.name)
                 && !self.find_known(old, &known).and_then(Node::number).is_some_and(is_covered)
@@ -60,20 +78,20 @@ impl DeviceInventory {
             device: volume.device.clone(),
             identity: volume.identity.clone(),
         });
-        current.chain(lacking.cloned()).collect()
+        Some(current.chain(lacking.cloned()).collect())
     }
 
     /// The known volumes that the configuration does not exclude.
-    fn expected_volumes(&self, settings: &Settings) -> Vec<KnownVolume> {
+    fn expected_volumes(&self, settings: &Settings) -> io::Result<Vec<KnownVolume>> {
         let config = &settings.config;
-        let mut known = load(settings);
+        let mut known = load(settings)?;
         for name in config.exclude.iter().chain(config.shared.values().flatten()) {
             // Another disk may have the name of its device by now.
             known.retain(|volume| {
                 volume.name != *name && (volume.device != *name || self.device_at(name).is_some())
             });
         }
-        known
+        Ok(known)
     }
 
     /// A clone has the same UUID, so one that is mounted where it was before does not count.
@@ -89,13 +107,17 @@ impl DeviceInventory {
 }
 
 pub(super) fn save(settings: &Settings, volumes: &[KnownVolume]) -> io::Result<()> {
-    let Some(file) = file(settings).filter(|_| load(settings) != volumes) else { return Ok(()) };
+    let Some(file) = file(settings) else { return Ok(()) };
+    if load(settings)? == volumes {
+        return Ok(());
+    }
     write_atomic(&file, &serde_json::to_vec(volumes)?).map_err(io::Error::other)
 }
 
-fn load(settings: &Settings) -> Vec<KnownVolume> {
-    let content = file(settings).and_then(|file| std::fs::read(file).ok());
-    content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default()
+fn load(settings: &Settings) -> io::Result<Vec<KnownVolume>> {
+    let Some(file) = file(settings) else { return Ok(Vec::new()) };
+    let Some(content) = read_if_present(&file)? else { return Ok(Vec::new()) };
+    Ok(serde_json::from_slice(&content)?)
 }
 
 /// `None` if the configuration lists the volumes, since a missing one then fails the backup.
@@ -133,15 +155,44 @@ mod tests {
             ("/replaced", "c"),
             ("/excluded", "d"),
             ("/gone", "e"),
+            ("/inactive", "f"),
+            ("/wiped", "g"),
         ];
-        let known = known.map(|(name, id)| json!({"name": name, "device": "", "identity": id}));
+        let known = known.map(|(name, id)| json!({"name": name, "device": id, "identity": id}));
         std::fs::write(folder.path().join(FILE), json!(known).to_string()).expect("written");
 
         let inventory = json!({
-            "tree": [{"maj:min": "0:1", "uuid": "a"}, {"maj:min": "0:2", "uuid": "b"}],
+            "tree": [
+                {"maj:min": "0:1", "uuid": "a"},
+                {"maj:min": "0:2", "uuid": "b"},
+                {"name": "g", "uuid": "", "is_blank": true},
+            ],
+            "logical": [{"lv_dm_path": "f"}, {"lv_dm_path": "g"}],
             "mounts": [{"target": "/kept", "device": 1}, {"target": "/replaced", "device": 2}],
         });
         let inventory: DeviceInventory = serde_json::from_value(inventory).expect("valid");
-        assert_eq!(inventory.vanished_volumes(&settings), ["/clone", "/gone"].map(PathBuf::from));
+        let vanished = inventory.vanished_volumes(&settings).into_iter().map(|volume| volume.name);
+        assert_eq!(Vec::from_iter(vanished), ["/clone", "/gone", "/wiped"]);
+    }
+
+    #[test]
+    fn a_damaged_list_is_reported_until_it_is_deleted() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join(FILE);
+        let mut settings = Settings::for_trial(MachineConfig::default(), folder.path());
+        settings.state_dir = Some(folder.path().to_owned());
+        let inventory = DeviceInventory::default();
+        let omitted = || inventory.coverage(&inventory.scope(&settings, &[])).omitted;
+
+        for content in ["", "[{"] {
+            std::fs::write(&file, content).expect("written");
+            save(&settings, &[]).expect_err("it is kept");
+            assert_eq!(omitted()[0].why, UNREADABLE);
+        }
+
+        std::fs::remove_file(&file).expect("removed");
+        assert!(omitted().is_empty());
+        std::fs::create_dir(&file).expect("made");
+        assert_eq!(omitted()[0].why, UNREADABLE);
     }
 }

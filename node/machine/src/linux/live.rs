@@ -201,7 +201,12 @@ impl LiveCapture {
         if let NextStep::Freeze(limit) = step
             && let Some(volumes) = self.finish(settings, limit)?
         {
-            self.plan.remember(settings);
+            if let Err(error) = self.plan.remember(settings) {
+                self.warnings.push(format!(
+                    "cannot save the list of volumes, so the machine may stay protected when a new \
+                     one is detached: {error}; make the agent's `state_dir` writable"
+                ));
+            }
             return Ok(PreCopyRound::Done(self.plan.complete(volumes)));
         }
 

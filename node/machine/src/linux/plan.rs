@@ -2,6 +2,7 @@
 //!
 //! Hours may pass between the first round and the point's instant, so the plan is checked again.
 
+use std::io;
 use std::mem::discriminant;
 use std::path::Path;
 
@@ -27,7 +28,7 @@ pub(super) struct CapturePlan {
     /// All other data that the backup lacks, as of the last check.
     unplanned: Vec<(String, &'static str)>,
     /// What the next backup is to expect.
-    known: Vec<KnownVolume>,
+    known: Option<Vec<KnownVolume>>,
 }
 
 impl CapturePlan {
@@ -44,7 +45,7 @@ impl CapturePlan {
     /// Knows nothing of the machine's disks and other volumes.
     pub(super) fn of_volumes(volumes: Vec<Volume>) -> Self {
         let machine = FrozenMachine { volumes: Vec::new(), devices: Vec::new(), layout: Ok(None) };
-        Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new(), known: Vec::new() }
+        Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new(), known: None }
     }
 
     /// Notes which data of the machine the backup lacks by now.
@@ -130,10 +131,8 @@ impl CapturePlan {
     }
 
     /// Lets later backups notice that one of the volumes is gone.
-    pub(super) fn remember(&self, settings: &Settings) {
-        if let Err(error) = known_volumes::save(settings, &self.known) {
-            tracing::warn!(%error, "cannot save the list of volumes; the next backup will retry");
-        }
+    pub(super) fn remember(&self, settings: &Settings) -> io::Result<()> {
+        self.known.as_ref().map_or(Ok(()), |known| known_volumes::save(settings, known))
     }
 
     /// The volumes with data that the backup lacks, each with the reason.

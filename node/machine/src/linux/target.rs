@@ -7,11 +7,14 @@ use std::path::{Path, PathBuf};
 
 use outrider_disk::block_file::ByteSource;
 use rustix::fs::{Dev, Mode, OFlags};
+use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
 
 use super::device::Device;
-use super::disks::{attribute, partition_of};
+use super::disks::{attribute, partition_of, sysfs};
 use super::inventory::device_number;
 use super::lvm::{self, LogicalVolume};
+
+const BLKRRPART: Opcode = opcode::none(0x12, 95);
 
 /// A thin volume's content, read past the cache; the chunk size of its pool; and how much more it
 /// may take from that pool. Both numbers are bytes.
@@ -67,6 +70,22 @@ pub fn thin_volume(path: &Path) -> io::Result<Option<ThinVolume>> {
     };
 
     Ok(Some((Box::new(Device::open(path)?), chunk_bytes, free_bytes)))
+}
+
+/// Makes the kernel read the partition table of an overwritten disk again, if it had partitions.
+/// A write to one of the old ones would damage what was restored.
+///
+/// # Errors
+/// The kernel refuses, for example because a partition is open.
+#[expect(unsafe_code, reason = "an ioctl")]
+pub fn forget_old_partitions(path: &Path) -> io::Result<()> {
+    if !entries(sysfs(path.metadata()?.rdev())).any(|entry| entry.join("partition").exists()) {
+        return Ok(());
+    }
+
+    let disk = File::open(path)?;
+    // SAFETY: BLKRRPART takes no argument.
+    Ok(unsafe { ioctl(&disk, NoArg::<BLKRRPART>::new()) }?)
 }
 
 /// All logical volumes, if the device is one. Other devices need no working LVM.

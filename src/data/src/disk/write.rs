@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use outrider_node::restore::{DeviceRefusal, TargetDevice};
+use outrider_proto::shell::quote;
 use outrider_repository::{LostRange, OpenPoint};
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
 use serde::Serialize;
@@ -99,6 +100,13 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
         }
         let restoring = device.restore(&reader, machine.as_ref(), manifest.chunk_size);
         let restored = with_progress(&reader.stats, restoring).await;
+        if let Err(error) = outrider_backends::forget_old_partitions(&args.to) {
+            eprintln!(
+                "warning: the kernel may still show the device's old partitions: {error}; use none \
+                 of them, and run `blockdev --rereadpt {}` or reboot",
+                quote(args.to.display())
+            );
+        }
         restored.map_err(|error| {
             CommandError::from(error).hint("The device is of no use until a restore completes.")
         })?;
