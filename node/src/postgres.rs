@@ -8,8 +8,10 @@
 //! | `watch` | notices that no running primary archives |
 //! | `wait_budget` | bounds how long a server waits for the fabric |
 //! | `folder` | prepares a data folder for a recovery |
+//! | `configuration` | finds the files that such a folder lacks |
 //! | `test_restore` | lets PostgreSQL recover such a folder |
 
+mod configuration;
 mod folder;
 pub(crate) mod links;
 mod server;
@@ -18,6 +20,7 @@ pub(crate) mod test_restore;
 mod wait_budget;
 pub(crate) mod watch;
 
+pub use configuration::MissingFile;
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPart};
 pub use server::{is_standby, is_stopping, packaged_programs};
 pub(crate) use source::ScannedFile;

@@ -19,12 +19,14 @@ mod socket;
 pub(crate) mod upload;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use outrider_postgres::{BaseBackup, InvalidWalFile, LogEntry, UnusableBase};
+use outrider_proto::error_code::IDENTITY_SHARED;
 use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::{OpenStreamReply, OpenStreamRequest};
 use outrider_proto::source::check_stream_name;
@@ -146,9 +148,22 @@ pub struct StreamSources {
     pub(crate) finishing: Arc<RwLock<()>>,
     /// Set when the agent starts to serve its streams.
     pub(crate) server: OnceLock<Weak<server::StreamServer>>,
+    /// The leader has refused this agent, because another one has its identity. Its files and reports
+    /// would pass for those of the other machine.
+    pub(crate) is_clone: AtomicBool,
 }
 
 impl StreamSources {
+    pub(crate) fn session_began(&self) {
+        self.is_clone.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn session_ended(&self, reason: &tonic::Status) {
+        if Failure::from(reason.clone()).code.as_deref() == Some(IDENTITY_SHARED.code) {
+            self.is_clone.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Refuses the base backup of a server that may not be production, or has data elsewhere. This
     /// precedes its root record, from which offline commands and recovered coordinators would list it.
     pub(crate) async fn admit(&self, name: &str, backup: &BaseBackup) -> Result<(), StreamError> {

@@ -10,13 +10,13 @@ use std::time::Duration;
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 /// The report of a primary is outdated after this time, in which its agent would send four more.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// An agent reports a stopped server only after a minute, so that a restart does not count.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What an agent says about the primary on its host.
 #[derive(Debug, Clone)]
@@ -59,11 +59,17 @@ struct NodeReports {
     primaries: Vec<RunningPrimary>,
     /// When each node has reported, with or without a primary.
     times: BTreeMap<String, Instant>,
+    /// When each node has sent a report or a WAL file, Unix milliseconds.
+    contacts_ms: BTreeMap<String, u64>,
 }
 
 /// The running primaries of each database.
 #[derive(Default)]
-pub(crate) struct RunningPrimaries(Mutex<BTreeMap<VmKey, NodeReports>>);
+pub(crate) struct RunningPrimaries {
+    databases: Mutex<BTreeMap<VmKey, NodeReports>>,
+    /// Changes with each report.
+    reported: watch::Sender<()>,
+}
 
 /// The other nodes that have sent a point of a database. The catalogue shows them to any leader.
 pub(crate) fn other_senders(state: &State, database: &VmKey, host: &str) -> BTreeSet<String> {
@@ -94,9 +100,10 @@ impl RunningPrimaries {
     /// `None`: no primary that archives has run on this host for a minute.
     pub(crate) fn record(&self, database: &VmKey, host: &str, report: Option<PrimaryReport>) {
         let now = Instant::now();
-        let mut databases = self.0.lock();
-        let NodeReports { primaries, times } = databases.entry(database.clone()).or_default();
+        let mut databases = self.databases.lock();
+        let NodeReports { primaries, times, .. } = databases.entry(database.clone()).or_default();
         times.insert(host.to_owned(), now);
+        self.reported.send_replace(());
         primaries.retain(RunningPrimary::is_current);
 
         let Some(report) = report else {
@@ -110,6 +117,15 @@ impl RunningPrimaries {
             }
             None => primaries.push(RunningPrimary { report, first_seen: now, last_seen: now }),
         }
+    }
+
+    pub(crate) fn record_contact(&self, database: &VmKey, host: &str, now_ms: u64) {
+        let mut databases = self.databases.lock();
+        databases.entry(database.clone()).or_default().contacts_ms.insert(host.to_owned(), now_ms);
+    }
+
+    pub(crate) fn last_contact_ms(&self, database: &VmKey, host: &str) -> Option<u64> {
+        self.databases.lock().get(database)?.contacts_ms.get(host).copied()
     }
 
     /// A primary on another host than this one.
@@ -127,20 +143,21 @@ impl RunningPrimaries {
     }
 
     /// Decides about a base backup of this timeline. It waits for a new report from each of the
-    /// `rivals`, and from any other node that has just had a primary.
+    /// `awaited_nodes`, and from any other node that has just had a primary.
     pub(crate) async fn admit_base_backup(
         &self,
         database: &VmKey,
         host: &str,
         timeline: u32,
-        mut rivals: BTreeSet<String>,
+        mut awaited_nodes: BTreeSet<String>,
     ) -> Result<(), PrimaryConflict> {
         let began = Instant::now();
-        rivals.extend(self.of(database).into_iter().map(|primary| primary.report.host));
-        rivals.remove(host);
+        let mut reports = self.reported.subscribe();
+        awaited_nodes.extend(self.of(database).into_iter().map(|primary| primary.report.host));
+        awaited_nodes.remove(host);
 
         loop {
-            rivals.retain(|rival| self.reported_at(database, rival) <= Some(began));
+            awaited_nodes.retain(|node| self.reported_at(database, node) <= Some(began));
 
             // The node of a replica may send the base backup of the only primary on its timeline.
             let mut primaries = self.of(database);
@@ -153,45 +170,50 @@ impl RunningPrimaries {
                 }
             }
 
-            let Some(rival) = rivals.first() else { return Ok(()) };
-            if began.elapsed() >= ANSWER_TIMEOUT {
-                return Err(PrimaryConflict::Unreported(rival.clone()));
+            let Some(node) = awaited_nodes.first() else { return Ok(()) };
+            if timeout_at(began + ANSWER_TIMEOUT, reports.changed()).await.is_err() {
+                return Err(PrimaryConflict::Unreported(node.clone()));
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The node whose primary goes on, although this host's server has begun a later timeline. Only
-    /// a new report proves that, so after a failover this waits until the last one is outdated.
+    /// a new report proves that, so this gives each of the `other_nodes` the time to send one.
     pub(crate) async fn surviving_primary(
         &self,
         database: &VmKey,
         host: &str,
         timeline: u32,
+        other_nodes: &BTreeSet<String>,
     ) -> Option<String> {
         let began = Instant::now();
+        let mut reports = self.reported.subscribe();
         loop {
-            // A former primary that has returned after the promotion comes behind this host's.
-            let earlier =
-                self.of(database).into_iter().take_while(|primary| primary.report.host != host);
-            let rival = earlier
-                .filter(|primary| primary.report.timeline < timeline && !primary.report.is_replaced)
-                .max_by_key(|primary| primary.last_seen)?;
-
-            if rival.last_seen > began {
-                return Some(rival.report.host);
+            let have_all_reported =
+                other_nodes.iter().all(|node| self.reported_at(database, node) > Some(began));
+            for RunningPrimary { report, last_seen, .. } in self.of(database) {
+                let is_earlier = report.timeline < timeline && !report.is_replaced;
+                if report.host != host && is_earlier && last_seen > began {
+                    return Some(report.host);
+                }
             }
-            sleep(POLL_INTERVAL).await;
+
+            if have_all_reported
+                || timeout_at(began + REPORT_TIMEOUT, reports.changed()).await.is_err()
+            {
+                return None;
+            }
         }
     }
 
     fn reported_at(&self, database: &VmKey, host: &str) -> Option<Instant> {
-        self.0.lock().get(database)?.times.get(host).copied()
+        self.databases.lock().get(database)?.times.get(host).copied()
     }
 
     /// In the order in which they were first seen.
     fn of(&self, database: &VmKey) -> Vec<RunningPrimary> {
-        let primaries = self.0.lock().get(database).map(|reports| reports.primaries.clone());
+        let primaries =
+            self.databases.lock().get(database).map(|reports| reports.primaries.clone());
         let mut primaries = primaries.unwrap_or_default();
         primaries.retain(RunningPrimary::is_current);
         primaries

@@ -115,6 +115,16 @@ impl Branch {
         self.end == lsn && (self.is_beside || !run.is_beside)
     }
 
+    /// Whether its last segment has this LSN, and cannot be read to its end. A cluster never changes
+    /// its format, so that includes an unknown format behind a known one.
+    fn breaks_off_in(&self, lsn: u64) -> bool {
+        lsn + self.segment_bytes == self.end
+            && self
+                .piece(lsn)
+                .map(Piece::run)
+                .is_some_and(|run| run.ends_early() || run.is_opaque() && self.commits.is_some())
+    }
+
     fn segment(&self, lsn: u64) -> Option<(u64, SegmentLink)> {
         self.piece(lsn)?.run().segment(lsn)
     }
@@ -180,15 +190,15 @@ impl WalArchive {
         {
             return Admission::Archived(*point);
         }
-        if new.is_damaged() {
-            return Admission::Extends(Vec::new());
-        }
 
+        let is_complete = !new.is_unfinished() && !new.is_damaged();
         let before = self.predecessor(new, timeline).map(|at| &self.branches[at]);
-        let Some(branch) = before
-            .filter(|it| it.takes(new, lsn) && new.history.is_empty() && !new.is_unfinished())
+        let Some(branch) =
+            before.filter(|branch| branch.takes(new, lsn) && new.history.is_empty() && is_complete)
         else {
-            let is_taken = self.with_name(timeline, lsn).next().is_some();
+            let mut namesakes = self.with_name(timeline, lsn);
+            let is_taken =
+                namesakes.any(|(at, _)| !is_complete || !self.branches[at].breaks_off_in(lsn));
             return if is_taken { Admission::Conflict } else { Admission::Extends(Vec::new()) };
         };
         let is_open = |it: &&Piece| it.run().is_open() && it.start == it.run().start.lsn;
@@ -314,6 +324,7 @@ impl WalArchive {
         found
             .filter(|(_, it)| agree(it.system, run.system) && it.segment_bytes == run.segment_bytes)
             .filter(|(_, it)| it.segment(lsn).is_some_and(fits))
+            .filter(|(_, branch)| run.is_opaque() || !branch.breaks_off_in(lsn))
             .max_by_key(|(_, it)| (it.began_ms <= run.first_ms, it.began_ms))
             .map(|(at, _)| at)
     }

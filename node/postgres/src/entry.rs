@@ -16,6 +16,8 @@ const MAX_LSN: u64 = 1 << 62;
 const MAX_DISORDER_MS: u64 = 5000;
 /// Stands for the last record in the link of a damaged segment. No record has an odd LSN.
 const DAMAGED_RECORD: u32 = 3;
+/// The same for a segment whose log ends early, as it does in the last file of a crashed server.
+pub(crate) const INVALID_RECORD: u32 = 5;
 
 /// The part of a database in one recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +82,8 @@ pub struct SegmentRun {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<(u64, u64)>,
     /// A server that had archived before this one was still running: on the same machine, or, at the
-    /// beginning of a timeline, on another node of the guest cluster.
+    /// beginning of a timeline, on another node of the guest cluster. A node that does not report
+    /// counts as running one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_beside: bool,
     /// Where the server's clock was set back.
@@ -281,7 +284,12 @@ impl SegmentRun {
 
     /// Whether it is one segment that a crashed server has not written to its end.
     pub(crate) fn is_unfinished(&self) -> bool {
-        matches!(self.segments[..], [(_, (1.., 0))]) && !self.is_opaque()
+        matches!(self.segments[..], [(_, (1.., 0 | INVALID_RECORD))]) && !self.is_opaque()
+    }
+
+    /// Whether it is one segment that no recovery gets through.
+    pub(crate) fn ends_early(&self) -> bool {
+        matches!(self.segments[..], [(_, (_, INVALID_RECORD))])
     }
 
     /// Whether its records were not read, because their format is unknown. Such a run has the time
@@ -293,6 +301,7 @@ impl SegmentRun {
     /// Whether it has that segment as the same server has finished it, with all of its commits.
     pub(crate) fn finishes(&self, rescued: &Self) -> bool {
         (self.system, self.start.timeline) == (rescued.system, rescued.start.timeline)
+            && !self.ends_early()
             && self.segment(rescued.start.lsn).is_some_and(|(_, (_, last))| last != 0)
             && rescued.commits.is_none_or(|(_, at_ms)| self.pauses.iter().any(|it| it.0 == at_ms))
     }

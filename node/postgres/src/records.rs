@@ -4,7 +4,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::entry::{fingerprint, joined, truncate};
+use std::ops::Range;
+
+use crate::entry::{INVALID_RECORD, fingerprint, joined, truncate};
 use crate::files::is_label_of_replica;
 use crate::{ClockStep, Promotion, SegmentRun, WalPosition};
 
@@ -22,6 +24,7 @@ const MAX_PAUSES: usize = 8;
 const CONTINUES_RECORD: u16 = 1;
 const LONG_HEADER: u16 = 2;
 const OVERWRITES_RECORD: u16 = 8;
+const ALL_PAGE_FLAGS: u16 = 15;
 /// A segment that follows this continues no other one, because no record has an odd LSN.
 const NO_RECORD: u64 = 1;
 /// Resource managers.
@@ -84,8 +87,12 @@ pub struct WalScanner {
     pub(crate) is_switched: bool,
     /// The rest of the segment is not a log.
     pub is_lost: bool,
-    /// PostgreSQL would reject a checksum or a page header in one of the segments so far.
-    pub(crate) is_corrupt: bool,
+    /// In one of the segments so far, the log goes on behind a place that PostgreSQL rejects.
+    pub is_corrupt: bool,
+    /// Of the current segment's first page.
+    magic: u16,
+    /// Of the last valid page.
+    page_timeline: u32,
     /// The segment may hold only the end of a switch record that began in the one before it.
     may_end_switch: bool,
     /// LSN of the next page.
@@ -97,6 +104,8 @@ pub struct WalScanner {
     remaining: usize,
     /// Of that record's data so far.
     checksum: u32,
+    /// What is still to come of a record that began before the first page.
+    skipped_bytes: Option<usize>,
     /// `xl_prev` of the first record.
     previous: Option<u64>,
     was_shut_down: bool,
@@ -105,6 +114,39 @@ pub struct WalScanner {
     run: SegmentRun,
     head: u32,
     hash: blake3::Hasher,
+}
+
+/// `XLogPageHeaderData`.
+struct PageHeader {
+    magic: u16,
+    flags: u16,
+    timeline: u32,
+    address: u64,
+    /// What is still to come of a record that began on an earlier page.
+    continued_bytes: usize,
+}
+
+impl PageHeader {
+    fn of(page: &[u8]) -> Self {
+        let flags = u16::from_ne_bytes(bytes(page, 2));
+        let continues_record = flags & CONTINUES_RECORD != 0;
+        Self {
+            magic: u16::from_ne_bytes(bytes(page, 0)),
+            flags,
+            timeline: u32_at(page, 4),
+            address: u64_at(page, 8),
+            continued_bytes: if continues_record { u32_at(page, 16) as usize } else { 0 },
+        }
+    }
+
+    fn size(&self) -> usize {
+        if self.flags & LONG_HEADER == 0 { 24 } else { 40 }
+    }
+
+    /// It lies beyond the page if no record begins there.
+    fn first_record_offset(&self) -> usize {
+        self.size() + self.continued_bytes.next_multiple_of(8)
+    }
 }
 
 fn bytes<const N: usize>(data: &[u8], at: usize) -> [u8; N] {
@@ -156,12 +198,63 @@ impl WalScanner {
         self.is_corrupt || self.is_lost && !self.is_unknown_format && !self.may_end_switch
     }
 
+    /// Whether PostgreSQL would reject the record that leads into a segment. `read_page` gives the
+    /// page with an LSN, also of earlier segments. `None`: they do not have the whole record.
+    pub fn rejects_record_into(
+        segment: Range<u64>,
+        read_page: impl Fn(u64) -> Option<Vec<u8>>,
+    ) -> Option<bool> {
+        let PageHeader { magic, continued_bytes, .. } = PageHeader::of(&read_page(segment.start)?);
+        if continued_bytes as u64 > segment.end - segment.start {
+            return None;
+        }
+
+        let mut scanner = Self { position: segment.start, magic, ..Self::default() };
+        loop {
+            scanner.position = scanner.position.checked_sub(HEAD_BYTES as u64)?;
+            let header = PageHeader::of(&read_page(scanner.position)?);
+            if header.address != scanner.position {
+                return None;
+            }
+            if header.first_record_offset() < HEAD_BYTES {
+                break;
+            }
+        }
+
+        while scanner.position < segment.start {
+            scanner.follow_page(&read_page(scanner.position)?);
+        }
+        if scanner.is_lost || scanner.is_switched {
+            return None;
+        }
+
+        while scanner.started < segment.start && scanner.position < segment.end {
+            scanner.follow_page(&read_page(scanner.position)?);
+            if scanner.is_lost {
+                return Some(scanner.started < segment.start);
+            }
+        }
+        Some(false)
+    }
+
+    /// Whether a page names a later timeline than that of its file.
+    #[must_use]
+    pub fn exceeds_timeline(&self, timeline: u32) -> bool {
+        self.page_timeline > timeline
+    }
+
     /// Describes the segment that was fed since the last call.
     pub fn end_segment(&mut self, timeline: u32) -> SegmentRun {
         let hash = truncate(std::mem::take(&mut self.hash).finalize());
         let run = std::mem::take(&mut self.run);
         let commit_ms = run.commits.map_or(self.last_commit_us.div_ceil(1000), |it| it.1);
-        let last = if self.is_lost { 0 } else { self.started as u32 };
+        let last = if self.is_damaged() {
+            INVALID_RECORD
+        } else if self.is_lost {
+            0
+        } else {
+            self.started as u32
+        };
         SegmentRun {
             start: WalPosition { timeline, ..run.start },
             segments: vec![(hash, (self.head, last))],
@@ -174,35 +267,48 @@ impl WalScanner {
     }
 
     fn page(&mut self, page: &[u8]) {
-        let (flags, address) = (u16::from_ne_bytes(bytes(page, 2)), u64_at(page, 8));
-        let has_known_magic = KNOWN_MAGICS.contains(&u16::from_ne_bytes(bytes(page, 0)));
-        let continued_bytes = u32_at(page, 16) as usize;
         if self.run.segment_bytes == 0 {
+            let PageHeader { magic, address, continued_bytes, .. } = PageHeader::of(page);
+            self.magic = magic;
             (self.run.system, self.run.start.lsn) = (u64_at(page, 24), address);
             self.run.segment_bytes = u32_at(page, 32).into();
             (self.position, self.head) = (address, fingerprint(page) as u32);
-            self.is_unknown_format = !has_known_magic || u32_at(page, 36) as usize != HEAD_BYTES;
+            self.is_unknown_format =
+                !KNOWN_MAGICS.contains(&magic) || u32_at(page, 36) as usize != HEAD_BYTES;
             (self.is_switched, self.is_lost) = (false, self.is_unknown_format);
             self.may_end_switch = matches!(continued_bytes, 8 | 16)
                 && page[40 + continued_bytes..].iter().all(|byte| *byte == 0);
         }
 
-        self.is_lost |= !self.is_switched && address != self.position;
-        self.position = self.position.wrapping_add(HEAD_BYTES as u64);
-        if !self.is_switched && !self.is_lost {
-            let continues_record = flags & CONTINUES_RECORD != 0 && self.remaining != 0;
-            self.is_corrupt |=
-                !has_known_magic || continues_record && continued_bytes != self.remaining;
+        self.follow_page(page);
+    }
+
+    fn follow_page(&mut self, page: &[u8]) {
+        let header = PageHeader::of(page);
+        let address = self.position;
+        self.position = address.wrapping_add(HEAD_BYTES as u64);
+        if self.is_switched || self.is_unknown_format {
+            return;
         }
 
-        let mut at = if flags & LONG_HEADER == 0 { 24 } else { 40 };
-        if flags & CONTINUES_RECORD == 0 {
+        if header.flags & OVERWRITES_RECORD != 0 {
             // A crash has cut the record off, and the next one does not point to it.
-            self.previous = self.previous.or((flags & OVERWRITES_RECORD != 0).then_some(0));
+            self.previous.get_or_insert(0);
+            self.skipped_bytes = None;
             self.remaining = 0;
-        } else if self.remaining == 0 {
-            at += continued_bytes.next_multiple_of(8);
         }
+
+        let is_written = header.address == address;
+        self.is_lost |= !is_written || !self.accepts(&header);
+        if self.is_lost {
+            self.is_corrupt |= is_written;
+            return;
+        }
+        self.page_timeline = header.timeline;
+        self.skipped_bytes =
+            Some(header.continued_bytes.saturating_sub(HEAD_BYTES - header.size()));
+
+        let mut at = if self.remaining == 0 { header.first_record_offset() } else { header.size() };
         while at < HEAD_BYTES && !self.is_switched && !self.is_lost {
             if self.remaining == 0 {
                 self.remaining = u32_at(page, at) as usize;
@@ -221,19 +327,31 @@ impl WalScanner {
                 self.record();
             }
         }
+
+        // No record points back to one that a crash has left unfinished.
+        self.is_corrupt |= self.is_lost
+            && (at..HEAD_BYTES).step_by(8).any(|offset| u64_at(page, offset) == self.started);
+    }
+
+    fn accepts(&self, header: &PageHeader) -> bool {
+        let expected_bytes =
+            if self.started == 0 { self.skipped_bytes } else { Some(self.remaining) };
+        header.magic == self.magic
+            && header.flags & !ALL_PAGE_FLAGS == 0
+            && header.timeline >= self.page_timeline.max(1)
+            && expected_bytes.is_none_or(|expected| expected == header.continued_bytes)
     }
 
     fn record(&mut self) {
         let previous = u64_at(&self.kept, 8);
-        if self.last_record != 0 && previous != self.last_record {
+        let checksum = crc32c::crc32c_append(self.checksum, &self.kept[..CHECKSUM_OFFSET]);
+        let is_linked = self.last_record == 0 || previous == self.last_record;
+        if !is_linked || checksum != u32_at(&self.kept, CHECKSUM_OFFSET) {
             self.is_lost = true;
             return;
         }
         self.previous.get_or_insert(previous);
         self.last_record = self.started;
-
-        let checksum = crc32c::crc32c_append(self.checksum, &self.kept[..CHECKSUM_OFFSET]);
-        self.is_corrupt |= checksum != u32_at(&self.kept, CHECKSUM_OFFSET);
 
         if matches!(self.consistency, ConsistencyPoint::At(lsn) if lsn <= self.started) {
             self.consistency = ConsistencyPoint::Reached;

@@ -467,3 +467,70 @@ fn other_files_are_refused() {
     assert!(WalPosition::of_file("00000002.history", b"", 0).is_err());
     assert_eq!(LogEntry::from_json(&LogEntry::Run(SegmentRun::default()).to_json()), None);
 }
+
+#[test]
+fn a_segment_that_breaks_off_is_a_gap_once_its_timeline_goes_on() {
+    for is_opaque in [false, true] {
+        let (mut s, server) = scene();
+        let intact = s.next(&server);
+        let broken = if is_opaque {
+            Server { segments: vec![(31, (30, 0))], until_ms: 0, commits: None, ..intact.clone() }
+        } else {
+            Server { segments: vec![(31, (30, entry::INVALID_RECORD))], ..intact.clone() }
+        };
+        s.add(LogEntry::Run(broken));
+        assert_eq!(s.fetch(1, 3, 10), Ok(Some(31)));
+
+        s.write(&intact, 1);
+        let gap = WalGap { file: "000000010000000000000003".into() };
+        assert_eq!(s.fetch(1, 3, 10), Err(gap.clone()));
+        assert_eq!(s.fault(), Some(ArchiveFault::Gap(gap)));
+        assert_eq!(s.windows(), [(10, if is_opaque { 20 } else { 30 })]);
+
+        assert_eq!(s.archive().admit(&intact), Admission::Extends(Vec::new()));
+        s.add(LogEntry::Run(intact));
+        assert_eq!(s.replayed(Some(40)), [20, 30, 40]);
+    }
+}
+
+#[test]
+fn the_gap_before_a_copy_that_archives_late_is_on_its_own_timeline() {
+    let (mut s, old) = scene();
+    let copy = s.promote(&old, 2, 0);
+    s.points.pop();
+    s.write(&copy, 1);
+
+    let gap = WalGap { file: "000000020000000000000003".into() };
+    assert_eq!(s.fault(), Some(ArchiveFault::Gap(gap)));
+}
+
+#[test]
+fn an_unconfirmed_failover_contests_the_end_with_the_commits_that_it_has_inherited() {
+    let (mut s, old) = scene();
+    let promoted = s.promote(&old, 2, 23);
+    s.points.pop();
+    s.add(LogEntry::Run(Server { is_beside: true, commits: None, ..promoted }));
+
+    assert_eq!(s.choices(None, None), ["1", "2"]);
+}
+
+#[test]
+fn a_single_moment_between_two_rollbacks_is_not_a_window() {
+    let (mut s, snapshot) = scene();
+    for count in [2, 1, 2] {
+        s.write(&snapshot, count);
+    }
+    assert_eq!(s.windows(), [(10, 40), (60, 70)]);
+}
+
+#[test]
+fn restarts_without_a_commit_are_listed_as_one_pause() {
+    let (mut s, old) = scene();
+    let new = s.promote(&old, 2, 0);
+    let old = s.restart(&old, false);
+    s.write(&new, 1);
+    s.restart(&old, true);
+
+    let branches = s.archive().plan_from(None, None, None).expect_err("a refusal");
+    assert_eq!(branches[0].pauses_unix_ms, [(20, 59)]);
+}

@@ -59,6 +59,7 @@ pub async fn serve(agent: &Arc<Agent>, tasks: &TaskGroup, readiness: &watch::Sen
             );
         }
         agent.leader.stream_ended(&failure);
+        agent.streams.session_ended(&failure);
         readiness.send_replace(Readiness::NotReady(format!(
             "not attached to a coordinator: {}",
             failure.message()
@@ -169,6 +170,7 @@ async fn attach(
                     accept_layout(agent, welcome.layout.as_ref(), &mut newest_layout);
                     agent.bandwidth.set_central(&welcome.bandwidth.unwrap_or_default());
                     agent.metrics.attached.set(1);
+                    agent.streams.session_began();
                     readiness.send_replace(Readiness::Ready);
                     if !welcomed {
                         welcomed = true;

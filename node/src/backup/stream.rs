@@ -11,10 +11,10 @@ use outrider_repository::{PointError, get_one, missing_records};
 use super::{BackupAttempt, ask_as_holder, capture, commit, consistency, hooks};
 use crate::job::{DeferredAnswer, JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
+use crate::postgres::links;
+use crate::stream::command::{self, ErrorOutput};
 use crate::stream::upload::{MAX_CHUNK_BYTES, StreamUpload};
-use crate::stream::{
-    Failure, PushedStream, StoredStream, StreamError, StreamInput, WalUpload, command,
-};
+use crate::stream::{Failure, PushedStream, StoredStream, StreamError, StreamInput, WalUpload};
 
 pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
     let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
@@ -30,7 +30,7 @@ pub(super) async fn run(attempt: BackupAttempt<'_>) -> JobOutcome {
         return outcome;
     };
     let is_wal = wal_file.is_some();
-    let result = Box::pin(store(attempt, input, wal_file)).await;
+    let result = Box::pin(store(attempt, input, wal_file, ErrorOutput::default())).await;
     let (job_id, point_id, stats) =
         (message.job_id.clone(), work.point_id.clone(), stats.snapshot());
     let reply = match &result {
@@ -83,13 +83,17 @@ async fn run_command(
 
     context.store.resumed().await;
     hooks::before(context, message, vm, work, warnings).await?;
-    Box::pin(store(attempt, command::output(config.clone()), None)).await
+
+    let error_output = ErrorOutput::default();
+    let input = command::output(config.clone(), error_output.clone());
+    Box::pin(store(attempt, input, None, error_output)).await
 }
 
 async fn store(
     attempt: BackupAttempt<'_>,
     input: StreamInput,
     wal_file: Option<WalUpload>,
+    error_output: ErrorOutput,
 ) -> Result<(), JobError> {
     let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
     context.phase("running");
@@ -126,6 +130,11 @@ async fn store(
                 return Err(StreamError::UnusableBase(flaw.clone()).into());
             }
             if let Ok(backup) = &backup {
+                if let Some(link) =
+                    error_output.get().and_then(|text| links::find_in_warnings(text))
+                {
+                    return Err(StreamError::LinkedData(link).into());
+                }
                 context.streams.admit(&message.vm_name, backup).boxed().await?;
             }
 

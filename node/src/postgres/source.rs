@@ -1,7 +1,7 @@
 //! What `archive_command` and `restore_command` learn from the data folder of their server.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -75,6 +75,13 @@ fn segment(
     let (mut file, mut scanner) = (File::open(path)?, WalScanner::default());
     let (metadata, mut buffer) = (file.metadata()?, vec![0; READ_BYTES]);
     let start = WalPosition::of_file(name, &head(path)?, metadata.len());
+    if start.is_err() && server.is_some() {
+        return Err(io::Error::other(format!(
+            "its header or its size is damaged, and all later WAL waits behind it: replace it with \
+             an intact copy, or rename pg_wal/archive_status/{name}.ready to {name}.done and make \
+             a base backup"
+        )));
+    }
     let start = start.map_err(io::Error::other)?.unwrap_or_default();
     let (modified, mut size, mut used_bytes) = (metadata.modified()?, 0, 0);
     while let len @ 1.. = file.read(&mut buffer)? {
@@ -93,10 +100,19 @@ fn segment(
         run.first_ms = written_ms;
     }
 
+    let history = std::fs::read(path.with_file_name(format!("{timeline:08X}.history")));
+    let history = parse_history(&history.unwrap_or_default());
+    let page_at = |lsn| read_page(path, &run, &history, lsn);
+    let ends_in_first_record = scanner.is_lost && scanner.last_record == 0;
+    let is_corrupt = scanner.is_corrupt
+        || scanner.exceeds_timeline(timeline)
+        || !ends_in_first_record
+            && WalScanner::rejects_record_into(start.lsn..run.end(), page_at) == Some(true);
+
     // A server offers only finished segments, except for the last one of a timeline that it has left.
     // Refusing a damaged one would stop all archiving, and fill the server's volume.
-    let is_damaged =
-        scanner.is_damaged() && server.is_some() && !has_promotion(path, timeline, ..run.end())?;
+    let is_damaged = (is_corrupt || scanner.is_damaged() && server.is_some())
+        && !has_promotion(path, timeline, ..run.end())?;
     if is_damaged {
         run.mark_damaged();
     }
@@ -116,8 +132,6 @@ fn segment(
         }
         run.first_ms = run.until_ms;
     }
-    let history = std::fs::read(path.with_file_name(format!("{timeline:08X}.history")));
-    let history = parse_history(&history.unwrap_or_default());
     let parent = history.iter().find(|it| it.lsn >= start.lsn).map(|it| it.timeline);
     if let Some(lsn) = start.lsn.checked_sub(run.segment_bytes).filter(|_| server.is_some()) {
         let name = segment_name(parent.unwrap_or(timeline), lsn, run.segment_bytes);
@@ -128,6 +142,26 @@ fn segment(
     }
     run.history = if parent.is_some() { history } else { Vec::new() };
     Ok((run, ScannedFile { id, size, used_bytes, modified }))
+}
+
+/// Reads a page of the log that leads to a segment, from that file or from one beside it.
+fn read_page(
+    segment: &Path,
+    run: &SegmentRun,
+    history: &[WalPosition],
+    lsn: u64,
+) -> Option<Vec<u8>> {
+    let offset = lsn % run.segment_bytes;
+    let file_end = lsn - offset + run.segment_bytes;
+    let timeline =
+        history.iter().find(|switch| switch.lsn >= file_end).unwrap_or(&run.start).timeline;
+    let name = segment_name(timeline, lsn, run.segment_bytes);
+
+    let mut file = File::open(segment.with_file_name(name)).ok()?;
+    let mut page = vec![0; HEAD_BYTES];
+    file.seek(io::SeekFrom::Start(offset)).ok()?;
+    file.read_exact(&mut page).ok()?;
+    Some(page)
 }
 
 /// Whether a history file beside a segment shows that a timeline was left at one of these LSNs.

@@ -18,7 +18,8 @@ use crate::pipeline::JobCounters;
 use crate::restore::request::DatabaseTest;
 use crate::restore::space::{SpaceGuard, SpaceNeed};
 use crate::restore::{RestoreError, RestoreReader, fetch_manifest};
-use crate::stream::{StreamConfig, StreamError, command};
+use crate::stream::command::{self, ErrorOutput};
+use crate::stream::{StreamConfig, StreamError};
 
 const WAYS_OUT: &str =
     "free space there, or give the group another --test-restore-folder or --test-restore-host";
@@ -109,6 +110,14 @@ async fn recover(
              not supported",
         ));
     }
+    if let Some(missing_file) = folder.missing_files.first() {
+        return Err(failed(format!(
+            "{missing_file}; on the database's server, name the file by an absolute path that {} \
+             has, or put the file itself into the data folder, and then make a base backup",
+            context.host
+        )));
+    }
+
     let io = |error| FolderError::from(FsError::io("prepare", path)(error));
     let settings = format!("{PLAIN_CONF}fsync = off\ninclude_if_exists = '{SETTINGS}'\n");
     tokio::fs::write(path.join("postgresql.conf"), settings).await.map_err(io)?;
@@ -131,7 +140,8 @@ async fn recover(
                 .map(str::to_owned);
         config.command = words.into();
         // Replaying the log makes the data files grow.
-        let server = command::output(config.clone()).try_for_each(|_| std::future::ready(Ok(())));
+        let server = command::output(config.clone(), ErrorOutput::default())
+            .try_for_each(|_| std::future::ready(Ok(())));
         opened = space.stop_at_reserve(server.map(Ok)).await?;
         let is_dropped = |why: &str| why.contains(database) && why.contains("does not exist");
         if !matches!(&opened, Err(StreamError::Command(why)) if is_dropped(why)) {

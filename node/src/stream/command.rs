@@ -1,5 +1,7 @@
 //! Runs the configured command of a stream.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream};
 use tokio::io::AsyncReadExt;
@@ -8,20 +10,22 @@ use tokio::sync::mpsc;
 
 use super::{StreamConfig, StreamError, StreamInput};
 use crate::hooks::{self, HookConfig, OutputTail, ProcessTree};
-use crate::postgres::links;
 
 const READ_BYTES: usize = 256 << 10;
 
+/// Gets the end of a command's standard error when the command has succeeded.
+pub(crate) type ErrorOutput = Arc<OnceLock<String>>;
+
 /// The command's standard output. Dropping it kills the command, with all that it has started.
-pub(crate) fn output(config: StreamConfig) -> StreamInput {
+pub(crate) fn output(config: StreamConfig, error_output: ErrorOutput) -> StreamInput {
     let (sender, mut receiver) = mpsc::channel(1);
     let running = async move {
         let mut errors = OutputTail::default();
         let ended = tokio::time::timeout(config.timeout, run(&config, &sender, &mut errors)).await;
         let how = match ended {
             Ok(Ok(())) => {
-                let link = links::find_in_warnings(&errors.text())?;
-                return Some(Err(StreamError::LinkedData(link)));
+                error_output.get_or_init(|| errors.text().trim().to_owned());
+                return None;
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("killed after its `timeout` of {:?}", config.timeout),

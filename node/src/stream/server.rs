@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -236,6 +237,13 @@ impl StreamServer {
         name: &str,
         request: rpc::OpenStreamRequest,
     ) -> Result<rpc::OpenStreamReply, Failure> {
+        if self.sources.is_clone.load(Ordering::Relaxed) {
+            return Err(Failure::new(
+                "another agent runs with this one's identity: if this machine is a clone, stop its \
+                 backups and its archiving; if the other one is gone, restart this agent",
+            ));
+        }
+
         let has_command =
             self.sources.configured.get(name).is_some_and(|it| !it.command.is_empty());
         let call = |channel| {

@@ -80,8 +80,8 @@ impl AgentService {
         let mut own_fault = request.stalled.as_deref().map(shortened);
         match (timeline, &mut own_fault) {
             (Some(timeline), Some(fault)) => {
-                if let Some(rival) = self.disconnected_rival(&database, host, timeline) {
-                    *fault = PrimaryConflict::Unreported(rival).to_string();
+                if let Some(node) = self.disconnected_node(&database, host, timeline) {
+                    *fault = PrimaryConflict::Unreported(node).to_string();
                 }
                 let fault = fault.clone();
                 let report = PrimaryReport { host: host.to_owned(), timeline, is_replaced, fault };
@@ -100,6 +100,7 @@ impl AgentService {
         if timeline.is_none() && request.stalled.is_none() {
             return Ok(());
         }
+        primaries.record_contact(&database, host, self.leader.now().unix_ms);
 
         // The notes of a log say why its primary does not archive, whichever node has sent a file.
         let log = database.wal_archive();
@@ -120,11 +121,10 @@ impl AgentService {
     }
 
     /// A node without a connected agent, whose server may be production instead of this host's.
-    fn disconnected_rival(&self, database: &VmKey, host: &str, timeline: u32) -> Option<String> {
+    fn disconnected_node(&self, database: &VmKey, host: &str, timeline: u32) -> Option<String> {
         let senders = self.read(|state| other_senders(state, database, host));
-        let rival =
-            senders.into_iter().find(|node| !self.leader.live().attached.contains_key(node));
-        rival.filter(|_| !self.read(|state| is_undisputed(state, database, host, timeline)))
+        let node = senders.into_iter().find(|node| !self.leader.live().attached.contains_key(node));
+        node.filter(|_| !self.read(|state| is_undisputed(state, database, host, timeline)))
     }
 
     /// Refuses a base backup while another server may be production.
@@ -134,29 +134,41 @@ impl AgentService {
         host: &str,
         timeline: u32,
     ) -> Result<(), Status> {
-        let mut rivals = self.read(|state| other_senders(state, database, host));
+        let mut other_nodes = self.read(|state| other_senders(state, database, host));
         if self.read(|state| is_undisputed(state, database, host, timeline)) {
-            rivals.clear();
+            other_nodes.clear();
         }
 
-        let admission = self.leader.primaries.admit_base_backup(database, host, timeline, rivals);
+        let admission =
+            self.leader.primaries.admit_base_backup(database, host, timeline, other_nodes);
         admission.await.map_err(|error| status(&error_code::STREAM_FAILED, error.to_string()))
     }
 
-    /// Fails if a timeline has begun beside the running primary of another node.
+    /// Fails if a timeline may have begun beside the running primary of another node.
     async fn confirm_failover(
         &self,
         database: &VmKey,
         host: &str,
         timeline: u32,
     ) -> Result<(), Status> {
-        let Some(rival) = self.leader.primaries.surviving_primary(database, host, timeline).await
-        else {
-            return Ok(());
-        };
+        let other_nodes = self.read(|state| other_senders(state, database, host));
+        let survivor =
+            self.leader.primaries.surviving_primary(database, host, timeline, &other_nodes).await;
 
-        let conflict = PrimaryConflict::SplitBrain(rival, host.to_owned());
-        Err(status(&error_code::STREAM_FAILED, conflict.to_string()))
+        let conflict =
+            survivor.map(|node| PrimaryConflict::SplitBrain(node, host.to_owned())).or_else(|| {
+                let unwatched =
+                    other_nodes.into_iter().find(|node| !self.is_watched(database, node));
+                unwatched.map(PrimaryConflict::Unreported)
+            });
+        conflict.map_or(Ok(()), |error| Err(status(&error_code::STREAM_FAILED, error.to_string())))
+    }
+
+    /// Whether a node's agent would report a running primary. One that has just started may not.
+    fn is_watched(&self, database: &VmKey, node: &str) -> bool {
+        let attached_ms = self.read(|state| state.hosts.get(node).map(|host| host.attached_ms));
+        self.leader.live().attached.contains_key(node)
+            && self.leader.primaries.last_contact_ms(database, node) >= attached_ms
     }
 
     /// Lets a guest that has joined a guest cluster continue its database, with history and group.

@@ -6,7 +6,7 @@ use outrider_proto::ids::PointId;
 use super::{Branch, WalArchive};
 use crate::entry::agree;
 use crate::files::segment_start;
-use crate::{WalFile, history_text, segment_name};
+use crate::{SegmentRun, WalFile, history_text, segment_name};
 
 /// A file that recovery needs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +61,8 @@ impl WalArchive {
         }
         for &tip in &ranked {
             if let Some(point) = self.on_path(tip, timeline, lsn) {
+                // PostgreSQL would take the place where the file breaks off for the end of the log.
+                end_unless(self.branches[tip].breaks_off_in(lsn) && self.goes_on_behind(tip))?;
                 return Ok(FetchAnswer::Point(point));
             }
             if (self.branches[tip].timeline, self.branches[tip].end) == (timeline, lsn) {
@@ -115,7 +117,44 @@ impl WalArchive {
         let children = (0..self.branches.len()).filter(|c| self.branches[*c].parent == Some(at));
         let is_continued = children.into_iter().any(|child| self.is_successor(child));
         (!is_continued && (is_passed || self.goes_on(it.system, it.end, it.until_ms)))
-            .then(|| WalGap { file: segment_name(it.timeline, it.end, it.segment_bytes) })
+            .then(|| WalGap { file: self.missing_file(at) })
+    }
+
+    /// A file of the gap behind a branch. If the log goes on only on a later timeline, the branch's
+    /// own next file may never have existed.
+    fn missing_file(&self, at: usize) -> String {
+        let branch = &self.branches[at];
+        let bytes = branch.segment_bytes;
+        if self.goes_on_behind(at) {
+            let last = branch.end - bytes;
+            let lsn = if branch.breaks_off_in(last) { last } else { branch.end };
+            return segment_name(branch.timeline, lsn, bytes);
+        }
+
+        let next_run = self.unreachable_runs(branch).min_by_key(|run| run.start.lsn);
+        match next_run {
+            Some(run) if run.is_damaged() => segment_name(run.start.timeline, run.start.lsn, bytes),
+            Some(run) if run.history.is_empty() && run.promotion.is_none() && run.system != 0 => {
+                segment_name(run.start.timeline, run.start.lsn.saturating_sub(bytes), bytes)
+            }
+            _ => segment_name(branch.timeline, branch.end, bytes),
+        }
+    }
+
+    /// Whether the timeline of a branch has later log that no way leads to.
+    pub(super) fn goes_on_behind(&self, at: usize) -> bool {
+        let branch = &self.branches[at];
+        self.unreachable_runs(branch).any(|run| run.start.timeline == branch.timeline)
+    }
+
+    /// The runs of a branch's cluster that end behind it, and are unusable or follow nothing.
+    fn unreachable_runs(&self, branch: &Branch) -> impl Iterator<Item = &SegmentRun> {
+        let roots = self.branches.iter().filter(|root| root.parent.is_none());
+        let unusable = self.unusable.iter().filter_map(|entry| entry.run());
+        roots
+            .map(|root| root.pieces[0].run())
+            .chain(unusable)
+            .filter(move |run| agree(run.system, branch.system) && run.end() > branch.end)
     }
 
     /// Whether there is later log behind an LSN that no way leads to.

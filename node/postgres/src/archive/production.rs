@@ -49,6 +49,18 @@ impl Branch {
         self.commits.map_or(0, |it| it.1)
     }
 
+    /// Each restart without a commit begins a pause of its own.
+    fn merged_pauses(&self) -> Vec<(u64, u64)> {
+        let mut pauses: Vec<(u64, u64)> = Vec::new();
+        for &(from_ms, until_ms) in BTreeSet::from_iter(&self.pauses) {
+            match pauses.last_mut().filter(|last| from_ms < last.1) {
+                Some(last) => last.1 = last.1.max(until_ms),
+                None => pauses.push((from_ms, until_ms)),
+            }
+        }
+        pauses
+    }
+
     /// A server that returns after another one ran counts only when it works again.
     pub(super) fn active_until_ms(&self) -> u64 {
         self.pauses.iter().rfold(self.until_ms, |end, it| if it.1 > end { it.0 } else { end })
@@ -84,6 +96,14 @@ impl WalArchive {
                 }
             }
         }
+
+        // The edges of two branches can leave a single moment between them.
+        let end_ms = windows.last().map(|window| window.until_unix_ms);
+        windows.retain(|window| {
+            window.from_unix_ms < window.until_unix_ms
+                || end_ms == Some(window.until_unix_ms)
+                || self.bases.iter().any(|base| base.backup.consistent_ms == window.from_unix_ms)
+        });
         windows
     }
 
@@ -152,6 +172,15 @@ impl WalArchive {
     fn contests(&self, at: usize, first: usize, lives: &[RangeInclusive<u64>]) -> bool {
         let (other, own, life) = (&self.branches[at], &self.branches[first], &lives[at]);
         let base_ms = |at| self.base_for(at, u64::MAX).map_or(0, |it| it.backup.consistent_ms);
+
+        // A promoted replica may have commits that its primary has never archived.
+        let has_later_commits = other.is_beside
+            && other.parent == Some(first)
+            && (own.until_ms.saturating_add(1)..other.began_ms).contains(&other.inherited_ms);
+        if has_later_commits {
+            return true;
+        }
+
         // Beside another server, booting is no use.
         let began_ms = if other.is_beside { 0 } else { *life.start() };
         let used_ms = other.last_commit_ms().max(began_ms).max(base_ms(at));
@@ -307,7 +336,7 @@ impl WalArchive {
                 from_unix_ms: branch.spans.iter().map(|it| *it.start()).min().unwrap_or(0),
                 until_unix_ms: branch.until_ms,
                 last_commit_unix_ms: branch.last_commit_ms(),
-                pauses_unix_ms: branch.pauses.clone(),
+                pauses_unix_ms: branch.merged_pauses(),
             }
         }));
         all.sort_by_key(|it| it.from_unix_ms);

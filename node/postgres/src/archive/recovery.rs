@@ -303,7 +303,9 @@ impl WalArchive {
     fn has_opaque_log_after(&self, base: &PlacedBase) -> bool {
         self.branches.iter().enumerate().any(|(at, branch)| {
             branch.pieces.last().map(Piece::run).is_some_and(|run| {
+                let is_damaged = branch.breaks_off_in(run.start.lsn) && self.goes_on_behind(at);
                 run.is_opaque()
+                    && !is_damaged
                     && (run.first_ms > base.backup.consistent_ms || self.leads_to(base, at))
             })
         })

@@ -14,6 +14,7 @@ impl Segment {
         let mut bytes = vec![0; 40];
         bytes[..2].copy_from_slice(&magic.to_ne_bytes());
         bytes[2..4].copy_from_slice(&LONG_HEADER.to_ne_bytes());
+        bytes[4..8].copy_from_slice(&1u32.to_ne_bytes());
         bytes[8..16].copy_from_slice(&START.to_ne_bytes());
         for at in [32, 36] {
             bytes[at..at + 4].copy_from_slice(&(HEAD_BYTES as u32).to_ne_bytes());
@@ -111,5 +112,21 @@ fn the_end_of_a_switch_record_and_an_unknown_version_are_not_damage() {
         segment.bytes[2..4].copy_from_slice(&(LONG_HEADER | CONTINUES_RECORD).to_ne_bytes());
         segment.bytes[16..20].copy_from_slice(&continued_bytes.to_ne_bytes());
         assert_eq!(segment.scan(0, ConsistencyPoint::Reached).is_damaged(), is_damaged);
+    }
+}
+
+#[test]
+fn an_invalid_record_ends_the_log_and_is_corruption_only_if_another_follows() {
+    for is_followed in [false, true] {
+        let mut segment = Segment::new(0xD110);
+        segment.commit(10);
+        let invalid_record = segment.commit(20);
+        segment.bytes[(invalid_record - START) as usize + 30] ^= 1;
+        if is_followed {
+            segment.commit(30);
+        }
+
+        let scanner = segment.scan(0, ConsistencyPoint::Reached);
+        assert_eq!((scanner.last_commit_us, scanner.is_corrupt), (EPOCH_US + 10, is_followed));
     }
 }

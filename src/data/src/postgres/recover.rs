@@ -111,6 +111,10 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
                 .to_owned(),
         );
     }
+    for missing_file in &folder.missing_files {
+        warnings.push(format!("{missing_file}: supply that file, or turn off what needs it"));
+    }
+    let lacks_files = !folder.missing_files.is_empty();
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
         if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -138,6 +142,9 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         let pg_ctl = pg_ctl_for(dir);
         let dir = quote(dir.display());
         println!("{dir} is prepared, with {wal_files} WAL files");
+        if lacks_files {
+            println!("it does not start yet: first supply the files that the warnings name");
+        }
         match args.keep_archiving {
             true if needs_service => println!("start its service, then make a base backup"),
             true => println!("start it with `{pg_ctl} -D {dir} start`, then make a base backup"),

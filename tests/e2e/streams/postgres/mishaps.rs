@@ -121,6 +121,7 @@ async fn a_file_that_was_damaged_on_the_server_is_a_gap_until_an_intact_copy_is_
         "dd if=/dev/zero bs=8k seek=2 count=126",
         "printf 'changed bytes' | dd bs=1 seek=20000",
         "printf XX | dd bs=1 seek=16384",
+        "printf XX | dd bs=1 seek=16388",
     ] {
         let moment = database.sh(&format!(
             r#"echo "cp \$1 ../intact; {damage} of=\$1 conv=notrunc; : >../damage" >damage
@@ -138,7 +139,60 @@ async fn a_file_that_was_damaged_on_the_server_is_a_gap_until_an_intact_copy_is_
         database.sh(&format!("{archive} intact/{file}"));
         database.archive_has_no_gap().await;
     }
-    assert_eq!(database.count_at("latest"), "800|t");
+    assert_eq!(database.count_at("latest"), "1000|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_in_a_record_that_spans_files_or_in_a_rescued_file_is_a_gap() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+
+    // The message begins in the first of three files, and ends in the last.
+    for damage in [
+        "printf changed | dd bs=1 seek=500000 of=$1",
+        "printf changed | dd bs=1 seek=500000 of=$2",
+        "printf changed | dd bs=1 seek=100 of=$3",
+        "dd if=/dev/zero bs=8k seek=2 count=126 of=$3",
+    ] {
+        let moment = database.sh(&format!(
+            r#"touch skip; first=$(sql 'select pg_walfile_name(pg_current_wal_insert_lsn())')
+            sql "select pg_logical_emit_message(true, '', repeat('x', 2200000))" >&2; work
+            rm -rf skip rescued; mkdir rescued; cd live/pg_wal
+            set -- $(ls | grep -v backup | grep -A 2 $first); cp "$@" ../../rescued; cd ../../rescued
+            {damage} conv=notrunc; cd ..
+            for file in rescued/*; do outrider postgres archive --name main $file; done
+            sql 'select now()'; work"#
+        ));
+        let gap = format!("{} is missing or damaged", database.sh("ls rescued | tail -n 1"));
+        let status = site.sh("outrider postgres status --name main");
+        assert!(status.contains(&gap), "{damage}: {status}");
+        site.fails(&format!("{RECOVER} --to '{moment}' none"), "cannot be recovered");
+
+        let log = database.sh("rm -rf hand; unpack hand
+            ! timeout 60 postgres -D hand -p 5433 -c archive_mode=off 2>&1");
+        assert!(log.contains("FATAL:  could not restore"), "{damage}: {log}");
+        database.base_backup().await;
+    }
+    database.archive_has_no_gap().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_and_its_test_name_the_files_that_the_server_needs_to_start() {
+    let Some(database) = Database::start().await else { return };
+    let test = "outrider verify restore --vm main --to $PWD";
+    database.sh(r#"touch key live/server.crt; ln -s $PWD/key live/server.key; mkdir live/conf.d
+        echo "include_dir 'conf.d'" >>live/postgresql.conf; echo SSL=on >live/conf.d/tls.conf"#);
+    database.base_backup().await;
+
+    let why = "server.key (`ssl_key_file`), which the base backup lacks";
+    let output = database.sh("prepare first --to latest 2>&1");
+    assert!(output.contains(why) && !output.contains("server.crt"), "{output}");
+    assert!(database.site.sh(&format!("! {test} 2>&1")).contains(why));
+
+    database.sh(r#"echo "ssl_key_file = '$PWD/key'" >>live/postgresql.conf"#);
+    database.base_backup().await;
+    assert!(!database.sh("prepare second --to latest 2>&1").contains("does not start"));
+    database.site.sh(test);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,9 +3,10 @@
 use outrider_tests::binary::libfaketime;
 use outrider_tests::command::done;
 use outrider_tests::eventually;
+use outrider_tests::process::Process;
 use outrider_tests::wait::{DEADLINE, within};
 
-use super::{Database, join};
+use super::{Database, GUEST, join};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_takes_over_without_archiving_raises_an_alarm() {
@@ -213,4 +214,33 @@ async fn a_server_that_joins_a_guest_cluster_keeps_its_history_and_its_group() {
     database.sh("mkdir back; stop live");
     site.sh(&format!("outrider postgres recover --name main --to '{moment}' back"));
     assert_eq!(database.sh("open back; count"), "200|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_clone_of_a_machine_does_not_archive_as_its_original() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    let fabric = &site.fabric;
+    let identity = fabric.dir().join("guest");
+    site.sh(&format!("mkdir clone; cp -a {identity:?} clone/identity"));
+    let config = format!(
+        "name = {GUEST:?}\nrealm = {GUEST:?}\nfabric = {:?}\ncoordinators = {:?}\n\
+         identity_dir = {:?}\nscratch_dir = {:?}\nsocket = {:?}\n\
+         hypervisor = 'none'\nmachine.volumes = []\n",
+        fabric.ca.fabric(),
+        fabric.addresses,
+        site.path("clone/identity"),
+        site.path("clone/scratch"),
+        site.path("clone/socket"),
+    );
+    let _clone = Process::start("node", "clone", fabric.dir(), &config);
+    fabric.alarm("identity-shared").await;
+
+    site.fails(
+        r"printf '1\t0/1000000\tpromoted\n' >00000002.history
+        outrider postgres archive --name main --agent clone/socket 00000002.history",
+        "if this machine is a clone",
+    );
+    database.sh("work");
+    database.archive_has_no_gap().await;
 }

@@ -190,8 +190,9 @@ async fn a_promoted_replica_gets_no_base_backup_until_the_unreachable_primary_is
     // The refused base backup has left no root record either.
     let first_base = site.fabric.operator.points("shared").await.remove(0).point_id;
     let plan = "outrider postgres recover --name shared --to latest --dry-run back";
-    assert!(site.sh(&format!("{plan} 2>&1")).contains(doubt));
-    assert!(site.sh(&format!("{plan} --offline --kit {kit:?}")).contains(&first_base));
+    site.fails(plan, "which server was production");
+    site.fails("outrider postgres fetch --name shared 00000002.history none", "beyond");
+    assert!(site.sh(&format!("{plan} --timeline 2 --offline --kit {kit:?}")).contains(&first_base));
 
     site.sh("outrider host remove guest:pg:a --force; outrider backup run --vm shared --wait");
     assert!(!site.sh(plan).contains(&first_base));

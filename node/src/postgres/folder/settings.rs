@@ -1,0 +1,100 @@
+//! Writes the settings of a recovery, and keeps a copy away from the original server.
+
+use std::io;
+use std::path::Path;
+
+use tokio::fs;
+use tokio::io::AsyncWriteExt;
+
+use super::{AUTO_CONF, DataFolder, PENDING_CONTROL, PLAIN_CONF, SETTINGS};
+
+/// A copy must not take the changes that production has subscribed to, nor write to its log files.
+const COPY_CONF: &str =
+    "archive_mode = 'off'\nmax_logical_replication_workers = '0'\nlog_directory = 'log'\n";
+/// These would lead a server to the files of the original one.
+const PATH_SETTINGS: [&[u8]; 3] =
+    [b"data_directory", b"external_pid_file", b"stats_temp_directory"];
+
+impl DataFolder {
+    /// Follows a limit that was raised after the base backup, or else the recovery would fail. The
+    /// setting stays, because prepared transactions outlast a restart.
+    pub(super) async fn allow_prepared_transactions(&mut self, limit: u32) -> io::Result<()> {
+        /// The offset of `max_prepared_xacts` in `ControlFileData`.
+        const LIMIT_OFFSET: usize = 192;
+
+        let control = fs::read(self.path.join(PENDING_CONTROL)).await?;
+        let field = control.get(LIMIT_OFFSET..).and_then(<[u8]>::first_chunk);
+        if limit <= field.copied().map_or(0, u32::from_ne_bytes) {
+            return Ok(());
+        }
+
+        let path = self.entry(AUTO_CONF);
+        let mut file = fs::File::options().append(true).create(true).open(path).await?;
+        file.write_all(format!("\nmax_prepared_transactions = '{limit}'\n").as_bytes()).await?;
+        file.flush().await
+    }
+
+    pub(super) async fn configure(
+        &mut self,
+        stop: &str,
+        timeline: &str,
+        archives: bool,
+    ) -> io::Result<()> {
+        let remove = if cfg!(windows) { "del" } else { "rm" };
+        // The backup may have the settings of an earlier recovery, or of a replica.
+        let unset =
+            ["", "_lsn", "_name", "_time", "_xid"].map(|it| format!("recovery_target{it} = ''\n"));
+        // As a hot standby, it would show old rows, and pause where a limit was raised.
+        let settings = format!(
+            "{}recovery_target_inclusive = on\n{stop}\nrecovery_target_timeline = '{timeline}'\n\
+             recovery_target_action = promote\nrecovery_min_apply_delay = 0\n\
+             restore_command = 'exit 1'\narchive_cleanup_command = ''\nhot_standby = off\n\
+             recovery_end_command = '{remove} {SETTINGS}'\n",
+            unset.concat()
+        );
+        fs::write(self.entry(SETTINGS), settings).await?;
+        let (auto, include) =
+            (self.entry(AUTO_CONF), format!("include_if_exists = '{SETTINGS}'\n"));
+        let old = if auto.exists() { fs::read(&auto).await? } else { Vec::new() };
+        let own = format!("{COPY_CONF}{include}");
+        let mut lines = Vec::from_iter(old.split(|byte| *byte == b'\n'));
+        lines.retain(|line| own.lines().all(|own| own.as_bytes() != *line));
+        lines.push(if archives { include.as_bytes() } else { own.as_bytes() });
+        fs::write(auto, lines.join(&b'\n')).await?;
+        // Debian keeps these outside the data folder.
+        self.lacks_configuration = match fs::read(self.path.join("postgresql.conf")).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            content => content? == PLAIN_CONF.as_bytes(),
+        };
+        for (name, content) in [
+            ("postgresql.conf", PLAIN_CONF),
+            ("pg_hba.conf", "local all all peer\nlocal replication all peer\n"),
+            ("pg_ident.conf", ""),
+            ("recovery.signal", ""),
+        ] {
+            if !self.path.join(name).exists() {
+                fs::write(self.entry(name), content).await?;
+            }
+        }
+        if self.path.join("standby.signal").exists() {
+            fs::remove_file(self.path.join("standby.signal")).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Comments out the settings that would lead a server to the files of the original one.
+pub(super) async fn detach(configuration: &Path) -> io::Result<()> {
+    let (old, mut new) = (fs::read(configuration).await?, Vec::new());
+    for line in old.split_inclusive(|byte| *byte == b'\n') {
+        let setting = line.trim_ascii_start().to_ascii_lowercase();
+        let named = line.split(|byte| *byte == b'\'').nth(1).map(String::from_utf8_lossy);
+        let is_gone = (setting.starts_with(b"hba_file") || setting.starts_with(b"ident_file"))
+            && named.is_some_and(|path| path.starts_with('/') && !Path::new(&*path).exists());
+        if is_gone || PATH_SETTINGS.iter().any(|name| setting.starts_with(name)) {
+            new.push(b'#');
+        }
+        new.extend_from_slice(line);
+    }
+    fs::write(configuration, new).await
+}
