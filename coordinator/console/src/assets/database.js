@@ -13,10 +13,7 @@ function guide(title, fields, result) {
   return dialog({
     title,
     wide: true,
-    content: [
-      h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields),
-      shown,
-    ],
+    content: [h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields), shown],
   });
 }
 
