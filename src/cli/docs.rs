@@ -8,7 +8,7 @@ use outrider_cli_manage::connect::Connection;
 use outrider_terminal::Exit;
 
 fn page() -> String {
-    let mut page = format!(
+    let mut page = String::from(
         "# Command line\n\nGenerated from `src`. Results go to standard output, and messages to \
          standard error.\n\n\
          - `-h` shows examples and the common options, and `--help` all options.\n\

@@ -158,8 +158,8 @@ async fn damage_in_a_record_that_spans_files_or_in_a_rescued_file_is_a_gap() {
             r#"touch skip; first=$(sql 'select pg_walfile_name(pg_current_wal_insert_lsn())')
             sql "select pg_logical_emit_message(true, '', repeat('x', 2200000))" >&2; work
             rm -rf skip rescued; mkdir rescued; cd live/pg_wal
-            set -- $(ls | grep -v backup | grep -A 2 $first); cp "$@" ../../rescued; cd ../../rescued
-            {damage} conv=notrunc; cd ..
+            set -- $(ls | grep -v backup | grep -A 2 $first); cp "$@" ../../rescued
+            cd ../../rescued; {damage} conv=notrunc; cd ..
             for file in rescued/*; do outrider postgres archive --name main $file; done
             sql 'select now()'; work"#
         ));
