@@ -3,6 +3,7 @@
 pub mod buffers;
 pub mod disk;
 pub mod fs;
+pub mod mounts;
 pub mod partial;
 pub mod text;
 pub mod uncached;
