@@ -116,6 +116,7 @@ fn manifest_with_sections() -> Manifest {
     manifest.machine = Machine {
         hardware: Hardware::default(),
         guest_os: None,
+        mounts: Vec::new(),
         host: "hv1".into(),
         version: "10.0".into(),
         generation: 2,
@@ -319,6 +320,24 @@ fn a_golden_manifest_with_excluded_disks_and_guardian_keys_opens_to_the_same_byt
     let sealed = manifest.seal(&sealer).expect("seals");
     assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
     compare("excluded-disks.txt", &[("manifest".to_owned(), sealer.open(&sealed).expect("opens"))]);
+}
+
+#[test]
+fn a_golden_manifest_with_mounts_opens_to_the_same_bytes_for_ever() {
+    use crate::manifest::{MountedData, RecordedMount};
+
+    let mount = |point: &str, data| RecordedMount { point: point.into(), device: "d".into(), data };
+    let mut manifest = manifest();
+    manifest.machine.mounts = vec![
+        mount("/home", MountedData::Volume { slot: "/".into(), folder: "/@home".into() }),
+        mount("/scratch", MountedData::OtherDevice),
+        mount("/run", MountedData::NotOnDisk { kind: "tmpfs".into() }),
+    ];
+
+    let sealer = sealer();
+    let sealed = manifest.seal(&sealer).expect("seals");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+    compare("mounts.txt", &[("manifest".to_owned(), sealer.open(&sealed).expect("opens"))]);
 }
 
 #[test]

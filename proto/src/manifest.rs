@@ -16,7 +16,8 @@ pub use at_checkpoint::CheckpointLookupError;
 pub use checkpoints::{CheckpointFacts, CheckpointTree, FormerDisk, FrozenLayer, SavedCheckpoint};
 pub use format::{ImageFormat, UnknownFormat};
 pub use machine::{
-    ClusterGroup, Guardian, GuardianKeys, Hardware, Image, Machine, Nic, Security, Switch,
+    ClusterGroup, Guardian, GuardianKeys, Hardware, Image, Machine, MountedData, Nic,
+    RecordedMount, Security, Switch,
 };
 
 use serde::{Deserialize, Serialize};

@@ -22,17 +22,19 @@ pub async fn with_volumes<T: Send + 'static>(
     memory: usize,
     work: impl FnOnce(Volumes, OpenPoint) -> (T, OpenPoint) + Send + 'static,
 ) -> Result<T, VolumesError> {
-    let disks = match point.manifest().await {
-        Ok(manifest) => {
-            outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory)
-        }
+    let manifest = match point.manifest().await {
+        Ok(manifest) => manifest,
         Err(source) => {
             let error = VolumesError::Manifest { point: point.id, source };
             point.close().await;
             return Err(error);
         }
     };
-    let (result, point) = blocking::spawn(move || work(Volumes::open(disks), point)).await?;
+    let disks = outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory);
+    let mounts = manifest.machine.mounts;
+
+    let (result, point) =
+        blocking::spawn(move || work(Volumes::open(disks).with_mounts(mounts), point)).await?;
     point.close().await;
     Ok(result)
 }

@@ -5,7 +5,8 @@
 //! and renamed when it is complete. An interrupted restore can therefore simply be run again.
 
 use std::borrow::Borrow;
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::fs::{File, FileTimes};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
@@ -36,6 +37,9 @@ pub struct Options {
     pub no_acls: bool,
 }
 
+/// Decides whether so many bytes may be written at a path of the transfer, and says why not.
+pub type SpaceCheck = Box<dyn FnMut(&[u8], u64) -> Result<(), String> + Send>;
+
 /// A folder that files are restored into.
 pub struct Folder {
     dir: Dir,
@@ -53,6 +57,19 @@ pub struct Folder {
     /// Directories whose permissions and times are set at the end, when nothing more is created in
     /// them.
     directories: Vec<Directory>,
+    /// A folder on each file system that may be mounted below, by its device.
+    file_systems: HashMap<u64, Dir>,
+    /// The devices and inodes of replaced files that still have other names.
+    split_links: HashSet<(u64, u64)>,
+    space_check: Option<SpaceCheck>,
+    untouched: HashSet<PathBuf>,
+}
+
+/// The identity of a local file, and the number of its names.
+pub(crate) struct Inode {
+    pub(crate) device: u64,
+    pub(crate) number: u64,
+    pub(crate) links: u64,
 }
 
 struct Directory {
@@ -88,6 +105,18 @@ impl Folder {
         Self { is_restored: true, ..self }
     }
 
+    /// Asks before each file is written. A refusal ends the transfer.
+    #[must_use]
+    pub fn with_space_check(self, check: SpaceCheck) -> Self {
+        Self { space_check: Some(check), ..self }
+    }
+
+    /// Leaves the owner, permissions and time of the existing folders at these paths of the transfer.
+    #[must_use]
+    pub fn with_untouched(self, untouched: HashSet<PathBuf>) -> Self {
+        Self { untouched, ..self }
+    }
+
     fn path(&self, path: &[u8]) -> Result<PathBuf, TargetError> {
         let path = system::path(match self.is_restored {
             true => path.splitn(2, |it| *it == b'/').nth(1).unwrap_or(b"."),
@@ -113,6 +142,10 @@ impl Folder {
             unfinished,
             count: 0,
             directories: Vec::new(),
+            file_systems: HashMap::new(),
+            split_links: HashSet::new(),
+            space_check: None,
+            untouched: HashSet::new(),
         };
         folder.clean(Path::new("."));
         folder
@@ -197,7 +230,53 @@ impl Folder {
         if let Some(Acl::Ntfs(acl)) = acl {
             self.set_acl(part, path, &acl);
         }
-        self.dir.rename(part, &self.dir, path).map_err(refused("give it its name"))
+        self.rename(part, path)
+    }
+
+    fn temporary_name(&mut self, path: &Path) -> PathBuf {
+        self.count += 1;
+        path.with_file_name(format!("{}{}", self.unfinished, self.count))
+    }
+
+    /// Gives a complete file its name, in place of the file that may have it.
+    fn rename(&mut self, part: &Path, path: &Path) -> Result<(), TargetError> {
+        let replaced = self.there(path)?.as_ref().and_then(system::inode);
+        self.dir.rename(part, &self.dir, path).map_err(refused("give it its name"))?;
+
+        if let Some(Inode { device, number, links }) = replaced {
+            if links > 1 {
+                self.split_links.insert((device, number));
+            } else {
+                self.split_links.remove(&(device, number));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a temporary file if it did not get its name.
+    fn discard_on_error(
+        &self,
+        part: &Path,
+        result: Result<(), TargetError>,
+    ) -> Result<(), TargetError> {
+        if result.is_err()
+            && let Err(error) = self.dir.remove_file(part)
+        {
+            tracing::debug!(%error, path = %part.display(), "a half-written file stays");
+        }
+        result
+    }
+
+    /// An existing folder may be a mount point, whose file system needs a sync of its own.
+    fn enter_existing(&mut self, path: &Path, metadata: &Metadata) -> Result<(), TargetError> {
+        self.clean(path);
+
+        if let Some(Inode { device, .. }) = system::inode(metadata)
+            && let Entry::Vacant(entry) = self.file_systems.entry(device)
+        {
+            entry.insert(self.dir.open_dir(path).map_err(refused("open it"))?);
+        }
+        Ok(())
     }
 
     /// Sets the ACL of the file that is at `at` now, and is reported as `path`.
@@ -225,6 +304,12 @@ impl Folder {
     fn owner(&self, stat: &Stat) -> Option<(u32, u32)> {
         stat.owner.filter(|_| self.options.owners)
     }
+}
+
+/// The bytes that a file takes in a local folder. On Windows, its holes take space too.
+#[must_use]
+pub fn space_for(content: &Content<'_>) -> u64 {
+    if cfg!(windows) { content.size } else { content.data_bytes() }
 }
 
 const DIFFERENT: &str = "another file of this name is there and was kept: --overwrite replaces it";
@@ -257,15 +342,20 @@ impl Target for Folder {
     }
 
     fn directory(&mut self, path: &[u8], stat: &Stat, acl: Option<Acl>) -> Result<(), TargetError> {
+        let is_untouched = self.untouched.contains(&system::path(path));
         let path = self.path(path)?;
         let there = self.there(&path)?;
+        if is_untouched && there.as_ref().is_some_and(Metadata::is_dir) {
+            return Ok(());
+        }
+
         // Who may enter an existing folder changes only on request.
         // A POSIX ACL belongs to the mode, which is always set.
         let acl = acl
             .filter(|it| matches!(it, Acl::Posix(_)) || there.is_none() || self.options.overwrite);
         match there {
             None => self.dir.create_dir(&path).map_err(refused("create it"))?,
-            Some(there) if there.is_dir() => self.clean(&path),
+            Some(there) if there.is_dir() => self.enter_existing(&path, &there)?,
             Some(_) => {
                 self.displaced.insert(path);
                 return Err(TargetError::This(
@@ -285,33 +375,39 @@ impl Target for Folder {
         acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
-        let path = self.path(path)?;
-        if self.is_there(&path, stat)? {
+        let file = self.path(path)?;
+        if self.is_there(&file, stat)? {
             return Ok(FileOutcome::Same);
         }
-        self.count += 1;
-        let part = path.with_file_name(format!("{}{}", self.unfinished, self.count));
-        let written = self.write(&part, &path, stat, acl, content);
-        if written.is_err()
-            && let Err(error) = self.dir.remove_file(&part)
-        {
-            tracing::debug!(%error, path = %part.display(), "a half-written file stays");
+        if let Some(check) = &mut self.space_check {
+            check(path, space_for(content)).map_err(TargetError::Ended)?;
         }
-        written.map(|()| FileOutcome::New)
+
+        let part = self.temporary_name(&file);
+        let written = self.write(&part, &file, stat, acl, content);
+        self.discard_on_error(&part, written).map(|()| FileOutcome::New)
     }
 
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError> {
-        let (path, first) = (self.path(path)?, self.path(first)?);
-        if let Some(there) = self.there(&path)? {
-            // Fall back to [`Target::file`], which compares an existing copy and refuses to replace
-            // a folder.
-            if !self.options.overwrite || there.is_dir() {
-                return Ok(false);
-            }
-            self.dir.remove_file(&path).map_err(refused("replace it"))?;
+        let path = self.path(path)?;
+        let first = self.path(first)?;
+        // Fall back to [`Target::file`], which compares an existing copy and refuses to replace a
+        // folder.
+        if self.there(&path)?.is_some_and(|there| !self.options.overwrite || there.is_dir()) {
+            return Ok(false);
         }
+
         // Not every file system supports hard links. A copy is then created instead.
-        Ok(self.dir.hard_link(&first, &self.dir, &path).is_ok())
+        let part = self.temporary_name(&path);
+        if self.dir.hard_link(&first, &self.dir, &part).is_err() {
+            return Ok(false);
+        }
+        let renamed = self.rename(&part, &path);
+        self.discard_on_error(&part, renamed).map(|()| true)
+    }
+
+    fn split_links(&self) -> u64 {
+        self.split_links.len() as u64
     }
 
     fn symbolic_link(
@@ -360,9 +456,9 @@ impl Target for Folder {
                 None => {}
             }
         }
-        system::settle(&self.dir).map_err(|error| {
-            TargetError::Ended(format!("the files could not be made durable: {error}"))
-        })?;
+        self.file_systems.values().chain([&self.dir]).try_for_each(system::settle).map_err(
+            |error| TargetError::Ended(format!("the files could not be made durable: {error}")),
+        )?;
         Ok(std::mem::take(&mut self.problems))
     }
 }

@@ -7,8 +7,10 @@
 //! | --- | --- |
 //! | `table` | reads `/etc/fstab` and mount units |
 //! | `device` | finds the volume of a device |
+//! | `recorded` | takes the mounts that the agent of a machine has seen |
 
 mod device;
+mod recorded;
 mod table;
 
 use std::collections::BTreeMap;
@@ -52,6 +54,12 @@ pub(crate) enum MountSource {
     NotOnDisk(String),
     /// Data that cannot be found or read, with the reason.
     Unknown(String),
+}
+
+impl MountSource {
+    fn not_on_disk(kind: &str) -> Self {
+        Self::NotOnDisk(format!("that is not a volume of its disks (type {})", Name::from(kind)))
+    }
 }
 
 /// A file of the volume with this index.
@@ -172,10 +180,7 @@ impl Mounts {
                 (Err(error), _) => MountSource::Unknown(error.to_string()),
             }
         } else if Device::of(entry) == Device::NotOnDisk {
-            MountSource::NotOnDisk(format!(
-                "that is not a volume of its disks (type {})",
-                Name::from(entry.kind.as_str())
-            ))
+            MountSource::not_on_disk(&entry.kind)
         } else {
             let root = volume
                 .and_then(|at| Ok((at, entry.source(&volumes[at]).map_err(|e| e.to_string())?)));

@@ -58,6 +58,11 @@ pub trait Target {
     /// [`TargetError`].
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError>;
 
+    /// How many replaced files have other names, which keep the replaced content.
+    fn split_links(&self) -> u64 {
+        0
+    }
+
     /// Creates a symbolic link. `directory` states whether its target is a directory, which Windows
     /// requires.
     ///
@@ -158,6 +163,8 @@ pub struct TransferReport {
     pub links: u64,
     /// The subset of these links that lead outside the transferred folder.
     pub links_out: u64,
+    /// Replaced files whose other hard links were not restored.
+    pub split_links: u64,
     /// Devices, pipes and sockets, which are not created.
     pub special: u64,
     /// Alternate data streams, which are not created.
@@ -183,6 +190,7 @@ impl TransferReport {
         let counts = [
             (self.renamed.len().saturating_sub(named) as u64, "more names were changed"),
             (self.links_out, "symbolic links lead out of what was restored"),
+            (self.split_links, "replaced files had other hard links, which were not changed"),
             (self.special, "devices, pipes and sockets were left out"),
             (self.without_attributes, "files lack their POSIX ACLs or extended attributes"),
             (
@@ -447,6 +455,7 @@ impl Transfer<'_> {
                 self.report.links_out += u64::from(leads_out(&link.path, link.to.as_bytes()));
             }
         }
+        self.report.split_links = self.target.split_links();
         self.target.conclude(&self.report)?;
         for (path, why) in self.target.finish()? {
             self.report.problem(&[Name::from_bytes(path)], why);

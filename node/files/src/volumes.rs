@@ -10,6 +10,7 @@ use outrider_disk::guest::{
     Content as Holds, FileSystem, GuestDisk, GuestError, Limits, Name, Stat,
 };
 use outrider_disk::{RangeSet, guest};
+use outrider_proto::manifest::RecordedMount;
 
 use crate::content::Content;
 use crate::error::FilesError;
@@ -26,6 +27,7 @@ pub struct Volumes {
     pub(crate) unrecognised_sizes: Vec<u64>,
     /// The mounts of each Linux installation.
     mounts: OnceLock<Vec<Mounts>>,
+    recorded_mounts: Vec<RecordedMount>,
 }
 
 /// A volume of one of a VM's disks.
@@ -87,6 +89,7 @@ impl Volumes {
             doubts: Vec::new(),
             unrecognised_sizes: Vec::new(),
             mounts: OnceLock::new(),
+            recorded_mounts: Vec::new(),
         };
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {
@@ -131,6 +134,13 @@ impl Volumes {
         all
     }
 
+    /// Resolves paths through the mounts that a machine's agent has recorded, if there are any,
+    /// instead of those in `/etc/fstab`.
+    #[must_use]
+    pub fn with_mounts(self, recorded_mounts: Vec<RecordedMount>) -> Self {
+        Self { recorded_mounts, mounts: OnceLock::new(), ..self }
+    }
+
     /// Adds a logical volume. It is treated as a separate disk, usually without a partition table.
     fn add_logical(&mut self, volume: LogicalVolume) {
         let LogicalVolume { disk: number, name, id, size, source } = volume;
@@ -171,7 +181,8 @@ impl Volumes {
         let (mut places, mut errors) = (Vec::<GuestFile<'_>>::new(), Vec::new());
         if *choice == VolumeSelector::default() {
             // The point of a machine records where each volume was, so no other one is tried.
-            if self.volumes.iter().any(Volume::has_known_place) {
+            if !self.recorded_mounts.is_empty() || self.volumes.iter().any(Volume::has_known_place)
+            {
                 chosen.clear();
             } else if let Some(drive) = drive_of(path)
                 && self
@@ -224,7 +235,10 @@ impl Volumes {
     }
 
     fn mounts(&self) -> &[Mounts] {
-        self.mounts.get_or_init(|| Mounts::read(&self.volumes))
+        self.mounts.get_or_init(|| match &self.recorded_mounts[..] {
+            [] => Mounts::read(&self.volumes),
+            recorded => vec![Mounts::recorded(&self.volumes, recorded)],
+        })
     }
 
     /// Notes the mounts that hide a place that was found on its own volume, or parts of it.
@@ -486,6 +500,32 @@ impl<'a> GuestFile<'a> {
     #[must_use]
     pub fn names(&self) -> &[Name] {
         self.guest_path.as_ref().map_or(&self.found.names, |path| &path.names)
+    }
+
+    /// The mount point at or above it, if it was found through the mounts of a Linux guest.
+    #[must_use]
+    pub fn mount_point(&self) -> Option<&[Name]> {
+        let path = self.guest_path.as_ref()?;
+        Some(path.mounts.covering(&path.names).map_or(&[], |(point, _)| point))
+    }
+
+    /// The mount points that a transfer of this folder meets, relative to it.
+    pub fn mount_points_below(&self) -> impl Iterator<Item = &[Name]> {
+        self.guest_path.iter().flat_map(|path| {
+            path.mounts.below(&path.names).map(|(point, _)| &point[path.names.len()..])
+        })
+    }
+
+    /// The file that a transfer of this folder has at a relative path. Blocks.
+    #[must_use]
+    pub fn descendant(&self, relative_path: &[u8]) -> Option<Self> {
+        let names = self.names().iter().map(Name::as_bytes).chain([relative_path]);
+        let path = Vec::from_iter(names).join(&b'/');
+
+        match &self.guest_path {
+            Some(tree) => tree.mounts.locate(tree.volumes, &path, false).ok()?.ok(),
+            None => self.volume.locate(&path, false).ok(),
+        }
     }
 
     /// The reasons why the guest may see something else here, as sentences. Blocks.

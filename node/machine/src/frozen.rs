@@ -10,6 +10,7 @@ use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::{FrozenSource, VmDisk};
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::answer::Answer;
+use outrider_proto::manifest::RecordedMount;
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::derived_id;
 use parking_lot::Mutex;
@@ -49,6 +50,8 @@ pub(crate) struct FrozenMachine {
     pub(crate) volumes: Vec<FrozenVolume>,
     /// The whole disks, and which of them the volumes cover.
     pub(crate) devices: Vec<BlockDevice>,
+    /// Empty on Windows.
+    pub(crate) mounts: Vec<RecordedMount>,
     /// `None` if the volumes do not make a machine that boots.
     pub(crate) layout: io::Result<Option<SavedLayout>>,
     #[cfg(windows)]

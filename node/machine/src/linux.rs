@@ -9,6 +9,7 @@
 //! | `known_volumes` | which volumes of earlier backups have vanished |
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `plan` | which volumes a backup holds, and which it lacks |
+//! | `mounts` | which mounts a recovery point records |
 //! | `live` | runs each capture, and reads volumes without snapshots while they are in use |
 //! | `trace`, `free_space` | what is written to them meanwhile, and what need not be read |
 //! | `settle`, `long_operation` | whether a freeze would be short |
@@ -37,6 +38,7 @@ mod layout;
 mod live;
 mod long_operation;
 mod lvm;
+mod mounts;
 mod plan;
 mod raid;
 mod settle;

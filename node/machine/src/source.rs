@@ -28,6 +28,7 @@ use outrider_process::runtime::blocking;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, FabricId, JobId, VmGuid};
+use outrider_proto::manifest;
 use outrider_proto::rpc::BlockDevice;
 use outrider_proto::source::shared_disk_name;
 use parking_lot::Mutex;
@@ -396,6 +397,11 @@ impl BackupSource for Machine {
         checkpoint: &Checkpoint,
     ) -> Result<Vec<BlockDevice>, HypervisorError> {
         self.read(checkpoint, |open| open.frozen.devices.clone()).await
+    }
+
+    async fn machine(&self, checkpoint: &Checkpoint) -> Result<manifest::Machine, HypervisorError> {
+        let mounts = self.read(checkpoint, |open| open.frozen.mounts.clone()).await?;
+        Ok(manifest::Machine { mounts, ..manifest::Machine::default() })
     }
 
     fn in_place_folders(&self) -> &[PathBuf] {

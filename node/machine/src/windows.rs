@@ -71,6 +71,7 @@ fn freeze_volumes(
     Ok(FrozenMachine {
         volumes: opened.collect::<Result<_, _>>()?,
         devices,
+        mounts: Vec::new(),
         layout: Ok(None),
         shadow_copies,
     })

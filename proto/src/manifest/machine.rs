@@ -29,6 +29,39 @@ pub struct Machine {
     /// Name and version of the operating system, if the guest reported them (section 14).
     #[serde(skip)]
     pub guest_os: Option<(String, String)>,
+    /// What a Linux machine had mounted, as its own agent saw it (section 22).
+    #[serde(skip)]
+    pub mounts: Vec<RecordedMount>,
+}
+
+/// A mount that shows or hides files of a volume in the recovery point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedMount {
+    /// The mount point, without links.
+    pub point: String,
+    /// What was mounted, for display.
+    pub device: String,
+    /// Where its files are.
+    pub data: MountedData,
+}
+
+/// Where the files of a mount are.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MountedData {
+    /// On a volume that the agent has captured.
+    Volume {
+        /// The volume's slot.
+        slot: String,
+        /// The path from the root of its file system, such as that of a subvolume.
+        folder: String,
+    },
+    /// On a local device that is not in the recovery point.
+    OtherDevice,
+    /// In memory, on the network or in an image.
+    NotOnDisk {
+        /// The type of the file system.
+        kind: String,
+    },
 }
 
 /// What another hypervisor needs to define the VM. The default means unknown.

@@ -24,6 +24,7 @@ const STREAM: u16 = 12;
 const GUEST_OS: u16 = 14;
 const LOG: u16 = 20;
 const EARLIER_FILES: u16 = 21;
+const MOUNTS: u16 = 22;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +99,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if let Some(os) = &manifest.machine.guest_os {
         sections.push((GUEST_OS, postcard::to_stdvec(os)?));
     }
+    if !manifest.machine.mounts.is_empty() {
+        sections.push((MOUNTS, postcard::to_stdvec(&manifest.machine.mounts)?));
+    }
     Ok(sections)
 }
 
@@ -156,6 +160,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         GUEST_OS => {
             manifest.machine.guest_os = Some(postcard::from_bytes(content).map_err(failed)?);
         }
+        MOUNTS => manifest.machine.mounts = postcard::from_bytes(content).map_err(failed)?,
         LOG | EARLIER_FILES => {
             let stream =
                 manifest.stream.as_mut().ok_or(SectionError::Count { number, found: 1 })?;

@@ -4,6 +4,7 @@ mod busy_volumes;
 mod debian;
 mod failures;
 mod guest;
+mod in_place;
 mod installer_layouts;
 mod omitted_volumes;
 mod restores;

@@ -8,10 +8,12 @@ use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cap_std::fs::Dir;
+use cap_std::fs::{Dir, Metadata, MetadataExt};
 use outrider_disk::guest::SecurityDescriptor;
 use outrider_disk::guest::xattr::{ACCESS_ACL, DEFAULT_ACL, ExtendedAttributes};
 use rustix::fs::{AtFlags, Gid, Uid, chownat};
+
+use crate::folder::Inode;
 
 /// The extended attribute in which ntfs-3g shows and takes a security descriptor.
 const NTFS_ACL: &str = "system.ntfs_acl";
@@ -19,6 +21,10 @@ const NTFS_ACL: &str = "system.ntfs_acl";
 /// Converts bytes that `Rules::Unix` returned to a path.
 pub(crate) fn path(bytes: &[u8]) -> PathBuf {
     Path::new(OsStr::from_bytes(bytes)).to_owned()
+}
+
+pub(crate) fn inode(metadata: &Metadata) -> Option<Inode> {
+    Some(Inode { device: metadata.dev(), number: metadata.ino(), links: metadata.nlink() })
 }
 
 /// Creates a symbolic link with exactly this text as its target.

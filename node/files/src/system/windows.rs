@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use std::ptr::null_mut;
 use std::time::SystemTime;
 
-use cap_std::fs::{Dir, OpenOptions, OpenOptionsExt};
+use cap_std::fs::{Dir, Metadata, OpenOptions, OpenOptionsExt};
 use outrider_disk::guest::SecurityDescriptor;
 use outrider_disk::guest::xattr::ExtendedAttributes;
 use windows_sys::Win32::Security::{DACL_SECURITY_INFORMATION, SetKernelObjectSecurity};
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, GetVolumeInformationByHandleW, READ_CONTROL, WRITE_DAC,
 };
+
+use crate::folder::Inode;
 
 /// Flag of a volume whose file system stores and enforces ACLs.
 const FILE_PERSISTENT_ACLS: u32 = 8;
@@ -94,6 +96,11 @@ pub(crate) fn set_acl(dir: &Dir, path: &Path, acl: &SecurityDescriptor) -> io::R
         0 => Err(io::Error::last_os_error()),
         _ => Ok(()),
     }
+}
+
+/// The standard library does not offer these numbers on Windows.
+pub(crate) fn inode(_metadata: &Metadata) -> Option<Inode> {
+    None
 }
 
 /// Syncs a file to stable storage.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use outrider_disk::{RangeSet, RawDisk};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::{GuestSource, TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_proto::manifest::{MountedData, RecordedMount};
 use tempfile::TempDir;
 
 use super::made::{have, place, run, text, tree};
@@ -311,6 +312,33 @@ fn a_path_of_a_machine_is_read_only_from_the_volume_that_was_mounted_there() {
 
     let volumes = machine(&[("/", &bare_root), ("/var/db", &current)]);
     assert_eq!(restore(&volumes, "/var").1, ["var/db/sub/deep=deep", "var/db/table=current"]);
+}
+
+#[test]
+fn recorded_mounts_count_instead_of_the_fstab() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let system = root(&dir, "none /var tmpfs", &[]);
+    let current = data(&dir);
+
+    let mount = |point: &str, data| RecordedMount { point: point.into(), device: "d".into(), data };
+    let folder =
+        |slot: &str, folder: &str| MountedData::Volume { slot: slot.into(), folder: folder.into() };
+    let with_database_on = |data| {
+        let mounts = vec![mount("/", folder("/", "/")), mount("/var/db", data)];
+        machine(&[("/", &system), ("/dev/sdb", &current)]).with_mounts(mounts)
+    };
+
+    let volumes = with_database_on(folder("/dev/sdb", "/sub"));
+    assert_eq!(restore(&volumes, "/var").1, ["var/db/deep=deep", "var/log=log"]);
+
+    for missing in [MountedData::OtherDevice, folder("/gone", "/"), folder("/dev/sdb", "/gone")] {
+        let (report, files) = restore(&with_database_on(missing), "/var");
+        assert_eq!(files, ["var/log=log"]);
+        assert_eq!(report.problem_count, 1);
+    }
 }
 
 #[test]

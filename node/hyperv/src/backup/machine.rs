@@ -50,6 +50,7 @@ impl HyperV {
                 None => None,
             },
             hardware: hardware(&settings, &parts),
+            mounts: Vec::new(),
             guest_os: match vm {
                 Some(vm) => self.guest_os(vm).await,
                 None => None,

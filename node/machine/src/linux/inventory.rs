@@ -45,7 +45,7 @@ pub(crate) struct Mount {
     pub(super) options: String,
     pub(super) device: Option<Dev>,
     #[serde(rename = "maj:min")]
-    number: String,
+    pub(super) number: String,
     /// The folder of the file system that is mounted.
     fsroot: Option<String>,
 }

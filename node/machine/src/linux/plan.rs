@@ -13,7 +13,7 @@ use super::inventory::DeviceInventory;
 use super::known_volumes::{self, KnownVolume};
 use super::settle::BusyReason;
 use super::volume::{Method, Volume, VolumeSelection};
-use super::{layout, trace};
+use super::{layout, mounts, trace};
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 use crate::layout::SavedLayout;
 
@@ -44,7 +44,12 @@ impl CapturePlan {
 
     /// Knows nothing of the machine's disks and other volumes.
     pub(super) fn of_volumes(volumes: Vec<Volume>) -> Self {
-        let machine = FrozenMachine { volumes: Vec::new(), devices: Vec::new(), layout: Ok(None) };
+        let machine = FrozenMachine {
+            volumes: Vec::new(),
+            devices: Vec::new(),
+            mounts: Vec::new(),
+            layout: Ok(None),
+        };
         Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new(), known: None }
     }
 
@@ -80,6 +85,7 @@ impl CapturePlan {
 
         self.known = inventory.volumes_to_remember(settings, &present);
         self.machine.devices = inventory.coverage(&inventory.scope(settings, &self.volumes)).disks;
+        self.machine.mounts = mounts::record(&self.volumes)?;
         Ok(())
     }
 
@@ -144,7 +150,12 @@ impl CapturePlan {
     pub(super) fn complete(&mut self, mut volumes: Vec<FrozenVolume>) -> FrozenMachine {
         volumes.sort_by_key(|own| self.volumes.iter().position(|volume| volume.name == own.name));
         let layout = std::mem::replace(&mut self.machine.layout, Ok(None));
-        FrozenMachine { volumes, devices: self.machine.devices.clone(), layout }
+        FrozenMachine {
+            volumes,
+            devices: self.machine.devices.clone(),
+            mounts: self.machine.mounts.clone(),
+            layout,
+        }
     }
 
     /// Comes before the snapshots, which must not be in LVM's saved metadata.

@@ -1,6 +1,7 @@
 //! Restores files of a guest into a new folder, on this host or in the running VM. An agent in a
 //! machine or VM also restores them in place.
 
+mod guest_space;
 mod into_vm;
 mod relay;
 mod same_place;
@@ -131,16 +132,19 @@ impl FileRestore {
         {
             return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
         }
-        let disks = if self.work.relayed {
-            relay::sources(&self).await?
+        let (disks, mounts) = if self.work.relayed {
+            (relay::sources(&self).await?, Vec::new())
         } else {
             let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
             let manifest = fetch_manifest(&RestoreReader::of(context, &self.stats), id).await?;
-            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES)
+            let sealer = context.sealer.clone();
+            let disks = outrider_files::sources(self.clone(), sealer, &manifest, CACHE_BYTES);
+            (disks, manifest.machine.mounts)
         };
         context.lease.wait_to_mutate().await?;
         let attempt = Arc::clone(&self);
-        let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
+        let copied =
+            blocking(move || attempt.copy(&Volumes::open(disks).with_mounts(mounts))).await?;
         context.lease.check()?;
         if let Some(shortage) = self.shortage.lock().take() {
             return Err(reserve::stopped(&shortage));
@@ -197,15 +201,12 @@ impl FileRestore {
         };
 
         let mut target = self.target(&places)?;
-        if self.work.in_place && cfg!(unix) {
-            same_place::check(volumes, &places, self.work.folder.as_ref())?;
-        }
         let report = transfer(&places, &mut *target, progress)
             .map_err(|error| JobError::Files(error.to_string()))?;
         Ok((report, doubts))
     }
 
-    /// The folder that is written, if it is on a host of VMs. A guest's own file systems have no reserve.
+    /// The folder that is written, if it is on a host of VMs.
     fn host_folder(&self) -> Option<PathBuf> {
         let is_on_host = self.context.source.hypervisor().is_some() && !self.work.into_vm;
         is_on_host.then(|| PathBuf::from(&self.work.folder))
@@ -280,21 +281,30 @@ impl FileRestore {
         // User ids have a meaning only on the machine that the files are from.
         let options = Options { owners: self.work.into_vm, ..Options::default() };
         if self.work.in_place {
-            return Ok(Box::new(self.in_place(
-                folder,
-                places,
-                Options { overwrite: true, ..options },
-            )?));
+            let mut target =
+                self.in_place(folder, places, Options { overwrite: true, ..options })?;
+            if cfg!(unix) {
+                target = target.with_untouched(same_place::check(places, folder)?);
+            }
+            return Ok(Box::new(target.with_space_check(guest_space::admit(places, folder)?)));
         }
+
+        let is_in_guest = self.host_folder().is_none();
+        let space_check = is_in_guest.then(|| guest_space::admit(places, folder)).transpose()?;
         let opened =
             make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));
-        Ok(Box::new(opened.map_err(|error| {
+        let target = opened.map_err(|error| {
             JobError::Files(format!(
                 "cannot create {} on host {}: {error}; name a folder that exists there",
                 folder.display(),
                 self.context.host
             ))
-        })?))
+        })?;
+
+        Ok(Box::new(match space_check {
+            Some(check) => target.with_space_check(check),
+            None => target,
+        }))
     }
 }
 

@@ -116,6 +116,15 @@ async fn no_freeze_or_snapshot_outlasts_a_hung_lvm_a_killed_agent_or_a_lost_leas
 }
 
 pub(super) async fn boot(sizes: &[&str], volumes: &str) -> Option<(Fabric, Guest)> {
+    boot_with_settings(sizes, volumes, "").await
+}
+
+/// `settings` are further lines of `[machine]`.
+pub(super) async fn boot_with_settings(
+    sizes: &[&str],
+    volumes: &str,
+    settings: &str,
+) -> Option<(Fabric, Guest)> {
     let tools = guest::tools()?;
     let (fabric, _) = fabric(Plan { lease_ms: LEASE_MS, ..Plan::default() }).await;
     let images = &["vda", "vdb", "vdc", "vdd", "vde"][..sizes.len()];
@@ -124,7 +133,8 @@ pub(super) async fn boot(sizes: &[&str], volumes: &str) -> Option<(Fabric, Guest
     }
 
     let setup = format!("{SETUP}{volumes}");
-    let plan = GuestPlan { name: NAME, images, setup: &setup, settings: "freeze_timeout = '60s'" };
+    let settings = format!("freeze_timeout = '60s'\n{settings}");
+    let plan = GuestPlan { name: NAME, images, setup: &setup, settings: &settings };
     let guest = Guest::boot(&tools, &fabric, plan).await;
     done(&fabric, &["group", "create", "all", "--vm", NAME]);
     Some((fabric, guest))

@@ -1,81 +1,83 @@
 //! Checks that a path leads where it led in the recovery point. After a link or a mount has
 //! changed, a restore in place would replace unrelated files. Blocks.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use outrider_files::{GuestFile, VolumeSelector, Volumes};
+use outrider_disk::guest::{FileKind, Name};
+use outrider_files::GuestFile;
+use outrider_process::io::mounts::{Mount, MountTable};
 
 use crate::job::JobError;
 
-/// A mount point, and the folder of its file system that it shows.
-type Mount = (PathBuf, PathBuf);
+/// Returns the mount points, relative to `folder`, for which the recovery point has only a folder
+/// without content. Its owner and mode are not those of what is mounted. Only Linux lists its mounts.
+pub(super) fn check(places: &[GuestFile<'_>], folder: &Path) -> Result<HashSet<PathBuf>, JobError> {
+    let mut foreign_mounts = HashSet::new();
+    let Ok(mounts) = MountTable::read() else { return Ok(foreign_mounts) };
+    let folder = folder.canonicalize().map_err(JobError::file("open", folder))?;
 
-/// Only Linux lists its mounts.
-pub(super) fn check(
-    volumes: &Volumes,
-    places: &[GuestFile<'_>],
-    folder: &Path,
-) -> Result<(), JobError> {
-    let (Ok(table), Ok(folder)) = (std::fs::read("/proc/self/mountinfo"), folder.canonicalize())
-    else {
-        return Ok(());
-    };
-    let mounts = parse(&String::from_utf8_lossy(&table));
-    let then = volumes.volumes.iter().map(|volume| Path::new(&volume.label));
-    let points = Vec::from_iter(mounts.iter().map(|mount| &*mount.0).chain(then));
     for place in places {
-        let target = folder.join(place.names().last().map(ToString::to_string).unwrap_or_default());
-        compare(&mounts, &target, place)?;
-        for point in points.iter().filter(|point| point.starts_with(&target) && **point != target) {
-            let path = point.as_os_str().as_encoded_bytes();
-            if let Ok(below) = volumes.locate(&VolumeSelector::default(), path, false)
-                && !outrider_files::list(&below).items.is_empty()
-            {
-                compare(&mounts, point, &below)?;
+        let own_name = &place.names()[place.names().len().saturating_sub(1)..];
+        let target = join(&folder, own_name);
+        let target_mount = mounts.holder(&target);
+        compare(&mounts, &target, place, target_mount)?;
+
+        let present_points = mounts.visible().map(|mount| mount.point.clone());
+        let former_points = place.mount_points_below().map(|names| join(&target, names));
+        for point in present_points.chain(former_points) {
+            let Ok(relative_path) = point.strip_prefix(&target) else { continue };
+
+            if let Some(file) = place.descendant(relative_path.as_os_str().as_encoded_bytes()) {
+                match compare(&mounts, &point, &file, target_mount) {
+                    Ok(()) => continue,
+                    Err(_) if is_empty_folder(&file) => {}
+                    Err(error) => return Err(error),
+                }
             }
+            foreign_mounts.extend(point.strip_prefix(&folder).map(Path::to_owned));
         }
     }
-    Ok(())
+    Ok(foreign_mounts)
 }
 
-fn compare(mounts: &[Mount], path: &Path, file: &GuestFile<'_>) -> Result<(), JobError> {
-    let mut then = PathBuf::from("/");
-    then.extend(file.found.names.iter().map(ToString::to_string));
-    let Some(now) = on_volume(mounts, path).filter(|now| *now != then) else { return Ok(()) };
+/// A file that was not found through the guest's mounts belongs on the volume of `target_mount`.
+fn compare(
+    mounts: &MountTable,
+    path: &Path,
+    file: &GuestFile<'_>,
+    target_mount: Option<&Mount>,
+) -> Result<(), JobError> {
+    let Some(mount) = mounts.holder(path) else { return Ok(()) };
+    let root = Path::new("/");
+
+    let expected_mount = match file.mount_point().map(|names| join(root, names)) {
+        Some(point) => mounts.holder(&point).filter(|holder| holder.point == point),
+        None => target_mount,
+    };
+    let is_same_volume =
+        expected_mount.is_some_and(|expected| expected.device_number == mount.device_number);
+
+    let former_path = join(root, &file.found.names);
+    let present_path = mount.path_on_volume(path).unwrap_or_default();
+    if is_same_volume && present_path == former_path {
+        return Ok(());
+    }
+
     Err(JobError::Files(format!(
-        "nothing was replaced, because a mount or a link differs: {path:?} is {now:?} on its \
-         volume, and would get {then:?} of {}; mount or link it as it was, name the files by \
+        "nothing was replaced, because a mount or a link differs: {path:?} is {present_path:?} on \
+         {}, and would get {former_path:?} of {}; mount or link it as it was, name the files by \
          --disk and their path there, or leave out --in-place",
-        file.volume
+        mount.source, file.volume
     )))
 }
 
-fn parse(mountinfo: &str) -> Vec<Mount> {
-    let mount = |line: &str| {
-        let mut paths =
-            line.split(' ').skip(3).map(|field| PathBuf::from(field.replace(r"\040", " ")));
-        let root = paths.next()?;
-        Some((paths.next()?, root))
-    };
-    mountinfo.lines().filter_map(mount).collect()
+fn is_empty_folder(file: &GuestFile<'_>) -> bool {
+    file.found.kind == FileKind::Directory && outrider_files::list(file).items.is_empty()
 }
 
-/// The path from the root of its file system.
-fn on_volume(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
-    let above = mounts.iter().filter(|(point, _)| path.starts_with(point));
-    let (point, root) = above.max_by_key(|(point, _)| point.as_os_str().len())?;
-    Some(root.join(path.strip_prefix(point).ok()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_followed_through_mounts_and_subvolumes() {
-        let mounts = parse("1 0 8:1 /@ / rw\n2 1 8:2 / /srv rw\n3 2 8:3 /x /srv/a\\040b rw");
-        for (path, expected) in [("/srv2", "/@/srv2"), ("/srv", "/"), ("/srv/a b/f", "/x/f")] {
-            assert_eq!(on_volume(&mounts, path.as_ref()), Some(expected.into()));
-        }
-    }
+fn join(folder: &Path, names: &[Name]) -> PathBuf {
+    let mut path = folder.to_owned();
+    path.extend(names.iter().map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()));
+    path
 }

@@ -1,25 +1,30 @@
 //! Measures how much space files of a guest take on this host, without reading their content.
 
 use outrider_disk::guest::{Name, Stat};
+use outrider_files::folder::space_for;
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{Acl, FileOutcome, Target, TargetError};
 use outrider_files::{Content, GuestFile, transfer};
 
 /// Blocks.
 pub(super) fn needed_bytes(places: &[GuestFile<'_>]) -> u64 {
-    let mut counter = SizeCounter { bytes: 0 };
+    let mut total: u64 = 0;
+    for_each_file(places, |_, bytes| total = total.saturating_add(bytes));
+    total
+}
 
+/// Passes the path and the needed bytes of each file, in the order of the transfer. Blocks.
+pub(super) fn for_each_file(places: &[GuestFile<'_>], count: impl FnMut(&[u8], u64)) {
     // The real transfer meets the same errors, and reports them.
-    let _ = transfer(places, &mut counter, &mut |_| {});
-    counter.bytes
+    let _ = transfer(places, &mut SizeCounter { count }, &mut |_| {});
 }
 
 /// A target that writes nothing.
-struct SizeCounter {
-    bytes: u64,
+struct SizeCounter<F> {
+    count: F,
 }
 
-impl Target for SizeCounter {
+impl<F: FnMut(&[u8], u64)> Target for SizeCounter<F> {
     fn rules(&self) -> NameRules {
         NameRules::here()
     }
@@ -30,14 +35,12 @@ impl Target for SizeCounter {
 
     fn file(
         &mut self,
-        _: &[u8],
+        path: &[u8],
         _: &Stat,
         _: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
-        // On Windows the holes of a file take space, too.
-        let bytes = if cfg!(windows) { content.size } else { content.data_bytes() };
-        self.bytes = self.bytes.saturating_add(bytes);
+        (self.count)(path, space_for(content));
         Ok(FileOutcome::New)
     }
 

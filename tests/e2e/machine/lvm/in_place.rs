@@ -1,0 +1,58 @@
+//! Files go back to where the machine had them, and leave room for its programs.
+
+use outrider_tests::command::cli;
+
+use super::failures::{boot_with_settings, start_backup};
+use crate::machine::{NAME, ended};
+
+/// Old copies lie beneath three mounts, none of which is in `/etc/fstab`.
+const VOLUMES: &str = "
+volume /dev/vda /srv; volume /dev/vdb /data; mkfs.ext4 -q /dev/vdc
+mkdir /srv/db /srv/memory /srv/excluded /data/db
+echo stale | tee /srv/db/rows /srv/memory/rows /srv/excluded/rows; echo saved >/data/db/rows
+mount --bind /data/db /srv/db; mount -t tmpfs none /srv/memory; mount -t ext4 /dev/vdc /srv/excluded
+yes | head -c $(($(stat -fc '%a * %S' /data) * 2 / 3)) >/data/large
+";
+const SETTINGS: &str = "exclude = ['/dev/vdc']\nrestore_in_place = ['/srv', '/data']";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: `.ci/full machines`"]
+async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
+    let Some((fabric, guest)) = boot_with_settings(&["8M", "8M", "8M"], VOLUMES, SETTINGS).await
+    else {
+        return;
+    };
+    let job = ended(&fabric, &start_backup(&fabric).await).await;
+    assert!(job.data_safe, "{job:?}");
+
+    let assert_says = |command: &str, expected: &str| {
+        let line = format!("files {command} --vm {NAME}");
+        let run = cli(&fabric, &Vec::from_iter(line.split(' ')));
+        let output = run.stdout + &run.stderr;
+        assert!(output.contains(expected), "{line}: {output}");
+    };
+    let in_place = |arguments: &str, expected: &str| {
+        assert_says(&format!("restore --into-vm --in-place {arguments}"), expected);
+    };
+
+    assert_says("get /srv/db/rows", "saved");
+    assert_says("get /srv/memory/rows", "type tmpfs");
+    assert_says("get /srv/excluded/rows", "mounts /dev/vdc on /srv/excluded");
+
+    guest.sh("echo damaged >/srv/db/rows; ln /data/db/rows /data/other-name");
+    in_place("--disk /srv / --to /srv", "a mount or a link differs");
+    assert_eq!(guest.sh("cat /srv/db/rows"), "damaged");
+    in_place("/srv/db --to /srv", "1 replaced files had other hard links");
+    assert_eq!(guest.sh("cat /srv/db/rows"), "saved");
+
+    guest.sh("chown 12:34 /srv/memory /srv/excluded");
+    in_place("/srv --to /", "1 could not be restored");
+    assert_eq!(guest.sh("stat -c %u /srv/memory /srv/excluded; umount /srv/db"), "12\n12");
+
+    in_place("/srv --to /", "a mount or a link differs");
+    assert_eq!(guest.sh("cat /srv/db/rows; echo newer >/data/db/rows"), "stale");
+
+    in_place("/data --to /", "for running programs");
+    assert_says("restore --into-vm /data/large --to /data", "for running programs");
+    assert_eq!(guest.sh("cat /data/db/rows; find /data -name '*outrider*'"), "newer");
+}
