@@ -68,7 +68,7 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
         run(&fabric, &["group", "edit", "nightly", "--vm", "db", "--move", "--except", "*-test"]);
     assert!(edited.stderr.contains("db leaves group \"strict\" for \"nightly\""), "{edited:?}");
     assert!(
-        edited.stderr.contains("web-test leaves group \"nightly\" and is in no group"),
+        edited.stderr.contains("web-test leaves group \"nightly\" and joins no other"),
         "{edited:?}"
     );
     let empty =

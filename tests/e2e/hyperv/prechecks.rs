@@ -511,7 +511,10 @@ async fn the_doctor_distinguishes_a_healthy_host_from_one_that_stops_backups() {
     let odd: Vec<_> =
         found.iter().filter(|f| of_host(f.area) && f.verdict != Verdict::Good).collect();
     assert!(odd.is_empty(), "{odd:?}");
-    assert!(found.iter().any(|f| f.area == "VMs" && f.detail.contains("APPLICATION")), "{found:?}");
+    assert!(
+        found.iter().any(|f| f.area == "VMs" && f.detail.contains("application consistency")),
+        "{found:?}"
+    );
     let calls = world.lab.call_log(None).await.expect("an answer");
     let changes = ["CreateSnapshot", "DestroySnapshot", "ModifySystemSettings"];
     assert!(calls.iter().all(|c| !changes.contains(&c.method.as_str())), "it only reads");
