@@ -314,12 +314,12 @@ pub fn space_for(content: &Content<'_>) -> u64 {
 
 const DIFFERENT: &str = "another file of this name is there and was kept: --overwrite replaces it";
 
-/// Converts an error of the operating system. A full or read-only disk ends the whole transfer.
+/// Converts an error of the operating system. A full disk ends the whole transfer. A read-only one
+/// does not, because it may be a single mount or snapshot below the folder.
 fn refused(doing: &'static str) -> impl FnOnce(io::Error) -> TargetError {
     move |error| {
         let text = format!("could not {doing}: {error}");
-        let ends =
-            [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
+        let ends = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
         if ends.contains(&error.kind()) {
             TargetError::Ended(text)
         } else {
