@@ -32,7 +32,7 @@ pub struct WalArchive {
     branches: Vec<Branch>,
     /// Oldest first.
     bases: Vec<PlacedBase>,
-    /// The time of the newest base backup that is left out as that of a former primary.
+    /// The time of the newest base backup that is left out as that of a former primary or its replica.
     stale_base_ms: Option<u64>,
     histories: Vec<(PointId, u32, Vec<WalPosition>)>,
     /// Runs that are damaged or suspect. They show that the log went on.
@@ -53,6 +53,8 @@ struct Branch {
     pieces: Vec<Piece>,
     /// It has the segment before `start`.
     parent: Option<usize>,
+    /// Commits were read from the parent, so the format of this log is known.
+    has_readable_parent: bool,
     history: Vec<WalPosition>,
     /// From this time on, its server wrote to it for certain.
     began_ms: u64,
@@ -118,11 +120,23 @@ impl Branch {
     /// Whether its last segment has this LSN, and cannot be read to its end. A cluster never changes
     /// its format, so that includes an unknown format behind a known one.
     fn breaks_off_in(&self, lsn: u64) -> bool {
+        let is_format_known = self.commits.is_some() || self.has_readable_parent;
         lsn + self.segment_bytes == self.end
             && self
                 .piece(lsn)
                 .map(Piece::run)
-                .is_some_and(|run| run.ends_early() || run.is_opaque() && self.commits.is_some())
+                .is_some_and(|run| run.ends_early() || run.is_opaque() && is_format_known)
+    }
+
+    /// Whether its history passes by what the replica of a base backup had replayed.
+    fn abandons(&self, base: &BaseBackup) -> bool {
+        let Some(replayed) = base.replayed else { return false };
+        let is_replayed = |switch: &WalPosition| {
+            switch.timeline == replayed.timeline && switch.lsn >= replayed.lsn
+        };
+        self.timeline > replayed.timeline
+            && self.history.first().is_some_and(|first| first.timeline <= replayed.timeline)
+            && !self.history.iter().any(is_replayed)
     }
 
     fn segment(&self, lsn: u64) -> Option<(u64, SegmentLink)> {
@@ -276,6 +290,7 @@ impl WalArchive {
             end: run.end(),
             pieces: vec![piece],
             parent,
+            has_readable_parent: parent.is_some_and(|at| self.branches[at].commits.is_some()),
             history,
             began_ms,
             until_ms: run.until_ms,
@@ -368,5 +383,6 @@ impl WalArchive {
 
     fn leads_to(&self, base: &PlacedBase, tip: usize) -> bool {
         base.place.is_some_and(|(own, lsn)| self.path(tip).any(|(at, end)| at == own && lsn < end))
+            && !self.branches[tip].abandons(&base.backup)
     }
 }

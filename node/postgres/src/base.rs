@@ -1,7 +1,7 @@
 //! Recognises a base backup while its tar passes by.
 
 use crate::files::is_label_of_replica;
-use crate::records::u64_at;
+use crate::records::{min_recovery_point, u64_at};
 use crate::{BaseBackup, WalFile, WalPosition, WalScanner, fingerprint};
 
 /// The size of a header, and the unit of all content.
@@ -146,6 +146,7 @@ impl BaseScanner {
             label: fingerprint(&self.label),
             anchor,
             consistent_ms: if anchor.is_some() { last_change_ms } else { ended_ms },
+            replayed: is_label_of_replica(&label).then(|| min_recovery_point(&self.control)),
         })
     }
 

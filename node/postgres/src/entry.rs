@@ -49,6 +49,9 @@ pub struct BaseBackup {
     pub anchor: Option<(u64, u64)>,
     /// The earliest moment that it recovers.
     pub consistent_ms: u64,
+    /// For a replica, how far it had replayed. Only a log that passes this position continues the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replayed: Option<WalPosition>,
 }
 
 /// Consecutive segments of one timeline.

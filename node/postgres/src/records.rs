@@ -50,11 +50,8 @@ impl ConsistencyPoint {
     /// Takes the `backup_label` and the `global/pg_control` of a base backup.
     #[must_use]
     pub fn of_backup(label: &str, control: &[u8]) -> Option<Self> {
-        /// The offset of `minRecoveryPoint` in `ControlFileData`.
-        const MIN_RECOVERY_POINT: usize = 136;
-
         if is_label_of_replica(label) {
-            return Some(Self::At(u64_at(control, MIN_RECOVERY_POINT)));
+            return Some(Self::At(min_recovery_point(control).lsn));
         }
         WalPosition::of_label(label).map(|start| Self::EndOfBackup(start.lsn))
     }
@@ -151,6 +148,14 @@ impl PageHeader {
 
 fn bytes<const N: usize>(data: &[u8], at: usize) -> [u8; N] {
     data.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
+}
+
+/// How far the replica with this control file has replayed, as far as its data files show.
+pub(crate) fn min_recovery_point(control: &[u8]) -> WalPosition {
+    /// The offset of `minRecoveryPoint` in `ControlFileData`. Its timeline follows it.
+    const OFFSET: usize = 136;
+
+    WalPosition { lsn: u64_at(control, OFFSET), timeline: u32_at(control, OFFSET + 8) }
 }
 
 fn u32_at(data: &[u8], at: usize) -> u32 {

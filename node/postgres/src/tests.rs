@@ -95,6 +95,7 @@ impl Scene {
             label: self.now_ms,
             anchor: Some((last.start.lsn, last.segments[0].0)),
             consistent_ms: self.now_ms,
+            replayed: None,
         }));
         last
     }
@@ -283,7 +284,8 @@ fn the_base_backup_of_a_former_primary_counts_only_when_that_commits() {
     let old = s.restart(&old, false);
     let old = Server { commits: None, ..s.next(&old) };
     let (start, anchor) = (old.start, Some((old.start.lsn, 60)));
-    let base = BaseBackup { system: 1, start, label: 60, anchor, consistent_ms: 60 };
+    let base =
+        BaseBackup { system: 1, start, label: 60, anchor, consistent_ms: 60, replayed: None };
     for entry in [LogEntry::Base(base), LogEntry::Run(old.clone())] {
         s.add(entry);
         assert_eq!(
@@ -294,6 +296,38 @@ fn the_base_backup_of_a_former_primary_counts_only_when_that_commits() {
     }
     s.write(&old, 1);
     assert_eq!((s.fault(), s.replayed(None)), (None, vec![70]));
+}
+
+#[test]
+fn the_base_backup_of_a_replica_counts_only_if_production_has_all_that_it_replayed() {
+    for (replayed_bytes, is_abandoned) in [(160, false), (161, true)] {
+        let (mut scene, old) = scene();
+        let first_base = scene.archive().plan_from(None, None, None).expect("a plan").base;
+        let new = scene.promote(&old, 2, 0);
+
+        let replayed = Some(WalPosition { timeline: 1, lsn: new.start.lsn + replayed_bytes });
+        let base = BaseBackup {
+            system: 1,
+            start: old.start,
+            consistent_ms: 35,
+            replayed,
+            ..BaseBackup::default()
+        };
+        assert_eq!(scene.archive().is_of_abandoned_replica(&base), is_abandoned);
+
+        scene.add(LogEntry::Base(base));
+        scene.write(&new, 1);
+        assert_eq!(scene.fault(), is_abandoned.then_some(ArchiveFault::StaleBase));
+        let plan = scene.archive().plan_from(None, None, None).expect("a plan");
+        assert_eq!(plan.base == first_base, is_abandoned);
+
+        let kept = WalArchive::window_openers(&[first_base].into(), |removed| {
+            WalArchive::new(
+                scene.points.iter().filter(|point| !removed.contains(&point.0)).cloned(),
+            )
+        });
+        assert_eq!(kept.contains(&first_base), is_abandoned);
+    }
 }
 
 #[test]
@@ -444,6 +478,7 @@ fn a_log_of_an_unknown_format_is_fetched_but_is_a_fault_and_in_no_window() {
         start,
         label: 50,
         anchor: None,
+        replayed: None,
         consistent_ms: 50,
     }));
     assert_eq!((s.fault(), s.windows()), (Some(ArchiveFault::UnknownFormat), vec![(10, 20)]));
@@ -489,7 +524,12 @@ fn a_segment_that_breaks_off_is_a_gap_once_its_timeline_goes_on() {
 
         assert_eq!(s.archive().admit(&intact), Admission::Extends(Vec::new()));
         s.add(LogEntry::Run(intact));
-        assert_eq!(s.replayed(Some(40)), [20, 30, 40]);
+
+        // The ids of their points decide which of the two segments is placed first.
+        for id_byte in [0, u8::MAX] {
+            s.points.last_mut().expect("just added").0 = PointId::from_bytes([id_byte; 16]);
+            assert_eq!(s.replayed(Some(40)), [20, 30, 40]);
+        }
     }
 }
 

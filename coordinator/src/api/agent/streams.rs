@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use outrider_postgres::{Admission, LogEntry, WalFile};
+use outrider_postgres::{Admission, BaseBackup, LogEntry, WalFile};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::role::Role;
@@ -127,13 +127,21 @@ impl AgentService {
         node.filter(|_| !self.read(|state| is_undisputed(state, database, host, timeline)))
     }
 
-    /// Refuses a base backup while another server may be production.
+    /// Refuses a base backup while another server may be production, or is known to be.
     async fn admit_base_backup(
         &self,
         database: &VmKey,
         host: &str,
-        timeline: u32,
+        base: &BaseBackup,
     ) -> Result<(), Status> {
+        if self.read(|state| state.database(database).is_of_abandoned_replica(base)) {
+            let message = "the base backup is of a replica that has replayed WAL which production \
+                 has abandoned, so no recovery of production can begin with it; rebuild that \
+                 replica, or let `pg_basebackup` read the primary";
+            return Err(status(&error_code::STREAM_FAILED, message));
+        }
+
+        let timeline = base.start.timeline;
         let mut other_nodes = self.read(|state| other_senders(state, database, host));
         if self.read(|state| is_undisputed(state, database, host, timeline)) {
             other_nodes.clear();
@@ -329,9 +337,7 @@ impl Streams for AgentService {
         let mut key = self.stream_key(&host, &name)?;
         // An entry without a file asks whether its server is production.
         let admission = match LogEntry::from_json(&request.log) {
-            Some(LogEntry::Base(base)) => {
-                Some(self.admit_base_backup(&key, &host, base.start.timeline).await)
-            }
+            Some(LogEntry::Base(base)) => Some(self.admit_base_backup(&key, &host, &base).await),
             Some(LogEntry::Run(run)) if !is_wal && !start_job => {
                 Some(self.confirm_failover(&key, &host, run.start.timeline).await)
             }

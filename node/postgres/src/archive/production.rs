@@ -5,9 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
+use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
 use super::{Branch, PlacedBase, WalArchive};
+use crate::BaseBackup;
 use crate::entry::agree;
 
 /// Moments that can be recovered, both ends included.
@@ -192,10 +194,19 @@ impl WalArchive {
                 || own.pauses.iter().any(|pause| interrupts(life, *pause)))
     }
 
+    /// Whether a new base backup is of a replica on a timeline that production has left behind.
+    #[must_use]
+    pub fn is_of_abandoned_replica(&self, backup: &BaseBackup) -> bool {
+        let point = PointId::from_bytes([0; 16]);
+        let base = PlacedBase { point, backup: backup.clone(), place: self.place(backup) };
+        backup.replayed.is_some() && self.is_stale(&base)
+    }
+
     /// Whether a base backup is of a server that another one has replaced while it was down, and
-    /// that has committed nothing since.
+    /// that has committed nothing since; or of a replica that cannot follow the new server.
     pub(super) fn is_stale(&self, base: &PlacedBase) -> bool {
-        let (backup, timeline) = (&base.backup, base.backup.start.timeline);
+        let backup = &base.backup;
+        let timeline = backup.replayed.unwrap_or(backup.start).timeline;
         let all = || self.branches.iter().enumerate().filter(|it| it.1.system == backup.system);
         let was_replaced_at = |at_ms: u64| {
             let mut own = all().filter(|it| it.1.timeline == timeline || self.leads_to(base, it.0));
@@ -208,7 +219,9 @@ impl WalArchive {
         let later = all().map(|it| it.1).filter(|it| it.timeline > timeline && !it.is_beside);
         let mut used =
             later.filter(|it| it.commits.is_some() && it.began_ms < backup.consistent_ms);
-        backup.anchor.is_some() && used.any(|it| was_replaced_at(it.began_ms))
+        used.any(|branch| {
+            (backup.anchor.is_some() || branch.abandons(backup)) && was_replaced_at(branch.began_ms)
+        })
     }
 
     /// All branches; that of production first, then those that it was on before, then copies.

@@ -76,11 +76,13 @@ pub enum ArchiveFault {
     #[error("has commits with later times than the end of its log: its clock was set back")]
     ClockSetBack,
     #[error(
-        "has a fork in its log at WAL file {file}: a copy was promoted, or the server was set \
-         back; timeline {followed} counts as production"
+        "has a fork in its log at WAL file {file}: a copy or a replica was promoted, or the server \
+         was set back; until the next base backup, timeline {followed} counts as production"
     )]
     Fork { file: String, followed: u32 },
-    #[error("has its newest base backup from a former primary, which lacks later commits")]
+    #[error(
+        "has its newest base backup from a former primary or its replica, which lacks later commits"
+    )]
     StaleBase,
     #[error("gets WAL from cluster {found}, and its newest base backup is of cluster {expected}")]
     OtherCluster { found: u64, expected: u64 },
@@ -102,8 +104,14 @@ impl ArchiveFault {
             Self::NoBase | Self::UnusableBase => {
                 "let its stream run `pg_basebackup -D - -Ft -X fetch`"
             }
-            Self::StaleBase => "stop that server, or commit on it if it is production again",
-            _ if self.is_fork() => "set `archive_mode = off` on any server that is not production",
+            Self::StaleBase => {
+                "stop that primary and rebuild its replicas, or commit on it if it is production \
+                 again"
+            }
+            _ if self.is_fork() => {
+                "keep the server that your users work on as it is, and set `archive_mode = off` on \
+                 any other primary"
+            }
             Self::ClockSetBack => "check the server's clock",
             Self::UnknownFormat => {
                 "until a release of Outrider knows that version, recover it by hand with \
@@ -340,7 +348,8 @@ impl WalArchive {
             return (is_due || is_passed).then_some(ArchiveFault::NotContinued);
         };
         while let Some(next) = (tip..self.branches.len())
-            .find(|at| self.branches[*at].parent == Some(tip) && self.is_successor(*at))
+            .filter(|at| self.branches[*at].parent == Some(tip))
+            .find(|at| self.is_successor(*at) && self.leads_to(newest, *at))
         {
             tip = next;
         }

@@ -18,7 +18,11 @@ impl WalArchive {
         let archive = archive_without(&BTreeSet::new());
         let Some(oldest_kept) = archive.bases.iter().find(|base| !expiring.contains(&base.point))
         else {
-            return openers;
+            // The policy keeps a stale base backup, which cannot take the place of the last good one.
+            let last = archive.bases.last();
+            let needed =
+                last.filter(|base| archive.stale_base_ms > Some(base.backup.consistent_ms));
+            return needed.map(|base| base.point).into_iter().collect();
         };
 
         let mut retained = archive.windows("");

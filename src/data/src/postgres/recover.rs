@@ -253,6 +253,7 @@ fn outside(args: &Recover, to_ms: Option<u64>, status: &DatabaseStatus) -> Comma
     }
     error.because(format!("its recovery windows are {}", windows.join(", "))).hint(
         "Name a time within a window, or `latest`. If the server still runs, `outrider postgres \
-         check` extends the last window to the present.",
+         check` extends the last window to the present. For a moment just before a failover, \
+         --timeline with the new timeline recovers what the replica had received.",
     )
 }

@@ -35,6 +35,20 @@ async fn the_base_backup_of_a_replica_recovers_a_database_from_before_its_drop()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_a_recovery_has_left_behind_gives_no_base_backup() {
+    let Some(database) = Database::start().await else { return };
+    // Base backups are read from the default port.
+    database.sh(&format!(
+        r#"pg_ctl -s -D live stop; export PGPORT=5433; start live
+        pg_basebackup -D next -R -c fast -N; PGPORT=5432 start next
+        work; moment=$(sql 'select now()'); work; sql checkpoint; {CATCH_UP}; stop live
+        prepare back --to "$moment" --keep-archiving; open back; work"#
+    ));
+
+    database.site.fails("outrider backup run --vm main --wait", "rebuild that replica");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_moment_just_before_a_failover_has_the_last_commit() {
     let Some(database) = Database::start().await else { return };
     // The commit is in the second of two segments, and the first is written only after the moment.
