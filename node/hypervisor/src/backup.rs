@@ -84,6 +84,17 @@ impl Remnants {
     }
 }
 
+/// A file system that a Linux machine has mounted now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountedVolume {
+    /// `MAJOR:MINOR`, as in the mount table.
+    pub device_number: String,
+    /// The UUID of the file system, if it has one.
+    pub uuid: Option<String>,
+    /// How much more it may take from the thin pool beneath it, if there is one.
+    pub pool_free_bytes: Option<u64>,
+}
+
 /// A reference point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReferencePoint {
@@ -239,6 +250,14 @@ pub trait BackupSource: HostInventory {
         &self,
         _checkpoint: &Checkpoint,
     ) -> Result<Vec<BlockDevice>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// For a Linux machine: the file systems that a restore of files may write to. Blocks.
+    ///
+    /// # Errors
+    /// The devices cannot be listed.
+    fn mounted_volumes(&self) -> Result<Vec<MountedVolume>, HypervisorError> {
         Ok(Vec::new())
     }
 

@@ -43,8 +43,8 @@ mod vm_files;
 pub use attachment::DiskAttachment;
 pub use backend::Backend;
 pub use backup::{
-    BackupSource, Checkpoint, CheckpointRequest, DependentDisk, FrozenDisk, ReferencePoint,
-    Remnants, tracks_changes,
+    BackupSource, Checkpoint, CheckpointRequest, DependentDisk, FrozenDisk, MountedVolume,
+    ReferencePoint, Remnants, tracks_changes,
 };
 pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use cluster::{FailoverCluster, VmSearchResult};

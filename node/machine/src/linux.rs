@@ -50,7 +50,7 @@ mod volume;
 
 use outrider_hypervisor::facts::{DiskFileFormat, VmFacts};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, VmDisk};
+use outrider_hypervisor::{HypervisorError, MountedVolume, VmDisk};
 use outrider_proto::ids::DiskId;
 use outrider_proto::rpc::Consistency;
 
@@ -102,6 +102,28 @@ fn settle_origin(settings: &Settings, origin: &lvm::LogicalVolume) -> Result<(),
     let volumes = DeviceInventory::scan()?.select(settings).volumes;
     let volume = volumes.iter().find(|volume| origin.is_device(volume.number));
     settle::settle(volume.as_slice(), settings.config.freeze_timeout)
+}
+
+pub(crate) fn mounted_volumes() -> Result<Vec<MountedVolume>, MachineError> {
+    let inventory = DeviceInventory::scan()?;
+    let pool_free_bytes = |device| {
+        let mut layers = inventory.nodes().filter(|node| node.carries(device));
+        layers.find_map(|node| {
+            let layer = node.number()?;
+            let volume = inventory.logical.iter().find(|volume| volume.is_device(layer))?;
+            volume.pool_space(&inventory.logical).map(|(_, free_bytes)| free_bytes)
+        })
+    };
+
+    let volumes = inventory.mounts.iter().filter_map(|mount| {
+        let device = mount.device?;
+        Some(MountedVolume {
+            device_number: mount.number.trim().to_owned(),
+            uuid: inventory.node(device)?.uuid.clone(),
+            pool_free_bytes: pool_free_bytes(device),
+        })
+    });
+    Ok(volumes.collect())
 }
 
 pub(crate) fn describe(settings: &Settings) -> Result<(Vec<VmDisk>, VmFacts), MachineError> {

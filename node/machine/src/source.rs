@@ -404,6 +404,11 @@ impl BackupSource for Machine {
         Ok(manifest::Machine { mounts, ..manifest::Machine::default() })
     }
 
+    #[cfg(target_os = "linux")]
+    fn mounted_volumes(&self) -> Result<Vec<outrider_hypervisor::MountedVolume>, HypervisorError> {
+        Ok(platform::mounted_volumes()?)
+    }
+
     fn in_place_folders(&self) -> &[PathBuf] {
         self.sets.first().map_or(&[], |set| &set.settings.config.restore_in_place)
     }

@@ -183,7 +183,7 @@ fn drive_of(path: &Path) -> &Path {
 }
 
 /// The file system that holds a path, where the system numbers them. Blocks.
-pub(crate) fn device_of(path: &Path) -> Option<u64> {
+fn device_of(path: &Path) -> Option<u64> {
     let folder = nearest_folder(path)?.metadata().ok();
 
     #[cfg(unix)]

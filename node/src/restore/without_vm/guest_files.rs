@@ -3,6 +3,7 @@
 
 mod guest_space;
 mod into_vm;
+mod present_mounts;
 mod relay;
 mod same_place;
 mod size;
@@ -24,6 +25,7 @@ use outrider_proto::restore_space::SpaceShortage;
 use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
 use outrider_repository::{BackendError, ReadBackend};
 use parking_lot::Mutex;
+use present_mounts::PresentMounts;
 use tokio::runtime::Handle;
 
 use crate::job::{JobContext, JobError, JobOutcome};
@@ -280,17 +282,22 @@ impl FileRestore {
         let folder = Path::new(&self.work.folder);
         // User ids have a meaning only on the machine that the files are from.
         let options = Options { owners: self.work.into_vm, ..Options::default() };
+        let mounts = PresentMounts::read(&self.context)?;
+
         if self.work.in_place {
             let mut target =
                 self.in_place(folder, places, Options { overwrite: true, ..options })?;
             if cfg!(unix) {
-                target = target.with_untouched(same_place::check(places, folder)?);
+                target = target.with_untouched(same_place::check(places, folder, &mounts)?);
             }
-            return Ok(Box::new(target.with_space_check(guest_space::admit(places, folder)?)));
+            return Ok(Box::new(
+                target.with_space_check(guest_space::admit(places, folder, mounts)?),
+            ));
         }
 
         let is_in_guest = self.host_folder().is_none();
-        let space_check = is_in_guest.then(|| guest_space::admit(places, folder)).transpose()?;
+        let space_check =
+            is_in_guest.then(|| guest_space::admit(places, folder, mounts)).transpose()?;
         let opened =
             make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));
         let target = opened.map_err(|error| {

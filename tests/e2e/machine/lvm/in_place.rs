@@ -18,7 +18,8 @@ const SETTINGS: &str = "exclude = ['/dev/vdc']\nrestore_in_place = ['/srv', '/da
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: `.ci/full machines`"]
 async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
-    let Some((fabric, guest)) = boot_with_settings(&["8M", "8M", "8M"], VOLUMES, SETTINGS).await
+    let Some((fabric, guest)) =
+        boot_with_settings(&["8M", "8M", "8M", "32M"], VOLUMES, SETTINGS).await
     else {
         return;
     };
@@ -55,4 +56,17 @@ async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
     in_place("/data --to /", "for running programs");
     assert_says("restore --into-vm /data/large --to /data", "for running programs");
     assert_eq!(guest.sh("cat /data/db/rows; find /data -name '*outrider*'"), "newer");
+
+    println!("a thin pool is smaller than its volume");
+    guest.sh("lvm vgcreate -s 1m thin /dev/vdd; lvm lvcreate -L 2m -T thin/pool -V 16m -n data
+        mkfs.ext4 -q -O ^has_journal /dev/thin/data; mkdir /thin
+        mount -t ext4 /dev/thin/data /thin; head -c 500000 /dev/urandom >/thin/rows; sync");
+    assert_says("restore --into-vm /data/large --to /thin", "in the thin pool");
+
+    println!("another volume takes the mount point");
+    guest.sh("umount /data; mount -t ext4 /dev/vda /data");
+    in_place("/data/db --to /data", "on another file system now");
+    assert_eq!(guest.sh("cat /data/db/rows"), "stale");
+    in_place("--disk /data /db --to /data", "restore completed");
+    assert_eq!(guest.sh("cat /data/db/rows"), "saved");
 }

@@ -2,34 +2,39 @@
 //! changed, a restore in place would replace unrelated files. Blocks.
 
 use std::collections::HashSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::GuestFile;
-use outrider_process::io::mounts::{Mount, MountTable};
+use outrider_process::io::mounts::Mount;
 
+use super::present_mounts::PresentMounts;
 use crate::job::JobError;
 
 /// Returns the mount points, relative to `folder`, for which the recovery point has only a folder
-/// without content. Its owner and mode are not those of what is mounted. Only Linux lists its mounts.
-pub(super) fn check(places: &[GuestFile<'_>], folder: &Path) -> Result<HashSet<PathBuf>, JobError> {
+/// without content. Its owner and mode are not those of what is mounted.
+pub(super) fn check(
+    places: &[GuestFile<'_>],
+    folder: &Path,
+    mounts: &PresentMounts,
+) -> Result<HashSet<PathBuf>, JobError> {
     let mut foreign_mounts = HashSet::new();
-    let Ok(mounts) = MountTable::read() else { return Ok(foreign_mounts) };
     let folder = folder.canonicalize().map_err(JobError::file("open", folder))?;
 
     for place in places {
         let own_name = &place.names()[place.names().len().saturating_sub(1)..];
         let target = join(&folder, own_name);
-        let target_mount = mounts.holder(&target);
-        compare(&mounts, &target, place, target_mount)?;
+        let target_mount = mounts.table.holder(&target);
+        compare(mounts, &target, place, target_mount)?;
 
-        let present_points = mounts.visible().map(|mount| mount.point.clone());
+        let present_points = mounts.table.visible().map(|mount| mount.point.clone());
         let former_points = place.mount_points_below().map(|names| join(&target, names));
         for point in present_points.chain(former_points) {
             let Ok(relative_path) = point.strip_prefix(&target) else { continue };
 
             if let Some(file) = place.descendant(relative_path.as_os_str().as_encoded_bytes()) {
-                match compare(&mounts, &point, &file, target_mount) {
+                match compare(mounts, &point, &file, target_mount) {
                     Ok(()) => continue,
                     Err(_) if is_empty_folder(&file) => {}
                     Err(error) => return Err(error),
@@ -43,16 +48,16 @@ pub(super) fn check(places: &[GuestFile<'_>], folder: &Path) -> Result<HashSet<P
 
 /// A file that was not found through the guest's mounts belongs on the volume of `target_mount`.
 fn compare(
-    mounts: &MountTable,
+    mounts: &PresentMounts,
     path: &Path,
     file: &GuestFile<'_>,
     target_mount: Option<&Mount>,
 ) -> Result<(), JobError> {
-    let Some(mount) = mounts.holder(path) else { return Ok(()) };
+    let Some(mount) = mounts.table.holder(path) else { return Ok(()) };
     let root = Path::new("/");
 
     let expected_mount = match file.mount_point().map(|names| join(root, names)) {
-        Some(point) => mounts.holder(&point).filter(|holder| holder.point == point),
+        Some(point) => mounts.table.holder(&point).filter(|holder| holder.point == point),
         None => target_mount,
     };
     let is_same_volume =
@@ -61,7 +66,7 @@ fn compare(
     let former_path = join(root, &file.found.names);
     let present_path = mount.path_on_volume(path).unwrap_or_default();
     if is_same_volume && present_path == former_path {
-        return Ok(());
+        return check_identity(mounts, path, file);
     }
 
     Err(JobError::Files(format!(
@@ -70,6 +75,41 @@ fn compare(
          --disk and their path there, or leave out --in-place",
         mount.source, file.volume
     )))
+}
+
+/// Another file system in the same place may be a new disk, or one with unrelated data. Only an
+/// operator who has named the volume, or an empty place, rules the second out.
+fn check_identity(
+    mounts: &PresentMounts,
+    path: &Path,
+    file: &GuestFile<'_>,
+) -> Result<(), JobError> {
+    let Some(present_id) = mounts.volume_at(path).and_then(|volume| volume.uuid.as_ref()) else {
+        return Ok(());
+    };
+    let former_id = &file.fs.facts().id;
+    if file.mount_point().is_none() || present_id.eq_ignore_ascii_case(former_id) || is_vacant(path)
+    {
+        return Ok(());
+    }
+
+    Err(JobError::Files(format!(
+        "nothing was replaced, because {path:?} is on another file system now (UUID {present_id} \
+         instead of {former_id}); mount the former one there, or, if this one succeeds it, restore \
+         {:?} with --disk {} --volume {}",
+        file.path(),
+        file.volume.disk,
+        file.volume.name
+    )))
+}
+
+fn is_vacant(path: &Path) -> bool {
+    match path.read_dir() {
+        Ok(mut entries) => {
+            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+        }
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
 }
 
 fn is_empty_folder(file: &GuestFile<'_>) -> bool {
