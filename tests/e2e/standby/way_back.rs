@@ -23,6 +23,12 @@ async fn an_undo_whose_original_does_not_start_restarts_the_standby_with_its_his
     let own_points = point_ids(fabric, "web (original)").await;
     assert!(own_points.contains(&stranded.point_id));
     let written = sites.standby_writes(3).await;
+    // Only a side that was known to run is started again.
+    eventually("the standby's restart is reported", async || {
+        let vm = fabric.operator.vm("web").await.map_err(|error| error.to_string())?;
+        (vm.state == "running").then_some(()).ok_or(vm.state)
+    })
+    .await;
 
     fabric.lab.set_fault(failing("BringOnline")).await.expect("in force");
     refuses(fabric, "standby undo --vm web", "the standby runs again");
