@@ -4,6 +4,7 @@
 mod fetch;
 mod production;
 mod recovery;
+mod replica;
 mod retention;
 
 use std::cmp::Reverse;
@@ -16,6 +17,7 @@ use outrider_proto::ids::PointId;
 pub use self::fetch::{FetchAnswer, WalGap};
 pub use self::production::{BranchSpan, RecoveryWindow};
 pub use self::recovery::{ArchiveFault, LogPart, RecoveryPlan};
+pub use self::replica::ReplicaRefusal;
 use crate::entry::{advanced, agree, joined};
 use crate::{
     BaseBackup, ClockStep, LogEntry, MAX_RUN_SEGMENTS, SegmentLink, SegmentRun, WalPosition,

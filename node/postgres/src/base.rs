@@ -41,6 +41,7 @@ pub struct BaseScanner {
     label_ms: u64,
     control: Vec<u8>,
     wal: WalScanner,
+    has_wal: bool,
     anchor: Option<(u64, u64)>,
     flaw: Option<UnusableBase>,
 }
@@ -117,6 +118,7 @@ impl BaseScanner {
             Member::Other => {}
         }
         if self.member == Member::Segment && self.content == 0 {
+            self.has_wal = true;
             let run = self.wal.end_segment(0);
             let is_complete = self.wal.is_switched && !self.wal.is_corrupt;
             self.anchor = is_complete.then(|| (run.start.lsn, run.segments[0].0));
@@ -147,6 +149,7 @@ impl BaseScanner {
             anchor,
             consistent_ms: if anchor.is_some() { last_change_ms } else { ended_ms },
             replayed: is_label_of_replica(&label).then(|| min_recovery_point(&self.control)),
+            has_replayed_wal: is_label_of_replica(&label) && self.has_wal,
         })
     }
 

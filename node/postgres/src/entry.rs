@@ -52,6 +52,9 @@ pub struct BaseBackup {
     /// For a replica, how far it had replayed. Only a log that passes this position continues the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed: Option<WalPosition>,
+    /// It is a replica's, and includes the WAL up to that position.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_replayed_wal: bool,
 }
 
 /// Consecutive segments of one timeline.

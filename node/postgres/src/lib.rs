@@ -11,7 +11,7 @@ mod tests;
 
 pub use archive::{
     Admission, ArchiveFault, BranchSpan, FetchAnswer, LogPart, RecoveryPlan, RecoveryWindow,
-    WalArchive, WalGap,
+    ReplicaRefusal, WalArchive, WalGap,
 };
 pub use base::{BaseScanner, TABLESPACE_MAP, TAR_BLOCK, UnusableBase};
 pub use entry::{

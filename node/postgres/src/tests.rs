@@ -96,6 +96,7 @@ impl Scene {
             anchor: Some((last.start.lsn, last.segments[0].0)),
             consistent_ms: self.now_ms,
             replayed: None,
+            has_replayed_wal: false,
         }));
         last
     }
@@ -284,8 +285,15 @@ fn the_base_backup_of_a_former_primary_counts_only_when_that_commits() {
     let old = s.restart(&old, false);
     let old = Server { commits: None, ..s.next(&old) };
     let (start, anchor) = (old.start, Some((old.start.lsn, 60)));
-    let base =
-        BaseBackup { system: 1, start, label: 60, anchor, consistent_ms: 60, replayed: None };
+    let base = BaseBackup {
+        system: 1,
+        start,
+        label: 60,
+        anchor,
+        consistent_ms: 60,
+        replayed: None,
+        has_replayed_wal: false,
+    };
     for entry in [LogEntry::Base(base), LogEntry::Run(old.clone())] {
         s.add(entry);
         assert_eq!(
@@ -313,7 +321,10 @@ fn the_base_backup_of_a_replica_counts_only_if_production_has_all_that_it_replay
             replayed,
             ..BaseBackup::default()
         };
-        assert_eq!(scene.archive().is_of_abandoned_replica(&base), is_abandoned);
+        assert_eq!(
+            scene.archive().check_replica(&base).err(),
+            is_abandoned.then_some(ReplicaRefusal::Abandoned)
+        );
 
         scene.add(LogEntry::Base(base));
         scene.write(&new, 1);
@@ -327,6 +338,35 @@ fn the_base_backup_of_a_replica_counts_only_if_production_has_all_that_it_replay
             )
         });
         assert_eq!(kept.contains(&first_base), is_abandoned);
+    }
+}
+
+#[test]
+fn a_replica_that_is_ahead_of_the_log_gives_the_latest_state_but_replaces_no_window() {
+    for has_replayed_wal in [false, true] {
+        let (mut scene, server) = scene();
+        let first_base = scene.archive().plan_from(None, None, None).expect("a plan").base;
+        let replayed = Some(WalPosition { timeline: 1, lsn: server.end() + 160 });
+        let base = BaseBackup {
+            system: 1,
+            start: server.start,
+            consistent_ms: 25,
+            replayed,
+            has_replayed_wal,
+            ..BaseBackup::default()
+        };
+        assert_eq!(scene.archive().check_replica(&base), Ok(()));
+
+        let second_base = scene.add(LogEntry::Base(base));
+        let plan = scene.archive().plan_from(None, None, None).expect("a plan");
+        assert_eq!(plan.base, if has_replayed_wal { second_base } else { first_base });
+
+        let kept = WalArchive::window_openers(&[first_base].into(), |removed| {
+            WalArchive::new(
+                scene.points.iter().filter(|point| !removed.contains(&point.0)).cloned(),
+            )
+        });
+        assert_eq!(kept, [first_base].into());
     }
 }
 
@@ -479,6 +519,7 @@ fn a_log_of_an_unknown_format_is_fetched_but_is_a_fault_and_in_no_window() {
         label: 50,
         anchor: None,
         replayed: None,
+        has_replayed_wal: false,
         consistent_ms: 50,
     }));
     assert_eq!((s.fault(), s.windows()), (Some(ArchiveFault::UnknownFormat), vec![(10, 20)]));

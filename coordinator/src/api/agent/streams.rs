@@ -134,12 +134,8 @@ impl AgentService {
         host: &str,
         base: &BaseBackup,
     ) -> Result<(), Status> {
-        if self.read(|state| state.database(database).is_of_abandoned_replica(base)) {
-            let message = "the base backup is of a replica that has replayed WAL which production \
-                 has abandoned, so no recovery of production can begin with it; rebuild that \
-                 replica, or let `pg_basebackup` read the primary";
-            return Err(status(&error_code::STREAM_FAILED, message));
-        }
+        self.read(|state| state.database(database).check_replica(base))
+            .map_err(|refusal| status(&error_code::STREAM_FAILED, refusal.to_string()))?;
 
         let timeline = base.start.timeline;
         let mut other_nodes = self.read(|state| other_senders(state, database, host));

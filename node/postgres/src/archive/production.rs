@@ -5,11 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
-use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
 use super::{Branch, PlacedBase, WalArchive};
-use crate::BaseBackup;
 use crate::entry::agree;
 
 /// Moments that can be recovered, both ends included.
@@ -192,14 +190,6 @@ impl WalArchive {
             && (other.active_until_ms() > own.last_commit_ms().max(own.began_ms)
                 || other.last_commit_ms() > own.began_ms
                 || own.pauses.iter().any(|pause| interrupts(life, *pause)))
-    }
-
-    /// Whether a new base backup is of a replica on a timeline that production has left behind.
-    #[must_use]
-    pub fn is_of_abandoned_replica(&self, backup: &BaseBackup) -> bool {
-        let point = PointId::from_bytes([0; 16]);
-        let base = PlacedBase { point, backup: backup.clone(), place: self.place(backup) };
-        backup.replayed.is_some() && self.is_stale(&base)
     }
 
     /// Whether a base backup is of a server that another one has replaced while it was down, and

@@ -163,6 +163,17 @@ impl WalArchive {
             let moment = to_ms.filter(|_| timeline.is_none());
             let tip = moment.and_then(|at_ms| self.heir(tip, at_ms)).unwrap_or(tip);
             let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].highest_ms()));
+            if to_ms.is_none()
+                && let Some(base) =
+                    self.bases.iter().rfind(|base| is_wanted(base) && self.outruns(base, tip))
+            {
+                let earlier_base = bases.next().map(|base| base.point);
+                return Ok(RecoveryPlan {
+                    earlier_base,
+                    ..self.plan_ahead_of_log(base, Some(tip))
+                });
+            }
+
             let base = bases.find(|it| is_wanted(it)).ok_or_else(Vec::new)?;
             let earlier_base = bases.next().map(|it| it.point);
             Ok(RecoveryPlan { earlier_base, ..self.plan_along(base, Some(tip), to_ms) })
@@ -170,7 +181,7 @@ impl WalArchive {
         let alone = self.complete_bases().rfind(|base| {
             let at_ms = base.backup.consistent_ms;
             let is_better = match &along_log {
-                Ok(plan) => plan.to_ms < at_ms,
+                Ok(plan) => plan.to_ms < at_ms && self.is_newer(base, plan.base),
                 Err(all) => {
                     to_ms.is_some()
                         || point.is_none() && all.iter().all(|it| it.until_unix_ms < at_ms)
@@ -185,8 +196,20 @@ impl WalArchive {
         plan.or_else(|choices| {
             let takes_any = choices.is_empty() && to_ms.is_none() && timeline.is_none();
             let base = self.bases.iter().rfind(|it| takes_any && is_wanted(it));
-            base.and_then(|base| self.plan_ahead_of_log(base)).ok_or(choices)
+            let plan = base.and_then(|base| {
+                let tips = self.ranked();
+                let tip = tips.iter().find(|tip| self.leads_to(base, **tip));
+                let tip = tip.or_else(|| tips.iter().find(|tip| self.outruns(base, **tip)));
+                (tip.is_some() || base.backup.has_replayed_wal)
+                    .then(|| self.plan_ahead_of_log(base, tip.copied()))
+            });
+            plan.ok_or(choices)
         })
+    }
+
+    fn is_newer(&self, base: &PlacedBase, other: PointId) -> bool {
+        let other = self.bases.iter().find(|listed| listed.point == other);
+        other.is_none_or(|other| other.backup.consistent_ms <= base.backup.consistent_ms)
     }
 
     /// The branch that has the last commits of a crashed server, if they may precede a moment. The
@@ -204,13 +227,17 @@ impl WalArchive {
     }
 
     /// A replica's base backup has no known moment until the log has passed its end.
-    fn plan_ahead_of_log(&self, base: &PlacedBase) -> Option<RecoveryPlan> {
-        let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at))?;
-        let mut plan = self.plan_along(base, Some(tip), None);
-        (plan.is_log_behind, plan.to_ms) = (true, self.branches[tip].until_ms);
+    fn plan_ahead_of_log(&self, base: &PlacedBase, tip: Option<usize>) -> RecoveryPlan {
+        // The log behind a gap may still continue it.
+        let own_tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
+        let tip = tip.filter(|tip| self.leads_to(base, *tip)).or(own_tip).or(tip);
+        let plan = self.plan_along(base, tip, None);
+        let to_ms = tip.map_or(plan.to_ms, |tip| self.branches[tip].until_ms);
+
         let why = "has a base backup that is newer than its log, and may open with later commits";
-        plan.warning.get_or_insert_with(|| why.to_owned());
-        Some(plan)
+        let warning =
+            plan.warning.as_ref().map_or(why.to_owned(), |fault| format!("{why}; it {fault}"));
+        RecoveryPlan { is_log_behind: true, to_ms, warning: Some(warning), ..plan }
     }
 
     /// Plans the recovery of a base backup with its log, up to the next one. It has a warning if

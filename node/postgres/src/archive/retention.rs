@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::PointId;
 
-use super::{RecoveryWindow, WalArchive};
+use super::{PlacedBase, RecoveryWindow, WalArchive};
 
 impl WalArchive {
     /// Those of the `expiring` points that are base backups, and alone open a window since the oldest
@@ -14,15 +14,11 @@ impl WalArchive {
         expiring: &BTreeSet<PointId>,
         archive_without: impl Fn(&BTreeSet<PointId>) -> Self,
     ) -> BTreeSet<PointId> {
-        let mut openers = BTreeSet::new();
         let archive = archive_without(&BTreeSet::new());
+        let mut openers = BTreeSet::from_iter(archive.last_with_window(expiring));
         let Some(oldest_kept) = archive.bases.iter().find(|base| !expiring.contains(&base.point))
         else {
-            // The policy keeps a stale base backup, which cannot take the place of the last good one.
-            let last = archive.bases.last();
-            let needed =
-                last.filter(|base| archive.stale_base_ms > Some(base.backup.consistent_ms));
-            return needed.map(|base| base.point).into_iter().collect();
+            return openers;
         };
 
         let mut retained = archive.windows("");
@@ -44,6 +40,22 @@ impl WalArchive {
             }
         }
         openers
+    }
+
+    /// The newest base backup that is in a window, if the policy keeps only later ones that are in
+    /// none: stale ones, or those of a replica that the log has not passed.
+    fn last_with_window(&self, expiring: &BTreeSet<PointId>) -> Option<PointId> {
+        let end_ms = self.windows("").last()?.until_unix_ms;
+        let has_window = |base: &&PlacedBase| {
+            base.backup.anchor.is_some()
+                || base.place.is_some() && base.backup.consistent_ms <= end_ms
+        };
+        let last = self.bases.iter().rfind(has_window)?;
+
+        let mut kept = self.bases.iter().filter(|base| !expiring.contains(&base.point)).peekable();
+        let has_successor =
+            kept.peek().is_some() || self.stale_base_ms > Some(last.backup.consistent_ms);
+        (has_successor && !kept.any(|base| has_window(&base))).then_some(last.point)
     }
 
     fn covers(&self, periods: &[RecoveryWindow]) -> bool {

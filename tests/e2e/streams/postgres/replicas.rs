@@ -49,6 +49,26 @@ async fn a_replica_that_a_recovery_has_left_behind_gives_no_base_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_base_backup_of_a_replica_gives_unarchived_commits_and_must_begin_behind_a_gap() {
+    let Some(database) = Database::start().await else { return };
+    let checkpoint = format!("export PGPORT=5433; sql checkpoint; {CATCH_UP}");
+    database.sh(&format!(
+        "pg_ctl -s -D live stop; export PGPORT=5433; start live
+        pg_basebackup -D next -R -c fast -N; PGPORT=5432 start next
+        work; pgbench -n -t 7; {checkpoint}"
+    ));
+    database.base_backup().await;
+
+    let recover = "export PGPORT=5434; prepare back --to latest; open back; count; stop back";
+    assert_eq!(database.sh(recover), database.sh("PGPORT=5433 count"));
+
+    database.sh(&format!("export PGPORT=5433; touch skip; work; rm skip; work; {CATCH_UP}"));
+    database.site.fails("outrider backup run --vm main --wait", "run `CHECKPOINT` on the primary");
+    database.sh(&checkpoint);
+    database.base_backup().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_moment_just_before_a_failover_has_the_last_commit() {
     let Some(database) = Database::start().await else { return };
     // The commit is in the second of two segments, and the first is written only after the moment.
