@@ -9,7 +9,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, FileTimes};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
@@ -63,13 +63,30 @@ pub struct Folder {
     split_links: HashSet<(u64, u64)>,
     space_check: Option<SpaceCheck>,
     untouched: HashSet<PathBuf>,
+    keeps_identical_files: bool,
 }
 
 /// The identity of a local file, and the number of its names.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Inode {
     pub(crate) device: u64,
     pub(crate) number: u64,
     pub(crate) links: u64,
+}
+
+/// A writer that fails unless it gets the bytes of this file.
+struct Comparison(File);
+
+impl Write for Comparison {
+    fn write(&mut self, expected: &[u8]) -> io::Result<usize> {
+        let mut found = vec![0; expected.len()];
+        self.0.read_exact(&mut found)?;
+        if found == expected { Ok(found.len()) } else { Err(ErrorKind::InvalidData.into()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 struct Directory {
@@ -117,6 +134,13 @@ impl Folder {
         Self { untouched, ..self }
     }
 
+    /// On Unix, compares a file before it replaces it. An identical one gets only its properties
+    /// back, and so goes on sharing its blocks with snapshots.
+    #[must_use]
+    pub fn keeping_identical_files(self) -> Self {
+        Self { keeps_identical_files: true, ..self }
+    }
+
     fn path(&self, path: &[u8]) -> Result<PathBuf, TargetError> {
         let path = system::path(match self.is_restored {
             true => path.splitn(2, |it| *it == b'/').nth(1).unwrap_or(b"."),
@@ -146,6 +170,7 @@ impl Folder {
             split_links: HashSet::new(),
             space_check: None,
             untouched: HashSet::new(),
+            keeps_identical_files: false,
         };
         folder.clean(Path::new("."));
         folder
@@ -216,21 +241,45 @@ impl Folder {
                 error => TargetError::Content(error),
             })?;
         file.set_len(content.size).map_err(refused("write it"))?;
-        system::set_rights(&file, stat.mode, self.owner(stat))
-            .map_err(refused("set its rights"))?;
-        if let Some(modified) = stat.modified.and_then(system_time) {
-            let times = FileTimes::new().set_modified(modified);
-            file.set_times(times).map_err(refused("set its time"))?;
-        }
-        if let Some(Acl::Posix(all)) = &acl {
-            self.set_attributes(Ok(&file), path, all);
-        }
+        self.set_properties(&file, path, stat, acl.as_ref())?;
         system::settle_file(&file).map_err(refused("write it"))?;
         drop(file);
         if let Some(Acl::Ntfs(acl)) = acl {
             self.set_acl(part, path, &acl);
         }
         self.rename(part, path)
+    }
+
+    /// Sets all but the ACL of NTFS.
+    fn set_properties(
+        &mut self,
+        file: &File,
+        path: &Path,
+        stat: &Stat,
+        acl: Option<&Acl>,
+    ) -> Result<(), TargetError> {
+        system::set_rights(file, stat.mode, self.owner(stat)).map_err(refused("set its rights"))?;
+        if let Some(modified) = stat.modified.and_then(system_time) {
+            let times = FileTimes::new().set_modified(modified);
+            file.set_times(times).map_err(refused("set its time"))?;
+        }
+        if let Some(Acl::Posix(all)) = acl {
+            self.set_attributes(Ok(file), path, all);
+        }
+        Ok(())
+    }
+
+    /// The existing file, if it has this content and as many names as the guest's.
+    fn identical_file(&self, path: &Path, stat: &Stat, content: &Content<'_>) -> Option<File> {
+        let there = self.dir.symlink_metadata(path).ok()?;
+        let links = system::inode(&there)?.links;
+        if !there.is_file() || there.len() != content.size || links != u64::from(stat.links) {
+            return None;
+        }
+
+        let mut comparison = Comparison(self.dir.open(path).ok()?.into_std());
+        content.write_to(&mut comparison).ok()?;
+        Some(comparison.0)
     }
 
     fn temporary_name(&mut self, path: &Path) -> PathBuf {
@@ -306,6 +355,13 @@ impl Folder {
     }
 }
 
+/// Whether a local file has the size and the time of the guest's, and so probably its content.
+#[must_use]
+pub fn looks_unchanged(local: &std::fs::Metadata, stat: &Stat) -> bool {
+    let times = local.modified().ok().zip(stat.modified.and_then(system_time));
+    local.len() == stat.size && times.is_some_and(|(here, guest)| is_same(here, guest))
+}
+
 /// The bytes that a file takes in a local folder. On Windows, its holes take space too.
 #[must_use]
 pub fn space_for(content: &Content<'_>) -> u64 {
@@ -379,6 +435,15 @@ impl Target for Folder {
         if self.is_there(&file, stat)? {
             return Ok(FileOutcome::Same);
         }
+        if self.keeps_identical_files
+            && !matches!(acl, Some(Acl::Ntfs(_)))
+            && let Some(existing) = self.identical_file(&file, stat, content)
+        {
+            return self
+                .set_properties(&existing, &file, stat, acl.as_ref())
+                .map(|()| FileOutcome::Same);
+        }
+
         if let Some(check) = &mut self.space_check {
             check(path, space_for(content)).map_err(TargetError::Ended)?;
         }
@@ -395,6 +460,11 @@ impl Target for Folder {
         // folder.
         if self.there(&path)?.is_some_and(|there| !self.options.overwrite || there.is_dir()) {
             return Ok(false);
+        }
+
+        let inode_at = |path: &Path| system::inode(&self.dir.symlink_metadata(path).ok()?);
+        if inode_at(&path).is_some_and(|inode| Some(inode) == inode_at(&first)) {
+            return Ok(true);
         }
 
         // Not every file system supports hard links. A copy is then created instead.

@@ -73,6 +73,8 @@ pub struct GuestFile<'a> {
     pub found: ResolvedPath,
     /// The selected alternate stream (`FILE:STREAM`, NTFS).
     pub stream: Option<Name>,
+    /// Whether a walk from here leaves out the read-only snapshots that it meets.
+    pub skips_snapshots: bool,
     /// Set if the file was found through the mounts of a Linux guest.
     pub(crate) guest_path: Option<GuestPath<'a>>,
     /// Where the guest's mounts may show other files than this place has.
@@ -424,7 +426,15 @@ impl Volume {
         };
         let stream = stream.map(Name::from_bytes);
         let found = resolve(fs, path, follow)?;
-        Ok(GuestFile { volume: self, fs, found, stream, guest_path: None, notes: Vec::new() })
+        Ok(GuestFile {
+            volume: self,
+            fs,
+            found,
+            stream,
+            skips_snapshots: false,
+            guest_path: None,
+            notes: Vec::new(),
+        })
     }
 
     /// Wraps an error with the description of this volume.

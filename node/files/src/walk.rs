@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use outrider_disk::guest::{Entry, FileId, FileKind, FileSystem, GuestError, Name, path};
 
 use crate::mounts::{GuestPath, Mount, MountSource};
-use crate::volumes::{GuestFile, Volume};
+use crate::volumes::{GuestFile, Volume, path_of};
 
 /// A step of a walk.
 pub enum WalkStep<'a> {
@@ -77,7 +77,10 @@ fn walk_mount<E>(
             reached.insert(names.clone());
             let point =
                 GuestPath { volumes: tree.volumes, mounts: tree.mounts, names: names.clone() };
-            cross(point, mount, (entry.kind == FileKind::Directory).then_some(own), reached, each)?;
+            let beneath = (entry.kind == FileKind::Directory).then_some(own);
+            cross(point, mount, beneath, start.skips_snapshots, reached, each)?;
+        } else if is_skipped(start, entry.id) {
+            each(&names, skipped_note(&names))?;
         } else {
             each(&names, own)?;
             if entry.kind == FileKind::Directory {
@@ -101,6 +104,7 @@ fn cross<E>(
     point: GuestPath<'_>,
     mount: &Mount,
     beneath: Option<WalkStep<'_>>,
+    skips_snapshots: bool,
     reached: &mut HashSet<Vec<Name>>,
     each: &mut Visit<'_, E>,
 ) -> Result<(), E> {
@@ -113,11 +117,15 @@ fn cross<E>(
         MountSource::Unknown(_) => Err(WalkStep::Trouble(mount.describe(&names))),
     };
     let place = match mounted {
-        Ok(place) => place,
+        Ok(place) => GuestFile { skips_snapshots, ..place },
         Err(reason) => {
             return beneath.into_iter().chain([reason]).try_for_each(|step| each(&names, step));
         }
     };
+    if is_skipped(&place, place.found.id) {
+        return each(&names, skipped_note(&names));
+    }
+
     let (volume, found) = (place.volume, &place.found);
     for doubt in place.doubts() {
         each(&names, WalkStep::Note(format!("{volume}: {doubt}")))?;
@@ -125,6 +133,15 @@ fn cross<E>(
     let entry = Entry { name: names[names.len() - 1].clone(), id: found.id, kind: found.kind };
     each(&names, WalkStep::Entry { volume, fs: place.fs, on_volume: &found.names, entry: &entry })?;
     if found.kind == FileKind::Directory { walk_mount(&place, reached, each) } else { Ok(()) }
+}
+
+/// A subvolume that cannot be read is entered, which reports the error.
+fn is_skipped(within: &GuestFile<'_>, file: FileId) -> bool {
+    within.skips_snapshots && within.fs.is_snapshot(file).unwrap_or(false)
+}
+
+fn skipped_note(names: &[Name]) -> WalkStep<'static> {
+    WalkStep::Note(format!("{} is a read-only snapshot, and was left out", path_of(names)))
 }
 
 /// The entries of a directory, in reverse order of names.

@@ -34,6 +34,8 @@ const TOP_LEVEL: u64 = 5;
 /// Its only entry names the default subvolume.
 const ROOT_TREE_DIRECTORY: u64 = 6;
 const ROOT_INODE: u64 = 256;
+/// A flag of a subvolume's root item.
+const SUBVOLUME_READ_ONLY: u64 = 1;
 /// All up to RAID1C34, and simple quotas.
 const KNOWN_FEATURES: u64 = 0x1_0fff;
 const MAX_PATH_BYTES: u64 = 4096;
@@ -164,6 +166,15 @@ impl FileSystem for Btrfs {
             }
         }
         Ok(path)
+    }
+
+    fn is_snapshot(&self, directory: FileId) -> Result<bool, GuestError> {
+        let (subvolume, inode) = split(directory);
+        if inode != ROOT_INODE || directory.0 & PLACEHOLDER != 0 {
+            return Ok(false);
+        }
+        let (_, item) = self.required(self.roots, (subvolume, ROOT_ITEM))?;
+        Ok(u64_at(&item, 208) & SUBVOLUME_READ_ONLY != 0)
     }
 
     fn case_sensitive(&self) -> bool {

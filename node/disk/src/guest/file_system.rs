@@ -149,6 +149,14 @@ pub trait FileSystem: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Whether a directory is the root of a read-only subvolume, as the snapshots of Btrfs are.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn is_snapshot(&self, _directory: FileId) -> Result<bool, GuestError> {
+        Ok(false)
+    }
+
     /// Whether two names may differ only in case.
     fn case_sensitive(&self) -> bool;
 

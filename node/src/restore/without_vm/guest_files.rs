@@ -182,12 +182,16 @@ impl FileRestore {
             volume: Some(volume).filter(|name| !name.is_empty()),
         };
         let places = paths.iter().map(|path| volumes.locate(&choice, path.as_bytes(), false));
-        let places: Vec<_> = places.collect::<Result<_, _>>().map_err(|error| {
+        let mut places: Vec<_> = places.collect::<Result<_, _>>().map_err(|error| {
             let error = [&[error.to_string()][..], &volumes.doubts[..]].concat().join(": ");
             JobError::Files(format!(
                 "{error}; `outrider files find` shows paths with their volumes"
             ))
         })?;
+        for place in &mut places {
+            place.skips_snapshots = self.work.in_place;
+        }
+
         let doubts = places.iter().flat_map(|at| {
             at.doubts().into_iter().map(move |doubt| format!("{}: {doubt}", at.volume))
         });
@@ -288,7 +292,8 @@ impl FileRestore {
             let mut target =
                 self.in_place(folder, places, Options { overwrite: true, ..options })?;
             if cfg!(unix) {
-                target = target.with_untouched(same_place::check(places, folder, &mounts)?);
+                let foreign_mounts = same_place::check(places, folder, &mounts)?;
+                target = target.with_untouched(foreign_mounts).keeping_identical_files();
             }
             return Ok(Box::new(
                 target.with_space_check(guest_space::admit(places, folder, mounts)?),

@@ -1,9 +1,13 @@
 //! Files go back to where the machine had them, and leave room for its programs.
 
-use outrider_tests::command::cli;
+use outrider_prerequisites::have;
+use outrider_tests::Plan;
+use outrider_tests::command::{cli, done};
 
 use super::failures::{boot_with_settings, start_backup};
-use crate::machine::{NAME, ended};
+use super::guest::{self, Guest, GuestPlan};
+use super::{LEASE_MS, sh};
+use crate::machine::{NAME, ended, fabric};
 
 /// Old copies lie beneath three mounts, none of which is in `/etc/fstab`.
 const VOLUMES: &str = "
@@ -53,6 +57,7 @@ async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
     in_place("/srv --to /", "a mount or a link differs");
     assert_eq!(guest.sh("cat /srv/db/rows; echo newer >/data/db/rows"), "stale");
 
+    guest.sh("echo changed >>/data/large");
     in_place("/data --to /", "for running programs");
     assert_says("restore --into-vm /data/large --to /data", "for running programs");
     assert_eq!(guest.sh("cat /data/db/rows; find /data -name '*outrider*'"), "newer");
@@ -69,4 +74,31 @@ async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
     assert_eq!(guest.sh("cat /data/db/rows"), "stale");
     in_place("--disk /data /db --to /data", "restore completed");
     assert_eq!(guest.sh("cat /data/db/rows"), "saved");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: `.ci/full machines`"]
+async fn a_restore_in_place_rewrites_neither_snapshots_nor_identical_files() {
+    let Some(tools) = guest::tools().filter(|_| have(&["btrfs", "mkfs.btrfs"])) else { return };
+    let (fabric, _) = fabric(Plan { lease_ms: LEASE_MS, ..Plan::default() }).await;
+    sh(&fabric, "truncate -s 32M vda; mkfs.btrfs -q --mixed vda");
+
+    let setup = "mkdir /srv; mount -t btrfs /dev/vda /srv; btrfs subvolume create /srv/nested
+        seq 9000 >/srv/same; chmod 640 /srv/same; ln /srv/same /srv/twin; echo good >/srv/nested/rows
+        for name in kept gone; do btrfs subvolume snapshot -r /srv /srv/$name; done";
+    let settings = "freeze_timeout = '60s'\nrestore_in_place = ['/srv']";
+    let plan = GuestPlan { name: NAME, images: &["vda"], setup, settings };
+    let guest = Guest::boot_with(&tools, &fabric, plan, &["btrfs"]).await;
+    let job = ended(&fabric, &start_backup(&fabric).await).await;
+    assert!(job.data_safe, "{job:?}");
+
+    let show = "cd /srv; ls -A; stat -c '%i %a %h' same twin; cat nested/rows";
+    guest.sh("btrfs subvolume delete /srv/gone");
+    let expected = guest.sh(show);
+
+    // The damage keeps the file's size and time.
+    guest.sh("cd /srv; chmod 600 same; touch -r nested/rows /time
+        echo evil >nested/rows; touch -r /time nested/rows");
+    done(&fabric, &["files", "restore", "--vm", NAME, "/srv", "--into-vm", "--to=/", "--in-place"]);
+    assert_eq!(guest.sh(show), expected);
 }

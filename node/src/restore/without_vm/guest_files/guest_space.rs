@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 use outrider_files::GuestFile;
-use outrider_files::folder::SpaceCheck;
+use outrider_files::folder::{SpaceCheck, looks_unchanged};
 use outrider_process::io::fs::{VolumeSize, volume_size};
 use outrider_proto::restore_space::reserve_bytes;
 
@@ -23,8 +23,9 @@ struct GuestSpace {
     mounts: PresentMounts,
     /// By device number. Without a mount table, all files count as on one volume.
     accounts: HashMap<Option<String>, VolumeAccount>,
-    /// All that is planned for thin volumes. A replaced file gives nothing back to its pool.
-    planned_thin_bytes: u64,
+    /// All that is planned for thin volumes, and later all that is written there.
+    /// A replaced file gives nothing back to its pool.
+    thin_bytes: u64,
 }
 
 struct VolumeAccount {
@@ -43,12 +44,14 @@ pub(super) fn admit(
     mounts: PresentMounts,
 ) -> Result<SpaceCheck, JobError> {
     let folder = without_links(folder).unwrap_or_else(|| folder.to_owned());
-    let mut space = GuestSpace { folder, mounts, accounts: HashMap::new(), planned_thin_bytes: 0 };
+    let mut space = GuestSpace { folder, mounts, accounts: HashMap::new(), thin_bytes: 0 };
 
     // The last refusal names most of the need.
     let mut refusal = None;
-    size::for_each_file(places, |path, bytes| {
-        if let Err(why) = space.plan(path, in_blocks(bytes)) {
+    size::for_each_file(places, |path, stat, bytes| {
+        let local = space.file_at(path).symlink_metadata();
+        let stays = cfg!(unix) && local.is_ok_and(|local| looks_unchanged(&local, stat));
+        if !stays && let Err(why) = space.plan(path, in_blocks(bytes)) {
             refusal = Some(why);
         }
     });
@@ -56,6 +59,7 @@ pub(super) fn admit(
         return Err(JobError::LowSpace(format!("the files were not restored, because {why}")));
     }
 
+    space.thin_bytes = 0;
     Ok(Box::new(move |path, bytes| {
         let taken = space.take(path, in_blocks(bytes));
         taken.map_err(|why| format!("the restore has stopped here, because {why}"))
@@ -65,7 +69,7 @@ pub(super) fn admit(
 impl GuestSpace {
     fn plan(&mut self, path: &[u8], bytes: u64) -> Result<(), String> {
         let file = self.file_at(path);
-        self.plan_for_pool(&file, bytes)?;
+        self.take_from_pool(&file, bytes)?;
         let Some((folder, account)) = self.account_of(&file) else { return Ok(()) };
 
         let peak = account.planned_growth + i128::from(bytes);
@@ -74,20 +78,20 @@ impl GuestSpace {
         account.check(folder, u64::try_from(peak).unwrap_or(0))
     }
 
-    fn plan_for_pool(&mut self, file: &Path, bytes: u64) -> Result<(), String> {
+    fn take_from_pool(&mut self, file: &Path, bytes: u64) -> Result<(), String> {
         let volume = self.mounts.volume_at(file);
         let Some(free_bytes) = volume.and_then(|volume| volume.pool_free_bytes) else {
             return Ok(());
         };
 
-        self.planned_thin_bytes = self.planned_thin_bytes.saturating_add(bytes);
-        if self.planned_thin_bytes <= free_bytes {
+        self.thin_bytes = self.thin_bytes.saturating_add(bytes);
+        if self.thin_bytes <= free_bytes {
             return Ok(());
         }
         Err(format!(
             "{} are needed in the thin pool beneath {}, which can spare {}; run `fstrim` or \
              `lvextend` there, or restore fewer files",
-            ByteSize(self.planned_thin_bytes),
+            ByteSize(self.thin_bytes),
             file.display(),
             ByteSize(free_bytes)
         ))
@@ -95,6 +99,7 @@ impl GuestSpace {
 
     fn take(&mut self, path: &[u8], bytes: u64) -> Result<(), String> {
         let file = self.file_at(path);
+        self.take_from_pool(&file, bytes)?;
         let Some((folder, account)) = self.account_of(&file) else { return Ok(()) };
 
         account.unflushed_bytes = account.unflushed_bytes.saturating_add(bytes);

@@ -9,12 +9,12 @@ use outrider_files::{Content, GuestFile, transfer};
 /// Blocks.
 pub(super) fn needed_bytes(places: &[GuestFile<'_>]) -> u64 {
     let mut total: u64 = 0;
-    for_each_file(places, |_, bytes| total = total.saturating_add(bytes));
+    for_each_file(places, |_, _, bytes| total = total.saturating_add(bytes));
     total
 }
 
-/// Passes the path and the needed bytes of each file, in the order of the transfer. Blocks.
-pub(super) fn for_each_file(places: &[GuestFile<'_>], count: impl FnMut(&[u8], u64)) {
+/// Passes the path, the properties and the needed bytes of each file, in the order of the transfer. Blocks.
+pub(super) fn for_each_file(places: &[GuestFile<'_>], count: impl FnMut(&[u8], &Stat, u64)) {
     // The real transfer meets the same errors, and reports them.
     let _ = transfer(places, &mut SizeCounter { count }, &mut |_| {});
 }
@@ -24,7 +24,7 @@ struct SizeCounter<F> {
     count: F,
 }
 
-impl<F: FnMut(&[u8], u64)> Target for SizeCounter<F> {
+impl<F: FnMut(&[u8], &Stat, u64)> Target for SizeCounter<F> {
     fn rules(&self) -> NameRules {
         NameRules::here()
     }
@@ -36,11 +36,11 @@ impl<F: FnMut(&[u8], u64)> Target for SizeCounter<F> {
     fn file(
         &mut self,
         path: &[u8],
-        _: &Stat,
+        stat: &Stat,
         _: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
-        (self.count)(path, space_for(content));
+        (self.count)(path, stat, space_for(content));
         Ok(FileOutcome::New)
     }
 
