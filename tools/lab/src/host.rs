@@ -15,12 +15,11 @@ use crate::wmi::classes;
 
 /// Changes the power state of a VM. Blocks.
 pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(), LabError> {
-    let (io, disks) = cluster.read(|s| {
-        let vm = s.vm(vm_id)?;
-        Ok::<_, LabError>((vm.io.clone(), vm.disks.clone()))
-    })?;
+    let io = cluster.read(|s| s.vm(vm_id).map(|vm| vm.io.clone()))?;
     let mut io = io.lock();
-    let now = cluster.read(|s| s.vm(vm_id).map(|vm| vm.power))?;
+
+    // Only now, because a merge changes the chains under that lock.
+    let (now, disks) = cluster.read(|s| s.vm(vm_id).map(|vm| (vm.power, vm.disks.clone())))?;
     if !now.holds_disks() && wanted.holds_disks() {
         cluster.read(|s| {
             let vm = s.vm(vm_id)?;
