@@ -134,7 +134,8 @@ impl Folder {
         Self { untouched, ..self }
     }
 
-    /// On Unix, compares a file before it replaces it. An identical one gets only its properties
+    /// On Unix, compares a file within a folder before it replaces it.
+    /// An identical one gets only its properties
     /// back, and so goes on sharing its blocks with snapshots.
     #[must_use]
     pub fn keeping_identical_files(self) -> Self {
@@ -277,7 +278,9 @@ impl Folder {
             return None;
         }
 
-        let mut comparison = Comparison(self.dir.open(path).ok()?.into_std());
+        let file = self.dir.open(path).ok()?.into_std();
+        system::forget_cached(&file).ok()?;
+        let mut comparison = Comparison(file);
         content.write_to(&mut comparison).ok()?;
         Some(comparison.0)
     }
@@ -353,6 +356,13 @@ impl Folder {
     fn owner(&self, stat: &Stat) -> Option<(u32, u32)> {
         stat.owner.filter(|_| self.options.owners)
     }
+}
+
+/// Whether the transfer begins at this path. Such a file is replaced even if it seems identical:
+/// the pages that a program has mapped hide damage on the disk from any comparison.
+#[must_use]
+pub fn is_named(path: &[u8]) -> bool {
+    !path.contains(&b'/')
 }
 
 /// Whether a local file has the size and the time of the guest's, and so probably its content.
@@ -436,6 +446,7 @@ impl Target for Folder {
             return Ok(FileOutcome::Same);
         }
         if self.keeps_identical_files
+            && !is_named(path)
             && !matches!(acl, Some(Acl::Ntfs(_)))
             && let Some(existing) = self.identical_file(&file, stat, content)
         {

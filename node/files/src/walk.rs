@@ -141,7 +141,10 @@ fn is_skipped(within: &GuestFile<'_>, file: FileId) -> bool {
 }
 
 fn skipped_note(names: &[Name]) -> WalkStep<'static> {
-    WalkStep::Note(format!("{} is a read-only snapshot, and was left out", path_of(names)))
+    WalkStep::Note(format!(
+        "{} is a read-only subvolume, and was left out; name it to restore it",
+        path_of(names)
+    ))
 }
 
 /// The entries of a directory, in reverse order of names.

@@ -97,6 +97,12 @@ pub(crate) fn set_attributes(file: &File, all: &ExtendedAttributes) -> io::Resul
     Ok(result?)
 }
 
+/// Makes the next read come from the disk, whose damage the page cache would hide. Pages that are
+/// not written yet stay, and will replace what the disk has.
+pub(crate) fn forget_cached(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
 /// Does nothing: [`settle`] makes all files durable at once.
 pub(crate) fn settle_file(_file: &File) -> io::Result<()> {
     Ok(())

@@ -103,6 +103,11 @@ pub(crate) fn inode(_metadata: &Metadata) -> Option<Inode> {
     None
 }
 
+/// Windows has no such call, so no file is compared there.
+pub(crate) fn forget_cached(_file: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Syncs a file to stable storage.
 pub(crate) fn settle_file(file: &File) -> io::Result<()> {
     file.sync_all()

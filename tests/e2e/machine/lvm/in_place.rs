@@ -50,6 +50,17 @@ async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
     in_place("/srv/db --to /srv", "1 replaced files had other hard links");
     assert_eq!(guest.sh("cat /srv/db/rows"), "saved");
 
+    println!("the page cache hides damage on the disk");
+    guest.sh("fsfreeze --freeze /data; fsfreeze --unfreeze /data; cat /srv/db/rows");
+    sh(
+        &fabric,
+        "block=$(debugfs -R 'bmap db/rows 0' vdb)
+        size=$(debugfs -R stats vdb | sed -n 's/^Block size: *//p')
+        printf wrong | dd of=vdb bs=$size seek=$block conv=notrunc",
+    );
+    in_place("/srv/db --to /srv", "restore completed");
+    assert_eq!(guest.sh("echo 1 >/proc/sys/vm/drop_caches; cat /srv/db/rows"), "saved");
+
     guest.sh("chown 12:34 /srv/memory /srv/excluded");
     in_place("/srv --to /", "1 could not be restored");
     assert_eq!(guest.sh("stat -c %u /srv/memory /srv/excluded; umount /srv/db"), "12\n12");

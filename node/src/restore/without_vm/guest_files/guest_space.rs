@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 use outrider_files::GuestFile;
-use outrider_files::folder::{SpaceCheck, looks_unchanged};
+use outrider_files::folder::{SpaceCheck, is_named, looks_unchanged};
 use outrider_process::io::fs::{VolumeSize, volume_size};
 use outrider_proto::restore_space::reserve_bytes;
 
@@ -50,7 +50,8 @@ pub(super) fn admit(
     let mut refusal = None;
     size::for_each_file(places, |path, stat, bytes| {
         let local = space.file_at(path).symlink_metadata();
-        let stays = cfg!(unix) && local.is_ok_and(|local| looks_unchanged(&local, stat));
+        let stays =
+            cfg!(unix) && !is_named(path) && local.is_ok_and(|local| looks_unchanged(&local, stat));
         if !stays && let Err(why) = space.plan(path, in_blocks(bytes)) {
             refusal = Some(why);
         }
