@@ -371,6 +371,30 @@ fn a_replica_that_is_ahead_of_the_log_gives_the_latest_state_but_replaces_no_win
 }
 
 #[test]
+fn unarchived_base_backups_rank_by_their_content_and_end_with_their_timeline() {
+    for (replayed_bytes, is_replica_further) in [(160, false), (SEGMENT + 160, true)] {
+        let (mut scene, server) = scene();
+        let start = WalPosition { timeline: 1, lsn: server.end() + 200 };
+        let base = BaseBackup { system: 1, start, ..BaseBackup::default() };
+
+        let anchor = Some((server.end(), 9));
+        scene.add(LogEntry::Base(BaseBackup { anchor, consistent_ms: 22, ..base.clone() }));
+        let replayed = Some(WalPosition { timeline: 1, lsn: server.end() + replayed_bytes });
+        let of_replica = BaseBackup { replayed, has_replayed_wal: true, consistent_ms: 24, ..base };
+        let of_replica = scene.add(LogEntry::Base(of_replica));
+
+        let plan = scene.archive().plan_from(None, None, None).expect("a plan");
+        assert_eq!(plan.base == of_replica, is_replica_further);
+    }
+
+    let (mut scene, server) = scene();
+    let start = WalPosition { timeline: 1, lsn: server.end() + 9 * SEGMENT };
+    scene.add(LogEntry::Base(BaseBackup { start, consistent_ms: 22, ..BaseBackup::default() }));
+    scene.promote(&server, 2, 0);
+    assert_eq!(scene.fault(), Some(ArchiveFault::NotContinued));
+}
+
+#[test]
 fn only_a_failover_interrupts_the_window() {
     for (before_ms, windows) in [(u64::MAX, vec![(10, 30)]), (23, vec![(10, 23), (28, 30)])] {
         let (mut s, primary) = scene();

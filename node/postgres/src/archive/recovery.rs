@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
-use super::{BranchSpan, Piece, PlacedBase, WalArchive, WalGap};
+use super::{Branch, BranchSpan, Piece, PlacedBase, WalArchive, WalGap};
 use crate::entry::{advanced, agree};
 use crate::{WalPosition, segment_name};
 
@@ -163,10 +163,11 @@ impl WalArchive {
             let moment = to_ms.filter(|_| timeline.is_none());
             let tip = moment.and_then(|at_ms| self.heir(tip, at_ms)).unwrap_or(tip);
             let mut bases = self.bases_for(tip, to_ms.unwrap_or(self.branches[tip].highest_ms()));
-            if to_ms.is_none()
-                && let Some(base) =
-                    self.bases.iter().rfind(|base| is_wanted(base) && self.outruns(base, tip))
-            {
+            let ahead = self
+                .bases
+                .iter()
+                .filter(|base| to_ms.is_none() && is_wanted(base) && self.outruns(base, tip));
+            if let Some(base) = ahead.max_by_key(|base| base.backup.replayed.map(|end| end.lsn)) {
                 let earlier_base = bases.next().map(|base| base.point);
                 return Ok(RecoveryPlan {
                     earlier_base,
@@ -181,7 +182,7 @@ impl WalArchive {
         let alone = self.complete_bases().rfind(|base| {
             let at_ms = base.backup.consistent_ms;
             let is_better = match &along_log {
-                Ok(plan) => plan.to_ms < at_ms && self.is_newer(base, plan.base),
+                Ok(plan) => plan.to_ms < at_ms && !self.has_replayed_past(plan.base, base),
                 Err(all) => {
                     to_ms.is_some()
                         || point.is_none() && all.iter().all(|it| it.until_unix_ms < at_ms)
@@ -205,11 +206,6 @@ impl WalArchive {
             });
             plan.ok_or(choices)
         })
-    }
-
-    fn is_newer(&self, base: &PlacedBase, other: PointId) -> bool {
-        let other = self.bases.iter().find(|listed| listed.point == other);
-        other.is_none_or(|other| other.backup.consistent_ms <= base.backup.consistent_ms)
     }
 
     /// The branch that has the last commits of a crashed server, if they may precede a moment. The
@@ -370,7 +366,12 @@ impl WalArchive {
         let Some((mut tip, _)) = newest.place else {
             let last = newest.backup.anchor.map_or(newest.backup.start.lsn, |(lsn, _)| lsn);
             let mut unusable = self.unusable.iter().filter_map(|it| it.run());
-            let is_passed = later().any(|(_, it)| it.end > last)
+            let has_left = |branch: &Branch| {
+                let is_before =
+                    |switch: &WalPosition| switch.timeline == timeline && switch.lsn < last;
+                !branch.is_copy && branch.history.iter().any(is_before)
+            };
+            let is_passed = later().any(|(_, branch)| branch.end > last || has_left(branch))
                 || unusable.any(|it| it.until_ms >= since_ms && it.end() > last);
             return (is_due || is_passed).then_some(ArchiveFault::NotContinued);
         };

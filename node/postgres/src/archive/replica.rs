@@ -52,6 +52,22 @@ impl WalArchive {
         gap.map_or(Ok(()), |gap| Err(ReplicaRefusal::BeforeGap(gap)))
     }
 
+    /// Whether this point is of a replica that had all of a primary's base backup. Their times do
+    /// not show that, because a replica may lag.
+    pub(super) fn has_replayed_past(&self, point: PointId, complete: &PlacedBase) -> bool {
+        let Some(base) = self.bases.iter().find(|base| base.point == point) else { return false };
+        let (Some(replayed), Some((last_segment, _))) =
+            (base.backup.replayed, complete.backup.anchor)
+        else {
+            return false;
+        };
+
+        let segment_bytes = self.branches.last().map_or(0, |branch| branch.segment_bytes);
+        base.backup.consistent_ms > complete.backup.consistent_ms
+            && replayed.timeline == complete.backup.start.timeline
+            && replayed.lsn >= last_segment + segment_bytes
+    }
+
     /// Whether a replica's base backup holds all the log of a branch, and more.
     pub(super) fn outruns(&self, base: &PlacedBase, tip: usize) -> bool {
         let branch = &self.branches[tip];

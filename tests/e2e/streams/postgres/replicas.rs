@@ -42,9 +42,12 @@ async fn a_replica_that_a_recovery_has_left_behind_gives_no_base_backup() {
         r#"pg_ctl -s -D live stop; export PGPORT=5433; start live
         pg_basebackup -D next -R -c fast -N; PGPORT=5432 start next
         work; moment=$(sql 'select now()'); work; sql checkpoint; {CATCH_UP}; stop live
-        prepare back --to "$moment" --keep-archiving; open back; work"#
+        prepare back --to "$moment" --keep-archiving; open back; archived"#
     ));
+    let plan = database.sh("outrider postgres recover --name main --to latest --dry-run none 2>&1");
+    assert!(plan.contains("has begun timeline 2"), "{plan}");
 
+    database.sh("PGPORT=5433 work");
     database.site.fails("outrider backup run --vm main --wait", "rebuild that replica");
 }
 
@@ -251,7 +254,7 @@ async fn start_guest_cluster(database: &Database) -> Vec<Process> {
     site.fabric.operator.backed_up("shared", BackupKind::Incremental).await;
     database.sh(&format!(
         "pg_basebackup -D next -R -c fast -N; echo 'archive_mode = always' >>next/postgresql.conf
-        OUTRIDER_AGENT=$PWD/b/socket PGPORT=5433 start next; {CATCH_UP}"
+        OUTRIDER_AGENT=$PWD/b/socket PGPORT=5433 start next; {CATCH_UP}; archived"
     ));
     agents
 }

@@ -1,7 +1,7 @@
 //! Answers requests for the log of a database: in a fabric, offline and from a copy alike.
 
 use outrider_postgres::{
-    ArchiveFault, DatabaseStatus, FetchAnswer, LogQuery, RecoveryPlan, WalFile,
+    ArchiveFault, DatabaseStatus, FetchAnswer, LogEntry, LogQuery, RecoveryPlan, WalFile,
 };
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::shell::quote;
@@ -70,10 +70,32 @@ pub(super) fn answer(
                 let why = format!("may have later WAL that is not archived: {}", log.traits.notes);
                 plan.warning.get_or_insert(why);
             }
+            if let (Ok(plan), None, None) = (&mut plan, to_ms, &timeline) {
+                warn_of_new_timeline(state, vm, plan);
+            }
             serde_json::to_string(&plan)
         }
     };
     text.map_err(invalid)
+}
+
+/// A promoted server archives its history file at once, and its first segment only minutes later.
+fn warn_of_new_timeline(state: &State, vm: &VmKey, plan: &mut RecoveryPlan) {
+    let log = vm.wal_archive();
+    let with_entries = state.points.of(&log).filter(|point| point.log.is_some());
+    let last_entry = with_entries.max_by_key(|point| point.committed_ms).and_then(Point::log_entry);
+    let Some(LogEntry::History { timeline, .. }) = last_entry.as_deref() else { return };
+
+    let followed = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
+    if *timeline > followed {
+        let why = format!(
+            "has begun timeline {timeline}, which has no archived WAL yet, so this recovers \
+             timeline {followed} with any commits that the new one has discarded (if the new server \
+             runs, run `outrider postgres check` there, and recover again)"
+        );
+        let other = plan.warning.take().map(|other| format!("; it {other}"));
+        plan.warning = Some(why + &other.unwrap_or_default());
+    }
 }
 
 /// The points of an answer that a longer run could replace before they are read.
