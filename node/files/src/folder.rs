@@ -244,6 +244,10 @@ impl Folder {
         file.set_len(content.size).map_err(refused("write it"))?;
         self.set_properties(&file, path, stat, acl.as_ref())?;
         system::settle_file(&file).map_err(refused("write it"))?;
+        // A crash or a failed write must leave either the old file or the restored one.
+        if cfg!(unix) && self.there(path)?.is_some() {
+            file.sync_all().map_err(refused("write it"))?;
+        }
         drop(file);
         if let Some(Acl::Ntfs(acl)) = acl {
             self.set_acl(part, path, &acl);
