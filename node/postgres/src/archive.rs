@@ -34,8 +34,8 @@ pub struct WalArchive {
     branches: Vec<Branch>,
     /// Oldest first.
     bases: Vec<PlacedBase>,
-    /// The time of the newest base backup that is left out as that of a former primary or its replica.
-    stale_base_ms: Option<u64>,
+    /// Those that are left out as of a former primary or its replica, oldest first.
+    stale_bases: Vec<PlacedBase>,
     histories: Vec<(PointId, u32, Vec<WalPosition>)>,
     /// Runs that are damaged or suspect. They show that the log went on.
     unusable: Vec<Arc<LogEntry>>,
@@ -182,7 +182,7 @@ impl WalArchive {
         let bases = std::mem::take(&mut archive.bases).into_iter();
         let (stale, bases): (Vec<_>, Vec<_>) = bases.partition(|it| archive.is_stale(it));
         archive.bases = bases;
-        archive.stale_base_ms = stale.last().map(|it| it.backup.consistent_ms);
+        archive.stale_bases = stale;
         archive.compare_branches();
         archive
     }
@@ -229,6 +229,10 @@ impl WalArchive {
         let last = branch.pieces.last().filter(is_open);
         let short = last.filter(|it| it.run().segments.len() < SHORT_RUN_SEGMENTS);
         Admission::Extends(Vec::from_iter(short.map(|it| it.point)))
+    }
+
+    fn stale_base_ms(&self) -> Option<u64> {
+        self.stale_bases.last().map(|base| base.backup.consistent_ms)
     }
 
     fn add(&mut self, mut piece: Piece) {

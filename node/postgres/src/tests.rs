@@ -326,8 +326,10 @@ fn the_base_backup_of_a_replica_counts_only_if_production_has_all_that_it_replay
             is_abandoned.then_some(ReplicaRefusal::Abandoned)
         );
 
-        scene.add(LogEntry::Base(base));
+        let point = scene.add(LogEntry::Base(base));
         scene.write(&new, 1);
+        let test = scene.archive().plan_test(point).expect("PostgreSQL tests it");
+        assert_eq!(test.warning.is_some(), is_abandoned);
         assert_eq!(scene.fault(), is_abandoned.then_some(ArchiveFault::StaleBase));
         let plan = scene.archive().plan_from(None, None, None).expect("a plan");
         assert_eq!(plan.base == first_base, is_abandoned);

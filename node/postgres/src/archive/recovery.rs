@@ -240,6 +240,14 @@ impl WalArchive {
     /// that is the newest one, and does not lead to the present of production.
     #[must_use]
     pub fn plan_test(&self, point: PointId) -> Option<RecoveryPlan> {
+        // Without a plan, the test would only read the point, and pass.
+        if let Some(stale) = self.stale_bases.iter().find(|base| base.point == point) {
+            let plan = self.plan_along(stale, None, None);
+            let warning =
+                Some("has this base backup from a former primary or its replica".to_owned());
+            return Some(RecoveryPlan { warning, is_log_behind: !plan.is_base_complete, ..plan });
+        }
+
         let base = self.bases.iter().find(|base| base.point == point)?;
         let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
         let next = tip.and_then(|tip| self.next_base(base, tip));
@@ -345,7 +353,7 @@ impl WalArchive {
     /// Why the log does not lead from the newest base backup to one end.
     #[must_use]
     pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
-        if self.stale_base_ms > self.bases.last().map(|it| it.backup.consistent_ms) {
+        if self.stale_base_ms() > self.bases.last().map(|it| it.backup.consistent_ms) {
             return Some(ArchiveFault::StaleBase);
         }
         let Some(newest) = self.bases.last() else { return Some(ArchiveFault::NoBase) };

@@ -54,7 +54,7 @@ impl WalArchive {
 
         let mut kept = self.bases.iter().filter(|base| !expiring.contains(&base.point)).peekable();
         let has_successor =
-            kept.peek().is_some() || self.stale_base_ms > Some(last.backup.consistent_ms);
+            kept.peek().is_some() || self.stale_base_ms() > Some(last.backup.consistent_ms);
         (has_successor && !kept.any(|base| has_window(&base))).then_some(last.point)
     }
 
