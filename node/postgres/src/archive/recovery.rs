@@ -148,6 +148,11 @@ impl WalArchive {
         newest_first.filter(move |it| it.backup.consistent_ms <= at_ms && self.leads_to(it, tip))
     }
 
+    /// The highest-ranked branch that continues a base backup.
+    fn tip_of(&self, base: &PlacedBase) -> Option<usize> {
+        self.ranked().into_iter().find(|tip| self.leads_to(base, *tip))
+    }
+
     /// Plans the recovery to a moment, or to the end.
     ///
     /// # Errors
@@ -198,11 +203,10 @@ impl WalArchive {
             let takes_any = choices.is_empty() && to_ms.is_none() && timeline.is_none();
             let base = self.bases.iter().rfind(|it| takes_any && is_wanted(it));
             let plan = base.and_then(|base| {
-                let tips = self.ranked();
-                let tip = tips.iter().find(|tip| self.leads_to(base, **tip));
-                let tip = tip.or_else(|| tips.iter().find(|tip| self.outruns(base, **tip)));
+                let outrun_tip = || self.ranked().into_iter().find(|tip| self.outruns(base, *tip));
+                let tip = self.tip_of(base).or_else(outrun_tip);
                 (tip.is_some() || base.backup.has_replayed_wal)
-                    .then(|| self.plan_ahead_of_log(base, tip.copied()))
+                    .then(|| self.plan_ahead_of_log(base, tip))
             });
             plan.ok_or(choices)
         })
@@ -225,7 +229,7 @@ impl WalArchive {
     /// A replica's base backup has no known moment until the log has passed its end.
     fn plan_ahead_of_log(&self, base: &PlacedBase, tip: Option<usize>) -> RecoveryPlan {
         // The log behind a gap may still continue it.
-        let own_tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
+        let own_tip = self.tip_of(base);
         let tip = tip.filter(|tip| self.leads_to(base, *tip)).or(own_tip).or(tip);
         let plan = self.plan_along(base, tip, None);
         let to_ms = tip.map_or(plan.to_ms, |tip| self.branches[tip].until_ms);
@@ -249,7 +253,7 @@ impl WalArchive {
         }
 
         let base = self.bases.iter().find(|base| base.point == point)?;
-        let tip = self.ranked().into_iter().find(|at| self.leads_to(base, *at));
+        let tip = self.tip_of(base);
         let next = tip.and_then(|tip| self.next_base(base, tip));
         let mut plan = self.plan_along(base, tip, next.map(|next| next.backup.consistent_ms));
         plan.is_log_behind = !plan.is_base_complete && plan.to_ms <= base.backup.consistent_ms;
