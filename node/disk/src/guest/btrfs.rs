@@ -2,11 +2,13 @@
 //!
 //! Source: the structures of Linux's `btrfs_tree.h`. The log of `fsync` is not replayed.
 
+mod data;
 mod extent;
 mod tree;
 
 use std::sync::Arc;
 
+use data::DataReader;
 use extent::FileExtent;
 use tree::{NodePointer, Trees};
 use uuid::Uuid;
@@ -33,6 +35,7 @@ const ROOT_BACKREF: u8 = 144;
 const TOP_LEVEL: u64 = 5;
 /// Its only entry names the default subvolume.
 const ROOT_TREE_DIRECTORY: u64 = 6;
+const CHECKSUM_TREE: u64 = 7;
 const ROOT_INODE: u64 = 256;
 /// A flag of a subvolume's root item.
 const SUBVOLUME_READ_ONLY: u64 = 1;
@@ -85,6 +88,9 @@ impl Btrfs {
             let why = "it spans several devices, or has an unknown feature";
             return Err(GuestError::unsupported("Btrfs", why));
         }
+        if !(512..=65536).contains(&u32_at(&superblock, 144)) {
+            return Err(damaged("its superblock has a wrong sector size"));
+        }
         let label = superblock[299..555].split(|it| *it == 0).next().unwrap_or_default();
         Ok(Self {
             trees: Trees::open(window, &superblock)?,
@@ -126,12 +132,22 @@ impl Btrfs {
 
     fn fill(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<(), GuestError> {
         let (all, end) = (self.content(file)?, offset + buf.len() as u64);
+        let data = DataReader {
+            trees: &self.trees,
+            checksum_tree: self
+                .trees
+                .has_crc32c
+                .then(|| self.tree_of(CHECKSUM_TREE))
+                .transpose()?,
+            sector_bytes: self.facts.cluster as usize,
+        };
+
         buf.fill(0);
         let first = all.partition_point(|it| it.range.end() <= offset);
         for extent in all[first..].iter().take_while(|it| it.range.start < end) {
             let (from, to) = (extent.range.start.max(offset), extent.range.end().min(end));
             let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
-            extent.read(&self.trees, from - extent.range.start, part)?;
+            extent.read(&data, from - extent.range.start, part)?;
         }
         Ok(())
     }

@@ -40,3 +40,43 @@ fn what_mkfs_wrote_is_read_and_a_changed_node_is_refused() {
     let error = path::find(&*fs, b"/link").expect_err("damaged").to_string();
     assert!(error.contains("checksum"), "{error}");
 }
+
+#[test]
+fn a_damaged_sector_is_read_from_its_second_copy_or_refused() {
+    const SECTOR: usize = 4096;
+    const DAMAGED_AT: usize = 300 * SECTOR;
+    if !have(&["mkfs.btrfs"]) {
+        return;
+    }
+
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let source = dir.path().join("source");
+    let image = dir.path().join("image");
+    let content = noise(1, 2_500_007);
+    std::fs::create_dir(&source).expect("a folder");
+    std::fs::write(source.join("rows"), &content).expect("a file");
+    blank(&image, 128);
+    run("mkfs.btrfs", &["-qM", "-ddup", "-mdup", "--rootdir", text(&source), text(&image)]);
+
+    let mut bytes = std::fs::read(&image).expect("the image");
+    for has_sound_copy in [true, false] {
+        let copy = bytes.chunks_mut(SECTOR).find(|copy| content[DAMAGED_AT..].starts_with(copy));
+        copy.expect("another copy")[4000] ^= 1;
+
+        let disk = Arc::new(MemoryDisk::new(bytes.clone()));
+        let disk = GuestDisk::open(disk, Limits::default()).expect("a disk");
+        let fs = disk.file_system(&disk.volumes[0]).expect("a file system");
+        let file = path::find(&*fs, b"/rows").expect("a file");
+        let read = |offset: usize| {
+            let mut found = [0; 9000];
+            fs.read(file, offset as u64, &mut found).map(|_| content[offset..].starts_with(&found))
+        };
+
+        assert!(read(DAMAGED_AT - 9000).expect("before the damage"));
+        assert!(read(DAMAGED_AT + SECTOR).expect("behind the damage"));
+        match read(DAMAGED_AT - 8999) {
+            Ok(is_right) => assert!(is_right && has_sound_copy),
+            Err(error) => assert!(!has_sound_copy && error.to_string().contains("wrong checksum")),
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use super::damaged;
-use super::tree::Trees;
+use super::data::DataReader;
 use crate::ByteRange;
 use crate::guest::GuestError;
 use crate::guest::bytes::{slice, u8_at, u32_at, u64_at};
@@ -37,7 +37,7 @@ impl FileExtent {
     /// `offset` counts from the start of the extent.
     pub(super) fn read(
         &self,
-        trees: &Trees,
+        data: &DataReader<'_>,
         offset: u64,
         buf: &mut [u8],
     ) -> Result<(), GuestError> {
@@ -48,13 +48,15 @@ impl FileExtent {
             (item[INLINE_START..].to_vec(), offset)
         } else {
             let (len, offset) = (u64_at(item, 29), offset.saturating_add(u64_at(item, 37)));
-            let place = trees.place(u64_at(item, 21), len)?;
-            let window = trees.window.part(ByteRange::new(place, len));
+            let address = u64_at(item, 21);
             if encoding == 0 {
-                return window.content(offset, buf);
+                if offset.saturating_add(buf.len() as u64) > len {
+                    return Err(damaged("an extent is cut off"));
+                }
+                return data.read(address.saturating_add(offset), buf);
             }
             let mut stored = vec![0; len.min(MAX_COMPRESSED_BYTES) as usize];
-            window.content(0, &mut stored)?;
+            data.read(address, &mut stored)?;
             (stored, offset)
         };
         let corrupt = |error: std::io::Error| damaged(format!("an extent is corrupt: {error}"));

@@ -30,11 +30,11 @@ pub(super) struct NodePointer(pub(super) u64, pub(super) u64);
 
 pub(super) struct Trees {
     pub(super) window: Window,
-    node_bytes: usize,
+    pub(super) node_bytes: usize,
     /// Other checksums are not verified.
-    has_crc32c: bool,
-    /// By logical address: the length, and the place of the first copy.
-    chunks: BTreeMap<u64, (u64, u64)>,
+    pub(super) has_crc32c: bool,
+    /// By logical address: the length, and the places of the first and the last copy.
+    chunks: BTreeMap<u64, (u64, [u64; 2])>,
     cache: Mutex<HashMap<u64, Arc<[u8]>>>,
 }
 
@@ -60,23 +60,37 @@ impl Trees {
         Ok(Self { chunks, ..trees })
     }
 
-    /// The offset on the volume of a logical range.
-    pub(super) fn place(&self, address: u64, len: u64) -> Result<u64, GuestError> {
-        let place = self.chunks.range(..=address).next_back().and_then(|(start, (size, place))| {
-            let within = address - start;
-            place.checked_add(within).filter(|_| within.saturating_add(len) <= *size)
-        });
-        place.ok_or_else(|| damaged(format!("no chunk holds address {address}")))
+    /// The offsets on the volume of the first and the last copy of a logical range. They differ
+    /// with the profile DUP.
+    pub(super) fn places(&self, address: u64, len: u64) -> Result<[u64; 2], GuestError> {
+        match self.chunks.range(..=address).next_back() {
+            Some((start, (size, copies))) if (address - start).saturating_add(len) <= *size => {
+                Ok(copies.map(|copy| copy.saturating_add(address - start)))
+            }
+            _ => Err(damaged(format!("no chunk holds address {address}"))),
+        }
     }
 
     /// Passes the items of one object and type, in order.
     pub(super) fn items(
         &self,
         root: NodePointer,
-        (object, kind): (u64, u8),
+        of: (u64, u8),
         each: &mut Visit<'_>,
     ) -> Result<(), GuestError> {
-        self.walk(root, MAX_LEVEL, &((object, kind, 0)..=(object, kind, u64::MAX)), each)
+        self.items_within(root, of, 0..=u64::MAX, each)
+    }
+
+    /// Likewise, only those whose keys have these offsets.
+    pub(super) fn items_within(
+        &self,
+        root: NodePointer,
+        (object, kind): (u64, u8),
+        offsets: RangeInclusive<u64>,
+        each: &mut Visit<'_>,
+    ) -> Result<(), GuestError> {
+        let keys = (object, kind, *offsets.start())..=(object, kind, *offsets.end());
+        self.walk(root, MAX_LEVEL, &keys, each)
     }
 
     /// The last of these items, with the offset of its key.
@@ -132,11 +146,20 @@ impl Trees {
         if let Some(node) = self.cache.lock().get(&address) {
             return Ok(node.clone());
         }
-        let place = self.place(address, self.node_bytes as u64)?;
-        let node: Arc<[u8]> = self.window.bytes(place, self.node_bytes)?.into();
-        if !self.is_sound(&node) || u64_at(&node, 48) != address {
-            return Err(damaged(format!("node {address} has a wrong checksum or address")));
-        }
+
+        let read_copy = |place| {
+            let node: Arc<[u8]> = self.window.bytes(place, self.node_bytes)?.into();
+            if !self.is_sound(&node) || u64_at(&node, 48) != address {
+                return Err(damaged(format!("node {address} has a wrong checksum or address")));
+            }
+            Ok(node)
+        };
+        let [first_copy, last_copy] = self.places(address, self.node_bytes as u64)?;
+        let node = match read_copy(first_copy) {
+            Err(GuestError::Damaged { .. }) => read_copy(last_copy)?,
+            other => other?,
+        };
+
         let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED_NODES {
             cache.clear();
@@ -154,9 +177,10 @@ fn key_at(bytes: &[u8], at: usize) -> Key {
     (u64_at(bytes, at), u8_at(bytes, at + 8), u64_at(bytes, at + 9))
 }
 
-fn chunk(item: &[u8]) -> Result<(u64, u64), GuestError> {
+fn chunk(item: &[u8]) -> Result<(u64, [u64; 2]), GuestError> {
     if u64_at(item, 24) & STRIPED != 0 && u16_at(item, 44) > 1 {
         return Err(GuestError::unsupported("Btrfs", "it is striped over several devices"));
     }
-    Ok((u64_at(item, 0), u64_at(item, 56)))
+    let last_stripe = usize::from(u16_at(item, 44).saturating_sub(1));
+    Ok((u64_at(item, 0), [0, last_stripe].map(|stripe| u64_at(item, 56 + 32 * stripe))))
 }
