@@ -4,12 +4,14 @@
 //! resolved below an open directory handle (`cap-std`). A file is written under a temporary name
 //! and renamed when it is complete. An interrupted restore can therefore simply be run again.
 
+mod existing;
+
 use std::borrow::Borrow;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, FileTimes};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
@@ -17,11 +19,12 @@ use cap_std::fs::{Dir, Metadata, OpenOptions};
 use outrider_disk::guest::xattr::ExtendedAttributes;
 use outrider_disk::guest::{GuestTime, Name, SecurityDescriptor, Stat};
 
+pub use self::existing::{is_named, looks_unchanged};
 use crate::content::{Content, Part};
 use crate::error::ContentError;
 use crate::names::{NameRules, TEMPORARY_PREFIX};
 use crate::system;
-use crate::times::{is_same, system_time};
+use crate::times::system_time;
 use crate::transfer::{Acl, FileOutcome, Target, TargetError};
 
 /// Options for restored files.
@@ -72,21 +75,6 @@ pub(crate) struct Inode {
     pub(crate) device: u64,
     pub(crate) number: u64,
     pub(crate) links: u64,
-}
-
-/// A writer that fails unless it gets the bytes of this file.
-struct Comparison(File);
-
-impl Write for Comparison {
-    fn write(&mut self, expected: &[u8]) -> io::Result<usize> {
-        let mut found = vec![0; expected.len()];
-        self.0.read_exact(&mut found)?;
-        if found == expected { Ok(found.len()) } else { Err(ErrorKind::InvalidData.into()) }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 struct Directory {
@@ -192,31 +180,6 @@ impl Folder {
         }
     }
 
-    fn there(&self, path: &Path) -> Result<Option<Metadata>, TargetError> {
-        match self.dir.symlink_metadata(path) {
-            Ok(metadata) => Ok(Some(metadata)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(refused("look for it")(error)),
-        }
-    }
-
-    /// Whether the same file already exists. Fails if an existing file must not be replaced.
-    fn is_there(&self, path: &Path, stat: &Stat) -> Result<bool, TargetError> {
-        let Some(there) = self.there(path)? else { return Ok(false) };
-        if there.is_dir() {
-            return Err(TargetError::This("a folder of this name is in its place".into()));
-        }
-        if self.options.overwrite {
-            return Ok(false);
-        }
-        let modified = stat.modified.and_then(system_time);
-        let time = there.modified().map(cap_std::time::SystemTime::into_std).ok();
-        let same = there.is_file()
-            && there.len() == stat.size
-            && time.zip(modified).is_some_and(|(here, guest)| is_same(here, guest));
-        if same { Ok(true) } else { Err(TargetError::This(DIFFERENT.into())) }
-    }
-
     fn write(
         &mut self,
         part: &Path,
@@ -272,21 +235,6 @@ impl Folder {
             self.set_attributes(Ok(file), path, all);
         }
         Ok(())
-    }
-
-    /// The existing file, if it has this content and as many names as the guest's.
-    fn identical_file(&self, path: &Path, stat: &Stat, content: &Content<'_>) -> Option<File> {
-        let there = self.dir.symlink_metadata(path).ok()?;
-        let links = system::inode(&there)?.links;
-        if !there.is_file() || there.len() != content.size || links != u64::from(stat.links) {
-            return None;
-        }
-
-        let file = self.dir.open(path).ok()?.into_std();
-        system::forget_cached(&file).ok()?;
-        let mut comparison = Comparison(file);
-        content.write_to(&mut comparison).ok()?;
-        Some(comparison.0)
     }
 
     fn temporary_name(&mut self, path: &Path) -> PathBuf {
@@ -360,20 +308,6 @@ impl Folder {
     fn owner(&self, stat: &Stat) -> Option<(u32, u32)> {
         stat.owner.filter(|_| self.options.owners)
     }
-}
-
-/// Whether the transfer begins at this path. Such a file is replaced even if it seems identical:
-/// the pages that a program has mapped hide damage on the disk from any comparison.
-#[must_use]
-pub fn is_named(path: &[u8]) -> bool {
-    !path.contains(&b'/')
-}
-
-/// Whether a local file has the size and the time of the guest's, and so probably its content.
-#[must_use]
-pub fn looks_unchanged(local: &std::fs::Metadata, stat: &Stat) -> bool {
-    let times = local.modified().ok().zip(stat.modified.and_then(system_time));
-    local.len() == stat.size && times.is_some_and(|(here, guest)| is_same(here, guest))
 }
 
 /// The bytes that a file takes in a local folder. On Windows, its holes take space too.
@@ -480,6 +414,12 @@ impl Target for Folder {
         let inode_at = |path: &Path| system::inode(&self.dir.symlink_metadata(path).ok()?);
         if inode_at(&path).is_some_and(|inode| Some(inode) == inode_at(&first)) {
             return Ok(true);
+        }
+
+        // The first name may be new, and so not yet flushed. A copy gets a flush of its own.
+        let flush_first = || self.dir.open(&first).and_then(|file| file.sync_all());
+        if inode_at(&path).is_some() && flush_first().is_err() {
+            return Ok(false);
         }
 
         // Not every file system supports hard links. A copy is then created instead.
