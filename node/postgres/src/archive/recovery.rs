@@ -354,6 +354,12 @@ impl WalArchive {
         })
     }
 
+    fn has_base_for_production(&self) -> bool {
+        self.ranked().first().is_some_and(|tip| {
+            self.bases.iter().any(|base| self.leads_to(base, *tip) && !self.awaits_wal(base))
+        })
+    }
+
     /// Why the log does not lead from the newest base backup to one end.
     #[must_use]
     pub fn fault(&self, now_ms: u64) -> Option<ArchiveFault> {
@@ -364,6 +370,11 @@ impl WalArchive {
         if self.has_opaque_log_after(newest) {
             return Some(ArchiveFault::UnknownFormat);
         }
+        // Until its WAL arrives, only an earlier base backup can protect the database.
+        if self.awaits_wal(newest) && !self.has_base_for_production() {
+            return Some(ArchiveFault::NotContinued);
+        }
+
         let timeline = newest.backup.start.timeline;
         let is_new = timeline > 1
             && self.histories.iter().all(|it| it.1 != timeline)

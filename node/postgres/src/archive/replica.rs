@@ -68,6 +68,13 @@ impl WalArchive {
             && replayed.lsn >= last_segment + segment_bytes
     }
 
+    /// Whether a replica's base backup lacks WAL that it needs to open, and the archive lacks it too.
+    pub(super) fn awaits_wal(&self, base: &PlacedBase) -> bool {
+        let Some(replayed) = base.backup.replayed else { return false };
+        let completes_it = |tip| self.leads_to(base, tip) && self.branches[tip].end >= replayed.lsn;
+        !base.backup.has_replayed_wal && !(0..self.branches.len()).any(completes_it)
+    }
+
     /// Whether a replica's base backup holds all the log of a branch, and more.
     pub(super) fn outruns(&self, base: &PlacedBase, tip: usize) -> bool {
         let branch = &self.branches[tip];
