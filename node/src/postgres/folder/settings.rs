@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use outrider_postgres::WalFile;
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
@@ -14,6 +15,7 @@ const COPY_CONF: &str =
 /// These would lead a server to the files of the original one.
 const PATH_SETTINGS: [&[u8]; 3] =
     [b"data_directory", b"external_pid_file", b"stats_temp_directory"];
+const WITHHELD_SEGMENT: &str = "pg_wal/outrider-first-segment";
 
 impl DataFolder {
     /// Follows a limit that was raised after the base backup, or else the recovery would fail. The
@@ -34,13 +36,36 @@ impl DataFolder {
         file.flush().await
     }
 
+    /// Renames the WAL file in which the recovery begins, and returns a `restore_command` that undoes
+    /// that. So a start without the recovery's settings fails before it changes anything. It would
+    /// otherwise be a crash recovery, which replays the log past the target. Patroni tries one.
+    async fn withhold_first_segment(&self) -> io::Result<Option<String>> {
+        let label = self.path.join("backup_label");
+        if cfg!(windows) || !label.exists() {
+            return Ok(None);
+        }
+
+        let label = fs::read(label).await?;
+        let Some(name) = first_segment(&String::from_utf8_lossy(&label)) else { return Ok(None) };
+        let segment = format!("pg_wal/{name}");
+        match fs::rename(self.path.join(&segment), self.path.join(WITHHELD_SEGMENT)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            result => result?,
+        }
+
+        // After a failure of the command, PostgreSQL looks in `pg_wal`.
+        Ok(Some(format!("test ! -e {WITHHELD_SEGMENT} || mv {WITHHELD_SEGMENT} {segment}; exit 1")))
+    }
+
     pub(super) async fn configure(
         &mut self,
         stop: &str,
         timeline: &str,
         archives: bool,
     ) -> io::Result<()> {
-        let remove = if cfg!(windows) { "del" } else { "rm" };
+        let restore = self.withhold_first_segment().await?.unwrap_or_else(|| "exit 1".to_owned());
+        // PostgreSQL leaves the signal behind if a cluster manager has added `standby.signal`.
+        let remove = if cfg!(windows) { "del" } else { "rm -f recovery.signal" };
         // The backup may have the settings of an earlier recovery, or of a replica.
         let unset =
             ["", "_lsn", "_name", "_time", "_xid"].map(|it| format!("recovery_target{it} = ''\n"));
@@ -48,7 +73,7 @@ impl DataFolder {
         let settings = format!(
             "{}recovery_target_inclusive = on\n{stop}\nrecovery_target_timeline = '{timeline}'\n\
              recovery_target_action = promote\nrecovery_min_apply_delay = 0\n\
-             restore_command = 'exit 1'\narchive_cleanup_command = ''\nhot_standby = off\n\
+             restore_command = '{restore}'\narchive_cleanup_command = ''\nhot_standby = off\n\
              recovery_end_command = '{remove} {SETTINGS}'\n",
             unset.concat()
         );
@@ -81,6 +106,12 @@ impl DataFolder {
         }
         Ok(())
     }
+}
+
+/// From the first line of a `backup_label`: `START WAL LOCATION: 0/2000028 (file NAME)`.
+fn first_segment(label: &str) -> Option<String> {
+    let (_, name) = label.lines().next()?.strip_suffix(')')?.split_once("(file ")?;
+    matches!(name.parse(), Ok(WalFile::Segment(..))).then(|| name.to_owned())
 }
 
 /// Comments out the settings that would lead a server to the files of the original one.

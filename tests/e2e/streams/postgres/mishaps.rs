@@ -43,6 +43,21 @@ async fn a_recovery_has_room_for_the_prepared_transactions_of_its_base_and_its_l
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_manager_that_changes_the_signal_files_cannot_pass_the_target() {
+    let Some(database) = Database::start().await else { return };
+    let expected = database.sh("work; count");
+    let target = jiff::Timestamp::now();
+
+    let found = database.sh(&format!(
+        "work; export PGPORT=5433; prepare back --to {target}; rm back/recovery.signal
+        if postgres --single -D back template1 </dev/null >&2; then exit 1; fi
+        touch back/recovery.signal back/standby.signal; open back; count
+        find back -name '*.signal' -o -name 'outrider-*'"
+    ));
+    assert_eq!(found, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_without_access_rules_of_its_own_allows_base_backups() {
     let Some(database) = Database::start().await else { return };
     database.sh(r#"sql "create user \"$(id -un)\" superuser"; rm live/pg_hba.conf"#);

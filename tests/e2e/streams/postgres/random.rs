@@ -4,7 +4,7 @@
 use outrider_tests::command::done;
 use outrider_tests::eventually;
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, SliceRandom};
+use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use super::Database;
@@ -72,10 +72,20 @@ impl Story {
         sides
     }
 
+    /// Returns false if retention has meanwhile taken the moment out of the windows.
+    fn prepare(&self, arguments: &str, time: &str) -> bool {
+        let refusal = self.database.sh(&format!(
+            "prepare {arguments} --to {time} 2>refusal || {{ echo refused; cat refusal; }}"
+        ));
+        let is_expired = || self.by_window()[1].iter().any(|(hidden, _)| hidden == time);
+        assert!(refusal.is_empty() || is_expired(), "at {time}: {refusal}");
+        refusal.is_empty()
+    }
+
     fn prepare_any_moment(&mut self) {
-        let [shown, _] = self.by_window();
-        let (time, _) = shown.choose(&mut self.rng).expect("a window");
-        self.database.sh(&format!("prepare next --to {time} --keep-archiving"));
+        let [mut shown, _] = self.by_window();
+        shown.shuffle(&mut self.rng);
+        assert!(shown.iter().any(|(time, _)| self.prepare("next --keep-archiving", time)));
     }
 
     async fn play(&mut self, event: Event) {
@@ -186,8 +196,11 @@ impl Story {
         let latest = ("latest".to_owned(), shown.last().expect("a window").1.clone());
         shown.shuffle(&mut self.rng);
         for (time, rows) in shown.iter().take(CHECKS_PER_ROUND).chain([&latest]) {
+            if !self.prepare("back", time) {
+                continue;
+            }
             let found = self.database.sh(&format!(
-                "export PGPORT=5433; prepare back --to {time}; open back; sql '{ROWS}'
+                "export PGPORT=5433; open back; sql '{ROWS}'
                 stop back; rm -r back"
             ));
             assert_eq!(found, *rows, "at {time}");
