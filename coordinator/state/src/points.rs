@@ -98,6 +98,14 @@ impl Point {
         disks
     }
 
+    /// Whether the file system of a machine's volume had recorded errors. The point holds such a
+    /// volume, and also lists it as omitted, because it may lack some of its files.
+    pub fn has_damaged_volume(&self, slot: &str) -> bool {
+        !self.workload_kind().profile().has_definition
+            && self.omitted.iter().any(|disk| disk.slot == slot)
+            && self.disks.iter().any(|disk| disk.slot == slot)
+    }
+
     /// Why no VM can be created from the point.
     pub fn vm_obstacle(&self) -> Option<&str> {
         self.content.vm_obstacle(&self.reasons)

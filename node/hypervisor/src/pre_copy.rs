@@ -27,6 +27,8 @@ pub struct PreCopySummary {
     pub longest_pause: Duration,
     /// The slots of the disks that the checkpoint lacks, each with the reason and the remedy.
     pub omitted: Vec<(String, &'static str)>,
+    /// Likewise, those that it holds although their file systems have recorded errors.
+    pub damaged: Vec<(String, &'static str)>,
     /// Each ends with the remedy.
     pub warnings: Vec<String>,
 }

@@ -55,7 +55,7 @@ impl Linux {
 
 /// The unit file. The service may read every disk and write where restores need it, but it cannot
 /// change the system itself. A machine's agent restores files with all their permissions, and
-/// `in_place` may name folders of the system.
+/// `in_place` may name folders of the system. It also reads the kernel's log, for the errors of XFS.
 fn unit(program: &Path, config: &Path, in_place: Option<&[PathBuf]>) -> String {
     let is_system = |folder: &PathBuf| {
         folder == Path::new("/") || SYSTEM_FOLDERS.iter().any(|it| folder.starts_with(it))
@@ -93,7 +93,7 @@ fn unit(program: &Path, config: &Path, in_place: Option<&[PathBuf]>) -> String {
          ReadWritePaths=-/etc/libvirt\n\
          ProtectKernelTunables=yes\n\
          ProtectKernelModules=yes\n\
-         ProtectKernelLogs=yes\n\
+         ProtectKernelLogs={restrict}\n\
          ProtectControlGroups=yes\n\
          # Not ProtectClock, which on older systemd also denies access to block devices.\n\
          CapabilityBoundingSet=~CAP_SYS_TIME CAP_WAKE_ALARM\n\

@@ -7,6 +7,7 @@
 //! | `volume` | finds each configured volume, and chooses how it is frozen |
 //! | `coverage` | which data is in no backup; pure |
 //! | `known_volumes` | which volumes of earlier backups have vanished |
+//! | `recorded_errors` | which file systems know that they are damaged |
 //! | `snapshot` | freezes all volumes at one instant |
 //! | `plan` | which volumes a backup holds, and which it lacks |
 //! | `mounts` | which mounts a recovery point records |
@@ -41,6 +42,7 @@ mod lvm;
 mod mounts;
 mod plan;
 mod raid;
+mod recorded_errors;
 mod settle;
 mod snapshot;
 mod span;

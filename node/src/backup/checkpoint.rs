@@ -85,6 +85,7 @@ pub(super) fn untracked(state: &VmState, work: &rpc::BackupWork) -> Option<Strin
 pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewCheckpoint, JobError> {
     let BackupAttempt { context, message, vm, work, .. } = backup;
     let mut pre_copied = None;
+    let mut damaged = Vec::new();
     context.phase("preparing");
     context.lease.wait_to_mutate().await?;
     let wanted = ConsistencyPolicy {
@@ -128,7 +129,7 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         let made = match copied.map(|copied| copied.zip(plan.ways.last())) {
             Ok(Some((copied, way))) => {
                 let mut way = way.clone();
-                apply_summary(copied.summary, &mut state, &mut way, &mut warnings);
+                damaged = apply_summary(copied.summary, &mut state, &mut way, &mut warnings);
                 pre_copied = Some(copied.trees);
                 Ok((copied.checkpoint, way))
             }
@@ -183,7 +184,7 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         return Err(JobError::Precheck(obstacle));
     }
 
-    let omitted = precheck::omitted_disks(&state);
+    let omitted = [precheck::omitted_disks(&state), damaged].concat();
     Ok(NewCheckpoint {
         checkpoint,
         duty,
@@ -200,12 +201,13 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
 }
 
 /// Marks the volumes that the checkpoint lacks as omitted, and records how long writes were paused.
+/// Returns the damaged volumes.
 fn apply_summary(
     summary: PreCopySummary,
     state: &mut VmState,
     way: &mut CheckpointStrategy,
     warnings: &mut Vec<String>,
-) {
+) -> Vec<OmittedDisk> {
     for (slot, reason) in summary.omitted {
         match state.vm.disks.iter_mut().find(|disk| disk.slot == slot) {
             // The prechecks have warned of it.
@@ -226,6 +228,14 @@ fn apply_summary(
 
     let seconds = summary.longest_pause.as_secs_f64();
     way.reason = format!("{}; the longest pause of writes was {seconds:.1} s", way.reason);
+
+    let mut damaged = Vec::new();
+    for (slot, reason) in summary.damaged {
+        let message = format!("volume {slot} is backed up, but may hold damaged files: {reason}");
+        warnings.push(message.clone());
+        damaged.push(OmittedDisk { path: slot.clone(), slot, message });
+    }
+    damaged
 }
 
 /// Ends the cleanup task of a checkpoint that could not be made, if certainly nothing of it exists.

@@ -194,10 +194,17 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
         1 => text.push_str(", 1 disk excluded"),
         disks => text.push_str(&format!(", {disks} disks excluded")),
     }
-    match text::missing_disks(p).len() {
-        0 => {}
-        1 => text.push_str(", 1 disk missing"),
-        disks => text.push_str(&format!(", {disks} disks missing")),
+
+    let (damaged, missing): (Vec<_>, Vec<_>) = p
+        .omitted_disks()
+        .into_iter()
+        .partition(|omitted| p.disks.iter().any(|disk| disk.slot == omitted.slot));
+    for (disks, flaw) in [(missing, "missing"), (damaged, "with errors")] {
+        match disks.len() {
+            0 => {}
+            1 => text.push_str(&format!(", 1 disk {flaw}")),
+            count => text.push_str(&format!(", {count} disks {flaw}")),
+        }
     }
     text
 }

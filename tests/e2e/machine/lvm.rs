@@ -7,6 +7,7 @@ mod guest;
 mod in_place;
 mod installer_layouts;
 mod omitted_volumes;
+mod recorded_errors;
 mod restores;
 mod shared_disks;
 mod whole_machine;

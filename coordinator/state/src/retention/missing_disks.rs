@@ -1,4 +1,4 @@
-//! Holds the last recovery point with a disk that its VM no longer has.
+//! Holds the last recovery point with a disk that its VM no longer has, or that is damaged now.
 //!
 //! Backups of a VM go on succeeding when a disk is detached or swapped by mistake. Without the hold,
 //! retention would soon expire every point that contains the disk.
@@ -80,7 +80,8 @@ impl State {
     }
 }
 
-/// Names the disks of `earlier` that `later` lacks. `None` if it has or excludes them all.
+/// Names the disks of `earlier` that `later` lacks, or has only with damage. `None` if it has or
+/// excludes them all.
 fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<String> {
     let describe = |disk: &DiskInfo| {
         let swapped =
@@ -136,7 +137,19 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     let missing = missing(&earlier.disks, &later_disks)
         .into_iter()
         .filter(|disk| is_backed_up(disk) && !is_same(disk));
-    let missing: Vec<_> = missing.map(describe).collect();
+    let mut missing: Vec<_> = missing.map(describe).collect();
+
+    if state.members.level >= levels::SUCCESSION {
+        let was_sound = |new: &DiskInfo| {
+            earlier
+                .disks
+                .iter()
+                .any(|old| old.id == new.id && !earlier.has_damaged_volume(&old.slot))
+        };
+        let damaged =
+            later.disks.iter().filter(|new| later.has_damaged_volume(&new.slot) && was_sound(new));
+        missing.extend(damaged.map(|new| format!("the volume {} has recorded errors", new.slot)));
+    }
     (!missing.is_empty()).then(|| missing.join(" and "))
 }
 

@@ -53,6 +53,12 @@ fn examine_set(inventory: &DeviceInventory, settings: &Settings) -> Vec<Finding>
     }
     found.extend(failures.into_iter().map(|(name, error)| finding(&name, Err(error))));
     found.extend(omitted.into_iter().map(OmittedVolume::into_finding));
+    for volume in &volumes {
+        if let Some(reason) = super::recorded_errors::describe(volume) {
+            let detail = format!("may hold damaged files, so the machine is incomplete: {reason}");
+            found.push(finding(&volume.name, Ok((Verdict::Differs, detail))));
+        }
+    }
     // The mount point of an excluded volume is empty while that is not mounted.
     let has_files = |path: &Path| path.read_dir().is_ok_and(|mut all| all.next().is_some());
     for name in settings.config.exclude.iter().filter(|it| has_files(it)) {

@@ -1,4 +1,5 @@
-//! The free space of a mounted file system, from the kernel (`ioctl_getfsmap(2)`). Blocks.
+//! The free space of a mounted file system, from the kernel (`ioctl_getfsmap(2)`), and whether a
+//! backup may skip it. Blocks.
 
 use std::fs::File;
 use std::io;
@@ -7,11 +8,22 @@ use std::path::Path;
 use outrider_disk::RangeSet;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
+use super::device::Device;
+use super::recorded_errors;
+use super::volume::Volume;
+
 const FS_IOC_GETFSMAP: Opcode = opcode::read_write::<MapHeader>(b'X', 59);
 const FMR_OF_SPECIAL_OWNER: u32 = 0x10;
 const FMR_OF_LAST: u32 = 0x20;
 const FMR_OWN_FREE: u64 = 1;
 const RECORDS_PER_CALL: usize = 256;
+
+/// The low byte of `sb_versionnum`, whose low four bits are the version.
+const XFS_VERSION_AT: usize = 101;
+const XFS_VERSION_WITH_CHECKSUMS: u8 = 5;
+/// The second byte of `s_feature_ro_compat`.
+const EXT_FEATURES_AT: usize = 1024 + 0x65;
+const EXT_METADATA_CSUM: u8 = 0x04;
 
 /// `struct fsmap`.
 #[repr(C)]
@@ -39,6 +51,21 @@ struct MapHeader {
 
 #[repr(C)]
 struct MapRequest(MapHeader, [MapRecord; RECORDS_PER_CALL]);
+
+/// Whether the map of free space has checksums, and the file system knows of no damage. A wrong map
+/// would turn files that the machine can still read into zeros.
+pub(super) fn is_reliable(volume: &Volume) -> bool {
+    // On a device that is not mounted, a superblock may be a leftover below other data.
+    let Some(mount) = &volume.mount else { return false };
+    let Ok(head) = Device::read_once(&volume.device, 0, 4096) else { return false };
+
+    let has_checksums = match mount.fstype.as_str() {
+        "xfs" => head[XFS_VERSION_AT] & 0xf == XFS_VERSION_WITH_CHECKSUMS,
+        "ext4" => head[EXT_FEATURES_AT] & EXT_METADATA_CSUM != 0,
+        _ => false,
+    };
+    has_checksums && recorded_errors::describe(volume).is_none()
+}
 
 /// Ranges of at least `min_bytes`, each of which was free at some moment of this call. Only ext4
 /// and XFS answer.

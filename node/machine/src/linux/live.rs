@@ -127,6 +127,7 @@ impl LiveCapture {
         PreCopySummary {
             longest_pause: self.longest_pause.get(),
             omitted: self.plan.omitted(),
+            damaged: self.plan.damaged.clone(),
             warnings: self.warnings.clone(),
         }
     }

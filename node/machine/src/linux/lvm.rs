@@ -186,8 +186,7 @@ impl LogicalVolume {
         others: impl Iterator<Item = &'a Self>,
         percent: u8,
     ) -> bool {
-        let mut pools =
-            all.iter().filter(|lv| lv.vg_name == self.vg_name && lv.segtype == "thin-pool");
+        let mut pools = all.iter().filter(|lv| lv.vg_name == self.vg_name && lv.is_thin_pool());
         if self.is_thin() {
             // A full pool loses the writes to all its volumes, so it must hold the worst case.
             return pools.find(|pool| pool.lv_name == self.pool_lv).is_some_and(|pool| {
@@ -229,6 +228,10 @@ impl LogicalVolume {
         let whole_percent = pool.data_percent.split('.').next().and_then(|text| text.parse().ok());
         let free_percent = 98_u64.saturating_sub(whole_percent.unwrap_or(100));
         Some((chunk_bytes, bytes(&pool.lv_size) / 100 * free_percent))
+    }
+
+    pub(super) fn is_thin_pool(&self) -> bool {
+        self.segtype == "thin-pool"
     }
 
     /// The name of a snapshot that overflows if all of this volume is overwritten.

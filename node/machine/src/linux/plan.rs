@@ -13,7 +13,7 @@ use super::inventory::DeviceInventory;
 use super::known_volumes::{self, KnownVolume};
 use super::settle::BusyReason;
 use super::volume::{Method, Volume, VolumeSelection};
-use super::{layout, mounts, trace};
+use super::{layout, mounts, recorded_errors, trace};
 use crate::frozen::{FrozenMachine, FrozenVolume, Settings};
 use crate::layout::SavedLayout;
 
@@ -27,6 +27,8 @@ pub(super) struct CapturePlan {
     busy: Vec<(String, &'static str)>,
     /// All other data that the backup lacks, as of the last check.
     unplanned: Vec<(String, &'static str)>,
+    /// The planned volumes that have recorded errors, as of the last check.
+    pub(super) damaged: Vec<(String, &'static str)>,
     /// What the next backup is to expect.
     known: Option<Vec<KnownVolume>>,
 }
@@ -50,7 +52,14 @@ impl CapturePlan {
             mounts: Vec::new(),
             layout: Ok(None),
         };
-        Self { volumes, machine, busy: Vec::new(), unplanned: Vec::new(), known: None }
+        Self {
+            volumes,
+            machine,
+            busy: Vec::new(),
+            unplanned: Vec::new(),
+            damaged: Vec::new(),
+            known: None,
+        }
     }
 
     /// Notes which data of the machine the backup lacks by now.
@@ -83,8 +92,17 @@ impl CapturePlan {
             .filter(|(name, _)| self.busy.iter().all(|(busy_name, _)| busy_name != name))
             .collect();
 
+        self.damaged.clear();
+        let mut sound = self.volumes.clone();
+        for volume in self.volumes.iter().filter(|volume| volume.ciphertext.is_none()) {
+            if let Some(reason) = recorded_errors::describe(volume) {
+                self.damaged.push((volume.name.display().to_string(), reason));
+                sound.retain(|other| other.number != volume.number);
+            }
+        }
+
         self.known = inventory.volumes_to_remember(settings, &present);
-        self.machine.devices = inventory.coverage(&inventory.scope(settings, &self.volumes)).disks;
+        self.machine.devices = inventory.coverage(&inventory.scope(settings, &sound)).disks;
         self.machine.mounts = mounts::record(&self.volumes)?;
         Ok(())
     }

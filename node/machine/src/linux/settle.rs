@@ -67,7 +67,8 @@ impl BusyReason {
                  with `dmesg`, or back up at a quieter time"
             }
             Self::Failed => {
-                "its disk or its file system reports errors; see `dmesg`, and repair it"
+                "its disk or its file system reports errors; see `dmesg`, and repair it; if it is \
+                 still readable, first unmount it, mount it read-only, and back up"
             }
             Self::Untraced => {
                 "it has no snapshots, its writes cannot be traced, and it is too large for a short \

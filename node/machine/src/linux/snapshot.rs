@@ -13,6 +13,7 @@ use outrider_disk::{RangeSet, RawDisk, ReadDisk};
 
 use super::device::{Device, ReopenedDevice};
 use super::error::MachineError;
+use super::free_space;
 use super::freeze::{Freeze, FreezeStack, LongestPause};
 use super::lvm::{self, LogicalVolume};
 use super::volume::{Method, Volume};
@@ -140,11 +141,17 @@ impl Settings {
             _ => Arc::new(device),
         };
         let disk = Arc::new(RawDisk::from_source(name.clone(), source)?);
-        // On a device that is not mounted, a superblock may be a leftover below other data.
-        let free = volume.freezable().map_or(Ok(RangeSet::new()), |_| free_space(disk.clone())).unwrap_or_else(|error| {
-            tracing::warn!(volume = %name.display(), %error, "cannot determine the free space; reading the whole volume");
-            RangeSet::new()
-        });
+
+        let mut free = RangeSet::new();
+        if free_space::is_reliable(volume) {
+            match read_free_space(disk.clone()) {
+                Ok(ranges) => free = ranges,
+                Err(error) => {
+                    let volume = name.display();
+                    tracing::warn!(%volume, %error, "cannot skip the free space");
+                }
+            }
+        }
         Ok(self.frozen_volume(name, &volume.identity, disk, logical_sector, free))
     }
 }
@@ -164,7 +171,7 @@ pub(super) fn cannot_open(volume: &Volume) -> impl Fn(io::Error) -> MachineError
     |source| MachineError::Open { volume: volume.name.clone(), source }
 }
 
-fn free_space(disk: Arc<dyn ReadDisk>) -> Result<RangeSet, GuestError> {
+fn read_free_space(disk: Arc<dyn ReadDisk>) -> Result<RangeSet, GuestError> {
     let disk = GuestDisk::open(disk, Limits::default())?;
     match &disk.volumes[..] {
         [whole] if whole.partition.is_none() => disk.replayed(whole)?.free_space(),

@@ -41,6 +41,11 @@ pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
 
     let all = logical_volumes_beside(device)?;
     let volume = all.iter().find(|lv| lv.is_device(device));
+    if volume.is_some_and(LogicalVolume::is_thin_pool) {
+        return Err(io::Error::other(
+            "it is a thin pool; create a volume in it with `lvcreate --thin`, and name that",
+        ));
+    }
     if let Some(snapshot) = volume.and_then(|lv| lv.smaller_snapshot(&all)) {
         return Err(io::Error::other(format!(
             "its snapshot {snapshot} is too small, and could overflow; use another volume, \

@@ -16,7 +16,20 @@ impl ProtectionEvaluator<'_> {
         subject: &Subject<'_>,
         point: &Point,
     ) -> Option<(String, String)> {
-        let omitted = point.missing_disks().len();
+        let missing = point.missing_disks();
+        let omitted = missing.len();
+        let damaged = missing.iter().filter(|disk| point.has_damaged_volume(&disk.slot)).count();
+        if damaged > 0 {
+            let others = match omitted - damaged {
+                0 => String::new(),
+                count => format!(", and without {count} more"),
+            };
+            return Some((
+                format!("is backed up with file system errors on {damaged} of its volumes{others}"),
+                format!("`outrider point show {}` shows which, and how to repair them", point.id),
+            ));
+        }
+
         let lacks = |next| {
             (omitted > 0).then(|| (format!("is backed up without {omitted} of its disks"), next))
         };

@@ -93,7 +93,8 @@ impl LiveVolume {
     pub(super) fn used(&self) -> RangeSet {
         let size = self.volume.size;
         // A journal that was not replayed refers to blocks that still count as free.
-        if self.mount.options.split(',').any(|option| option == "norecovery") {
+        let is_unreplayed = self.mount.options.split(',').any(|option| option == "norecovery");
+        if is_unreplayed || !free_space::is_reliable(&self.volume) {
             return RangeSet::single(0, size);
         }
 
