@@ -227,6 +227,7 @@ pub fn transfer(
         report: TransferReport::default(),
         firsts: HashMap::new(),
         links: Vec::new(),
+        failed_folders: HashSet::new(),
     };
     let mut roots = HashSet::new();
     for place in places {
@@ -249,6 +250,8 @@ struct Transfer<'t> {
     /// The first path of each file with several hard links, by disk, volume and file id.
     firsts: HashMap<(usize, String, FileId), Vec<u8>>,
     links: Vec<Link>,
+    /// The guest's paths of the folders that the target has refused.
+    failed_folders: HashSet<String>,
 }
 
 /// A symbolic link to be created at the end.
@@ -331,6 +334,8 @@ impl Transfer<'_> {
                 let made = self.target.directory(&item.path, &stat, acl);
                 if self.took(item.names, made)?.is_some() {
                     self.report.directories += 1;
+                } else {
+                    self.failed_folders.insert(path_of(item.names));
                 }
                 if let Some(why) = &stat.unreadable {
                     self.report.problem(
@@ -473,11 +478,20 @@ impl Transfer<'_> {
         match result {
             Ok(done) => Ok(Some(done)),
             Err(TargetError::Ended(why)) => Err(TransferError::Ended { path: path_of(names), why }),
+            // The content of one folder would otherwise push all other files off the list.
+            Err(_) if self.is_in_failed_folder(names) => {
+                self.report.problem_count += 1;
+                Ok(None)
+            }
             Err(error) => {
                 self.report.problem(names, error.to_string());
                 Ok(None)
             }
         }
+    }
+
+    fn is_in_failed_folder(&self, names: &[Name]) -> bool {
+        names.split_last().is_some_and(|(_, parent)| self.failed_folders.contains(&path_of(parent)))
     }
 }
 

@@ -85,6 +85,11 @@ async fn hidden_files_replace_nothing_and_a_restore_fills_no_volume() {
     assert_eq!(guest.sh("cat /data/db/rows"), "stale");
     in_place("--disk /data /db --to /data", "restore completed");
     assert_eq!(guest.sh("cat /data/db/rows"), "saved");
+
+    println!("a file system without a UUID takes it");
+    guest.sh("mount -t tmpfs none /data; mkdir /data/db; echo unrelated >/data/db/rows");
+    in_place("/data/db --to /data", "on another file system now (UUID unknown");
+    assert_eq!(guest.sh("cat /data/db/rows"), "unrelated");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use outrider_hypervisor::MountedVolume;
-use outrider_process::io::mounts::MountTable;
+use outrider_process::io::mounts::{MOUNTINFO, MountTable};
 
 use crate::job::{JobContext, JobError};
 
@@ -14,10 +14,17 @@ pub(super) struct PresentMounts {
 }
 
 impl PresentMounts {
-    /// Blocks.
+    /// An empty table would pass every check of a restore in place, so one that cannot be read is an
+    /// error. Blocks.
     pub(super) fn read(context: &JobContext) -> Result<Self, JobError> {
         let volumes = context.source.mounted_volumes()?;
-        Ok(Self { table: MountTable::read().unwrap_or_default(), volumes })
+        let table = if cfg!(target_os = "linux") {
+            MountTable::read().map_err(JobError::file("read", Path::new(MOUNTINFO)))?
+        } else {
+            MountTable::default()
+        };
+
+        Ok(Self { table, volumes })
     }
 
     /// The local volume that holds an absolute path without links.

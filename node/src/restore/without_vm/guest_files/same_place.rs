@@ -78,21 +78,21 @@ fn compare(
 }
 
 /// Another file system in the same place may be a new disk, or one with unrelated data. Only an
-/// operator who has named the volume, or an empty place, rules the second out.
+/// operator who has named the volume, or an empty place, rules the second out. One without a UUID,
+/// such as a network share, is never the volume that was backed up.
 fn check_identity(
     mounts: &PresentMounts,
     path: &Path,
     file: &GuestFile<'_>,
 ) -> Result<(), JobError> {
-    let Some(present_id) = mounts.volume_at(path).and_then(|volume| volume.uuid.as_ref()) else {
-        return Ok(());
-    };
     let former_id = &file.fs.facts().id;
-    if file.mount_point().is_none() || present_id.eq_ignore_ascii_case(former_id) || is_vacant(path)
-    {
+    let present_id = mounts.volume_at(path).and_then(|volume| volume.uuid.as_deref());
+    let is_same = present_id.is_some_and(|id| id.eq_ignore_ascii_case(former_id));
+    if file.mount_point().is_none() || is_same || is_vacant(path) {
         return Ok(());
     }
 
+    let present_id = present_id.unwrap_or("unknown");
     Err(JobError::Files(format!(
         "nothing was replaced, because {path:?} is on another file system now (UUID {present_id} \
          instead of {former_id}); mount the former one there, or, if this one succeeds it, restore \
