@@ -40,8 +40,11 @@ impl LiveDisk {
         ranges.subtract(&volumes)
     }
 
+    /// Returns a hash of these bytes, and of the places of the disk's volumes.
     fn read(&self, ranges: &RangeSet, to: &mut impl Write) -> io::Result<blake3::Hash> {
         let mut hasher = blake3::Hasher::new();
+        hasher.update(&serde_json::to_vec(&self.layout)?);
+
         for range in ranges.iter() {
             for offset in (range.start..range.end()).step_by(READ_BYTES as usize) {
                 let mut bytes = vec![0; (range.end() - offset).min(READ_BYTES) as usize];
@@ -58,6 +61,8 @@ impl LiveDisk {
 pub(crate) struct SavedLayout {
     layout: MachineLayout,
     metadata_bytes: u64,
+    /// One for each disk, as it was read.
+    hashes: Vec<blake3::Hash>,
     folder: PathBuf,
 }
 
@@ -73,17 +78,21 @@ impl SavedLayout {
         let mut saved = Self {
             layout: MachineLayout { processors, ..layout },
             metadata_bytes: 0,
+            hashes: Vec::new(),
             folder: scratch.to_owned(),
         };
         let mut file = File::create(scratch.join(METADATA_FILE))?;
         for mut disk in disks {
             let ranges = disk.ranges_to_save();
-            if disk.read(&ranges, &mut file)? != disk.read(&ranges, &mut io::sink())? {
+            let hash = disk.read(&ranges, &mut file)?;
+            if hash != disk.read(&ranges, &mut io::sink())? {
                 return Err(io::Error::other(format!(
                     "{} changed while it was read",
                     disk.layout.name
                 )));
             }
+
+            saved.hashes.push(hash);
             for range in ranges {
                 disk.layout.extents.push(Extent {
                     volume: None,
@@ -105,6 +114,13 @@ impl SavedLayout {
         file.sync_all()?;
         fs::write(scratch.join(LAYOUT_FILE), serde_json::to_vec(&saved.layout)?)?;
         Ok(saved)
+    }
+
+    /// Whether these disks still are as they were saved. One that cannot be read is not.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn matches(&self, disks: &[LiveDisk]) -> bool {
+        let hash = |disk: &LiveDisk| disk.read(&disk.ranges_to_save(), &mut io::sink()).ok();
+        disks.iter().map(hash).eq(self.hashes.iter().copied().map(Some))
     }
 
     /// The names and paths of its files, unless a volume was resized before it was frozen.

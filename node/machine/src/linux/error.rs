@@ -36,8 +36,8 @@ pub(crate) enum MachineError {
     )]
     Thawed { volume: PathBuf, timeout: Duration },
     #[error(
-        "volume {} was mounted anew, moved or resized during the backup, or has lost the space for \
-         its snapshot; back up again",
+        "volume {} was mounted anew, moved, resized or given a new LUKS key during the backup, or \
+         has lost the space for its snapshot; back up again",
         volume.display()
     )]
     Changed { volume: PathBuf },

@@ -184,6 +184,7 @@ impl LiveCapture {
         if self.lease.is_some() && !self.rounds.is_empty() {
             let inventory = DeviceInventory::scan()?;
             self.plan.check(settings, &inventory)?;
+            self.plan.save_layout(settings, &inventory);
             for live in &mut self.live {
                 live.volume.has_swap_file = inventory.has_swap_file(live.volume.number);
             }

@@ -127,6 +127,9 @@ impl CapturePlan {
             self.busy.push((volume.name.display().to_string(), reason.text()));
         }
 
+        // The layout also names the mounts that a restored machine lacks.
+        self.machine.layout = Ok(None);
+
         let inventory = DeviceInventory::scan()?;
         self.check(settings, &inventory)?;
         self.save_layout(settings, &inventory);
@@ -176,14 +179,23 @@ impl CapturePlan {
         }
     }
 
-    /// Comes before the snapshots, which must not be in LVM's saved metadata.
-    fn save_layout(&mut self, settings: &Settings, inventory: &DeviceInventory) {
+    /// Comes before the snapshots, which must not be in LVM's saved metadata. It is repeated before
+    /// each later round, because a boot loader has to fit the files of the point's instant.
+    pub(super) fn save_layout(&mut self, settings: &Settings, inventory: &DeviceInventory) {
+        let found = layout::survey(inventory, &self.volumes);
+
+        // Its files may lie on a volume that is read, where a needless write prolongs the freeze.
+        if let (Ok(Some(saved)), Ok(Some((_, disks)))) = (&self.machine.layout, &found)
+            && saved.matches(disks)
+        {
+            return;
+        }
+
         // The old layout goes first, because dropping it removes the files that the new one uses.
         self.machine.layout = Ok(None);
 
         let save = |(machine, disks)| SavedLayout::save(machine, disks, &settings.scratch);
-        self.machine.layout =
-            layout::survey(inventory, &self.volumes).and_then(|found| found.map(save).transpose());
+        self.machine.layout = found.and_then(|found| found.map(save).transpose());
     }
 
     fn device_of(&self, name: &Path) -> Option<Dev> {

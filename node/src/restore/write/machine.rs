@@ -108,8 +108,8 @@ impl MachinePoint {
             .collect();
         if self.layout.disks.len() > 1 {
             all.push(format!(
-                "of the disks {:?}, restore all that share a volume group, also one that has \
-                 survived: copy its newer files off it first",
+                "if any of the disks {:?} share a volume group, restore all of those, also one that \
+                 has survived: copy its newer files off it first",
                 Vec::from_iter(self.layout.disks.iter().map(|disk| &disk.name))
             ));
         }
@@ -138,7 +138,8 @@ impl MachinePoint {
         for array in &self.layout.arrays {
             let name = &array.device.name;
             let members = &array.geometry.members;
-            let disks = Vec::from_iter(members.iter().map(|member| &member.disk));
+            let mut disks = Vec::from_iter(members.iter().map(|member| &member.disk));
+            disks.dedup();
             let has_parity = members.iter().any(|member| member.chunks.contains(&None));
             all.push(format!(
                 "RAID {name:?} lies on {disks:?}: restore all, and attach none of its old disks{}",

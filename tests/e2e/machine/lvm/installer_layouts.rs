@@ -119,6 +119,7 @@ impl Server {
             "dd if=/dev/urandom of=rows bs=4k count=2 seek=63 conv=notrunc oflag=direct
             seq 70000 >new; md5sum rows still new >sums",
         );
+        guest.sh("printf 'new loader' | dd of=/dev/vda conv=notrunc,fsync");
         let before = guest.sh("wc -l </m/btrfs/journal");
         release(fabric);
         let job = ended(fabric, &job).await;
@@ -179,6 +180,9 @@ impl Server {
     fn the_whole_disk_boots(&self, qemu: &str) {
         let (fabric, to) = (&self.fabric, self.fabric.dir().join("whole"));
         done(fabric, &["export", "--vm", NAME, "--format", "raw", "--to", text(&to)]);
+        let boot_code = sh(fabric, "head -c 10 whole/vda.raw");
+        assert_eq!(boot_code.trim(), "new loader", "it was written during the first round");
+
         self.guest.sh(&format!(
             "outrider disk write --identity /etc/operator --coordinators {} --vm {NAME} \
              --disk /dev/vda --to /dev/vdh --overwrite",
