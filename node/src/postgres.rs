@@ -20,7 +20,7 @@ pub(crate) mod test_restore;
 mod wait_budget;
 pub(crate) mod watch;
 
-pub use configuration::MissingFile;
+pub use configuration::{ForeignFile, MissingFile};
 pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPart};
 pub use server::{is_standby, is_stopping, packaged_programs};
 pub(crate) use source::ScannedFile;

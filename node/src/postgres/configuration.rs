@@ -1,5 +1,6 @@
 //! Reads the configuration of a data folder, to find the files without which its server does not
-//! start. A base backup lacks those that are symbolic links, or are outside the data folder.
+//! start. A base backup lacks those that are symbolic links, or are outside the data folder. An
+//! absolute path may also lead into the data folder of the original server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,6 +10,9 @@ use super::folder::AUTO_CONF;
 const DEFAULTS: [(&str, &str); 2] =
     [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key")];
 const TLS_SETTINGS: [&str; 4] = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file"];
+/// The settings that name the files with access rules, each with its default in the data folder.
+pub(super) const ACCESS_FILES: [(&str, &str); 2] =
+    [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
 /// PostgreSQL also takes the beginning of each.
 const TRUE_VALUES: [&str; 4] = ["on", "true", "yes", "1"];
 
@@ -23,27 +27,39 @@ pub struct MissingFile {
     path: PathBuf,
 }
 
+/// A file that the configuration names in the data folder of another server.
+#[derive(Debug, thiserror::Error)]
+#[error("the server reads {} (`{setting}`) from the data folder of another server", path.display())]
+pub struct ForeignFile {
+    setting: String,
+    path: PathBuf,
+}
+
 #[derive(Default)]
 pub(super) struct Configuration {
+    folder: PathBuf,
     /// The last value of each setting.
     values: BTreeMap<String, String>,
     visited_files: BTreeSet<PathBuf>,
     pub(super) missing_files: Vec<MissingFile>,
+    pub(super) foreign_files: Vec<ForeignFile>,
 }
 
 impl Configuration {
     pub(super) fn read(folder: &Path) -> Self {
         let values = DEFAULTS.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let mut configuration = Self { values, ..Self::default() };
+        let mut configuration = Self { folder: folder.to_owned(), values, ..Self::default() };
         configuration.include(&folder.join("postgresql.conf"));
         configuration.include(&folder.join(AUTO_CONF));
 
+        let mut file_settings = ACCESS_FILES.map(|(setting, _)| setting).to_vec();
         if configuration.is_on("ssl") {
-            for setting in TLS_SETTINGS {
-                let Some(file) = configuration.value(setting) else { continue };
-                let path = folder.join(file);
-                configuration.require(setting, &path);
-            }
+            file_settings.extend(TLS_SETTINGS);
+        }
+        for setting in file_settings {
+            let Some(file) = configuration.value(setting) else { continue };
+            let path = folder.join(file);
+            configuration.require(setting, &path);
         }
         configuration
     }
@@ -59,9 +75,13 @@ impl Configuration {
     }
 
     fn require(&mut self, setting: &str, path: &Path) {
+        let setting = setting.to_owned();
+        let path = path.to_owned();
+
         if matches!(path.try_exists(), Ok(false)) {
-            self.missing_files
-                .push(MissingFile { setting: setting.to_owned(), path: path.to_owned() });
+            self.missing_files.push(MissingFile { setting, path });
+        } else if !path.starts_with(&self.folder) && path.ancestors().any(is_data_folder) {
+            self.foreign_files.push(ForeignFile { setting, path });
         }
     }
 
@@ -99,6 +119,10 @@ impl Configuration {
             }
         }
     }
+}
+
+pub(super) fn is_data_folder(path: &Path) -> bool {
+    path.join("PG_VERSION").exists()
 }
 
 /// The name in lower case, and the value. The equals sign and the quotes are optional.

@@ -17,7 +17,7 @@ use tokio::fs;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
 
 use self::stop::{StopPoint, check_log};
-use super::configuration::{Configuration, MissingFile};
+use super::configuration::{Configuration, ForeignFile, MissingFile};
 use crate::restore::space::reserve;
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -95,6 +95,8 @@ pub struct DataFolder {
     pub names_standbys: bool,
     /// The server does not start without these.
     pub missing_files: Vec<MissingFile>,
+    /// The server needs these, and they go away with the data folder of the original.
+    pub foreign_files: Vec<ForeignFile>,
     /// What the reader has failed at.
     pub unread: Option<UnreadPart>,
 }
@@ -134,6 +136,7 @@ impl DataFolder {
             lacks_configuration: false,
             names_standbys: false,
             missing_files: Vec::new(),
+            foreign_files: Vec::new(),
             unread: None,
         })
     }
@@ -218,6 +221,7 @@ impl DataFolder {
 
         self.names_standbys = configuration.value("synchronous_standby_names").is_some();
         self.missing_files = configuration.missing_files;
+        self.foreign_files = configuration.foreign_files;
         Ok(())
     }
 

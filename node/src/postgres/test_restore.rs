@@ -125,7 +125,7 @@ async fn recover(
     let version = tokio::fs::read_to_string(path.join("PG_VERSION")).await.map_err(io)?;
     let version: u32 =
         version.trim().parse().map_err(|_| failed("it needs PostgreSQL 12 or later"))?;
-    let program = program(version, &config).ok_or_else(|| {
+    let program = program(version, &config).await.ok_or_else(|| {
         let host = &context.host;
         failed(format!("{host} has no PostgreSQL {version}: install it, or name another host"))
     })?;
@@ -164,13 +164,32 @@ async fn recover(
 }
 
 /// The server of a version: where packages put it, or beside the stream's command.
-fn program(version: u32, config: &StreamConfig) -> Option<PathBuf> {
+async fn program(version: u32, config: &StreamConfig) -> Option<PathBuf> {
     let packaged = packaged_programs(version);
     let beside = config.command.first().and_then(|it| Path::new(it).parent());
     let folders =
         packaged.iter().map(PathBuf::as_path).chain(beside).chain([Path::new("/usr/bin")]);
     let name = format!("postgres{}", std::env::consts::EXE_SUFFIX);
-    folders.map(|folder| folder.join(&name)).find(|path| path.is_file())
+    let programs: Vec<PathBuf> = folders.map(|folder| folder.join(&name)).collect();
+
+    for program in programs {
+        if program.is_file() && major_version(&program, config).await == Some(version) {
+            return Some(program);
+        }
+    }
+    None
+}
+
+/// From `postgres (PostgreSQL) 15.8 (Debian ...)`. The program runs as the stream's user.
+async fn major_version(program: &Path, config: &StreamConfig) -> Option<u32> {
+    let command = vec![program.to_string_lossy().into_owned(), "--version".to_owned()];
+    let output =
+        command::output(StreamConfig { command, ..config.clone() }, ErrorOutput::default());
+    let output = output.try_collect::<Vec<_>>().await.ok()?.concat();
+
+    let output = String::from_utf8_lossy(&output);
+    let version = output.split_whitespace().nth(2)?;
+    version.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
 }
 
 impl PointReader for PlanReader<'_> {

@@ -133,11 +133,17 @@ impl ArchiveWatch {
         refusal.ok().flatten().map_or(Ok(()), Err)
     }
 
-    /// Marks the segment of a server that has started to archive beside another one.
+    /// Marks the segment of a server that has started to archive beside another one. A replica with
+    /// `archive_mode = always` only passes on the segments of that one.
     pub(crate) async fn mark(&self, name: &str, source: &mut WalSource) {
-        if let (Some(folder), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry) {
-            run.is_beside = self.primary_beside(name, folder).await.is_some();
-        }
+        let (Some(folder), Some(LogEntry::Run(run))) = (&source.server, &mut source.entry) else {
+            return;
+        };
+        let Some((_, primary)) = self.primary_beside(name, folder).await else { return };
+
+        let folder = folder.clone();
+        let is_replica = blocking::spawn(move || folder.join("standby.signal").exists()).await;
+        run.is_beside = !(is_replica.unwrap_or(false) && run.start.timeline <= primary.timeline);
     }
 
     /// The server that has archived first, if that is another one and still runs.

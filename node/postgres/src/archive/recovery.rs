@@ -118,8 +118,9 @@ impl ArchiveFault {
                  `outrider postgres fetch`; upgrade to that release"
             }
             Self::Gap(_) => {
-                "if a server still has that file intact, run `outrider postgres archive --name \
-                 NAME FILE` there; otherwise check `archive_command`"
+                "look for that file and the later ones in `pg_wal` of each server, also of a \
+                 promoted replica, and pass them to `outrider postgres archive`; if none has them \
+                 intact, check `archive_command`"
             }
             _ => "run `outrider postgres check` on its server",
         }

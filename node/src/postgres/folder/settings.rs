@@ -8,6 +8,7 @@ use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
 use super::{AUTO_CONF, DataFolder, PENDING_CONTROL, PLAIN_CONF, SETTINGS};
+use crate::postgres::configuration::{ACCESS_FILES, is_data_folder};
 
 /// A copy must not take the changes that production has subscribed to, nor write to its log files.
 const COPY_CONF: &str =
@@ -120,12 +121,21 @@ pub(super) async fn detach(configuration: &Path) -> io::Result<()> {
     for line in old.split_inclusive(|byte| *byte == b'\n') {
         let setting = line.trim_ascii_start().to_ascii_lowercase();
         let named = line.split(|byte| *byte == b'\'').nth(1).map(String::from_utf8_lossy);
-        let is_gone = (setting.starts_with(b"hba_file") || setting.starts_with(b"ident_file"))
-            && named.is_some_and(|path| path.starts_with('/') && !Path::new(&*path).exists());
-        if is_gone || PATH_SETTINGS.iter().any(|name| setting.starts_with(name)) {
+        let has_own_file = ACCESS_FILES.iter().any(|(name, default)| {
+            setting.starts_with(name.as_bytes())
+                && named.as_deref().is_some_and(|path| yields_to_default(path.as_ref(), default))
+        });
+        if has_own_file || PATH_SETTINGS.iter().any(|name| setting.starts_with(name)) {
             new.push(b'#');
         }
         new.extend_from_slice(line);
     }
     fs::write(configuration, new).await
+}
+
+/// Whether the recovered folder's own file takes the place of this one: it is gone, or it is the
+/// same file in the original's data folder, which may be deleted later.
+fn yields_to_default(path: &Path, default_name: &str) -> bool {
+    let is_of_original = path.ends_with(default_name) && path.parent().is_some_and(is_data_folder);
+    path.has_root() && (is_of_original || !path.exists())
 }

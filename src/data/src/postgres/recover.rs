@@ -114,6 +114,9 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     for missing_file in &folder.missing_files {
         warnings.push(format!("{missing_file}: supply that file, or turn off what needs it"));
     }
+    for foreign_file in &folder.foreign_files {
+        warnings.push(format!("{foreign_file}: change that setting before you delete that folder"));
+    }
     let lacks_files = !folder.missing_files.is_empty();
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");

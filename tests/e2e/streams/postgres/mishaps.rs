@@ -211,6 +211,21 @@ async fn a_recovery_and_its_test_name_the_files_that_the_server_needs_to_start()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_does_not_silently_depend_on_the_old_data_folder() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"touch live/tuning.conf; printf '%s\n' "hba_file = '$PWD/live/pg_hba.conf'" \
+        "include '$PWD/live/tuning.conf'" >>live/postgresql.conf"#);
+    database.base_backup().await;
+
+    let output = database.sh("stop live; prepare new --to latest --keep-archiving 2>&1");
+    assert!(output.contains("tuning.conf (`include`) from the data folder of another"), "{output}");
+    assert!(!output.contains("hba_file"), "{output}");
+
+    let access_file = database.sh("open new; sql 'show hba_file'");
+    assert!(access_file.ends_with("/new/pg_hba.conf"), "{access_file}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
     let Some(database) = Database::start().await else { return };
     let moment = database.sh("work; prepare new --to latest --keep-archiving; stop live

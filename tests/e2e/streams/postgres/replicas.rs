@@ -107,6 +107,27 @@ async fn a_file_that_a_promoted_replica_has_received_late_does_not_hide_lost_com
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_archives_on_the_machine_of_its_primary_does_not_fork_the_log() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(&format!(
+        "pg_basebackup -D next -R -c fast -N; archived
+        sed -i 's/test -e [^ ]* ||//' next/postgresql.conf
+        echo 'archive_mode = always' >>next/postgresql.conf; PGPORT=5433 start next; {CATCH_UP}"
+    ));
+
+    // Only the replica archives this file.
+    database.sh(&format!(
+        "touch skip; pgbench -n -t 100 >&2; file=$(sql 'select pg_walfile_name(pg_switch_wal())')
+        archived; rm skip; {CATCH_UP}
+        PGPORT=5433 await \"select last_archived_wal >= '$file' from pg_stat_archiver\"; work"
+    ));
+
+    database.archive_has_no_gap().await;
+    let recovery = "stop next; prepare back --to latest; stop live; open back; count";
+    assert_eq!(database.sh(recovery), "300|t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_outage_stops_a_recovery_but_no_restart_replica_or_promotion() {
     let Some(mut database) = Database::start().await else { return };
     database.sh(&format!(
