@@ -5,7 +5,7 @@ use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyOperation as Kind};
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::facts::Consistency;
+use outrider_state::facts::{Consistency, DiskInfo};
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
 use outrider_state::points::unusual_change::UnusualChange;
@@ -360,6 +360,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         }
         _ => {}
     }
+    warnings.extend(newer_point_warning(state, key, operation));
     warnings.extend(sides::warnings(state, key, operation.kind));
     if state.is_standby_lost(standby)
         && let Some(last) = standby.active().and_then(|it| state.latest(it))
@@ -390,6 +391,29 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         }
     }
     warnings
+}
+
+/// An unplanned failover starts a standby as it is, even if that still waits for an update.
+fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let starts_as_it_is = operation.kind == Kind::UnplannedFailover
+        && operation.point.is_none()
+        && standby.failover.is_none();
+    if !starts_as_it_is || state.unusual_change_of(key).is_some() {
+        return None;
+    }
+
+    let is_better = |point: &&Point| {
+        state.is_ahead_of_standby(point, standby) && state.suspicion(point).is_none()
+    };
+    let newer = state.latest(key).filter(is_better)?;
+    Some(format!(
+        "the standby lacks the newer recovery point of {}: to start with that data, fail over with \
+         `--vm {} --point {}`, which needs the storage nodes",
+        moment(newer.taken_ms),
+        quote(&standby.name),
+        newer.id
+    ))
 }
 
 /// How many of the original's disks a failover leaves behind.
@@ -530,24 +554,42 @@ fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
              volumes, move them with the hypervisor's tools after the failback",
             operation.options.to_host
         );
-        items.push(PlanItem::new(PlanItem::WARNING, text));
-    }
-    let standby = &state.standbys.vms[key];
-    if let Some(start) =
-        state.standby_point(standby).filter(|_| !operation.options.to_host.is_empty())
-    {
-        for PresentDisk { slot, size_bytes } in
-            present_disks(state, standby).into_iter().skip(start.disks.len())
-        {
-            let text = format!(
-                "the rebuilt original will lack the standby's new disk {slot}, so the failback \
-                 will stop before the shutdown: attach an empty one of {size_bytes} bytes then, and \
-                 repeat the failback"
-            );
-            items.push(PlanItem::new(PlanItem::WARNING, text));
+        let warnings = rebuilt_disk_warnings(state, &state.standbys.vms[key]);
+        for warning in [text].into_iter().chain(warnings) {
+            items.push(PlanItem::new(PlanItem::WARNING, warning));
         }
     }
     items
+}
+
+/// A rebuilt original has the disks with which the failover began, whatever the standby has now.
+pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<String> {
+    let running = standby.active().and_then(|active| present(state, active));
+    let Some((start, running)) = state.standby_point(standby).zip(running) else {
+        return Vec::new();
+    };
+    let is_among = |disk: &DiskInfo, others: &[DiskInfo]| {
+        others.iter().any(|other| other.id == disk.id || other.slot == disk.slot)
+    };
+
+    let mut warnings = Vec::new();
+    for PresentDisk { slot, size_bytes } in present_disks(state, standby) {
+        if running.disks.iter().any(|disk| disk.slot == slot && !is_among(disk, &start.disks)) {
+            warnings.push(format!(
+                "the rebuilt original will lack the standby's new disk {slot}, so the failback \
+                 will stop before the shutdown: attach an empty one of {size_bytes} bytes then, and \
+                 repeat the failback"
+            ));
+        }
+    }
+    for removed in start.disks.iter().filter(|disk| !is_among(disk, &running.disks)) {
+        warnings.push(format!(
+            "the rebuilt original will have disk {} with its data from before the failover, \
+             although the standby no longer has it: detach it there afterwards",
+            removed.slot
+        ));
+    }
+    warnings
 }
 
 /// The disks that the next backup of a standby that has taken over will read.

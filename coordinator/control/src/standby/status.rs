@@ -316,6 +316,15 @@ impl Subject<'_> {
         }
         if let Some(cause) = self.outage_cause() {
             let undo = format!("`outrider standby undo --vm {name}`");
+
+            // Someone may have started it by hand, which no inventory shows.
+            if standby.active().is_none() && standby.report.phase() == StandbyPhase::Changed {
+                let what =
+                    format!("the original is off, and the standby has not taken over: {cause}");
+                let next = format!("{}; or start the original with {undo}", self.forced_failover());
+                return Some(("interrupted", what, next));
+            }
+
             let start = format!("`outrider standby failover --unplanned --vm {name}`");
             let next = match standby.active() {
                 None => format!("start the original with {undo}, or the standby with {start}"),
@@ -336,6 +345,15 @@ impl Subject<'_> {
              `commit`"
         );
         standby.overwritten.map(|_| ("failed-over", what.to_owned(), next))
+    }
+
+    /// How a standby that was changed outside Outrider takes over.
+    fn forced_failover(&self) -> String {
+        format!(
+            "to keep the standby's changes, shut it down if it is running, and start it with \
+             `outrider standby failover --unplanned --force --vm {}`",
+            self.name
+        )
     }
 
     /// A standby that has taken over, and was then lost or deleted.
@@ -455,8 +473,8 @@ impl Subject<'_> {
                 "changed",
                 format!("the standby is no longer updated, because {detail}"),
                 format!(
-                    "discard the changes with `outrider standby resync --vm {name}`, or start the \
-                     standby with them: `outrider standby failover --unplanned --force --vm {name}`"
+                    "{}; to discard them, run `outrider standby resync --vm {name}`",
+                    self.forced_failover()
                 ),
             ),
             StandbyPhase::Broken => (

@@ -58,6 +58,13 @@ pub(super) fn running_original(
             )
         });
     }
+    if vm.state == "saved" {
+        return Some(format!(
+            "VM {:?} is saved on host {host}, which may resume it: use `--planned --turn-off`, \
+             which discards its memory and keeps all data on its disks",
+            vm.name
+        ));
+    }
     Some(format!(
         "VM {:?} is {} on host {host}: use --planned, or turn the VM off first; if you are sure \
          that it is off, add --force, which asks the hypervisor again",

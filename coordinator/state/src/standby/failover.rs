@@ -353,7 +353,12 @@ impl State {
         };
 
         let original = original.clone();
-        let why = format!("VM {:?} was started outside Outrider", seen.name);
+        let mut why = format!("VM {:?} was started outside Outrider", seen.name);
+        if self.has_safe_switches() && operation.has_begun(operation.start()) {
+            why += ", so both sides may be running now: check `outrider standby list`, and turn \
+                    one of them off";
+        }
+
         if self.has_safe_switches()
             && operation.kind == StandbyOperation::PlannedFailover
             && !operation.has_begun(Step::Activate)

@@ -191,6 +191,59 @@ fn an_original_that_is_started_during_its_failover_gets_its_autostart_back() {
 }
 
 #[test]
+fn a_side_that_is_started_while_the_other_one_starts_ends_the_switch_with_a_warning_of_both() {
+    let mut sites = Sites::new(1);
+    sites.begin(Kind::PlannedFailover, true);
+    sites.run(only(1, Step::Activate, Verdict::Wait));
+    sites.set_power(&key(1), 1, "running");
+    assert_says(sites.failure(1), "both sides may be running");
+
+    let mut sites = Sites::failed_over(1);
+    sites.begin(Kind::Failback, true);
+    sites.run(only(1, Step::WriteBack, Verdict::Wait));
+    sites.set_power(&standby_key(1), 1, "running");
+    assert!(sites.failure(1).ends_with("was started outside Outrider"), "{}", sites.failure(1));
+}
+
+#[test]
+fn an_unplanned_failover_names_a_newer_point_than_its_standby_has() {
+    let mut sites = Sites::backed_up();
+    assert!(!sites.plan_text(Kind::UnplannedFailover).contains("newer recovery point"));
+
+    sites.leader.w.now += 1_000;
+    let id = sites.leader.w.backup(&key(1)).expect("created");
+    let job = sites.state().jobs.get(id).expect("there").clone();
+    sites.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
+
+    let newer = sites.state().latest(&key(1)).expect("backed up").id;
+    assert_says(&sites.plan_text(Kind::UnplannedFailover), &format!("--point {newer}"));
+}
+
+#[test]
+fn a_refused_failover_of_a_standby_that_was_started_by_hand_does_not_call_it_off() {
+    let mut sites = Sites::backed_up();
+    sites.set_power(&key(1), 1, "off");
+    sites.begin(Kind::UnplannedFailover, false);
+    sites.leader.w.now += 1_000;
+    sites.report(1, StandbyPhase::Changed);
+    sites.run(only(1, Step::Activate, Verdict::Fail));
+
+    let shown = format!("{:?}", status::list(sites.state(), |_| true, sites.leader.w.now));
+    assert_says(&shown, "the standby has not taken over");
+    assert_says(&shown, "--unplanned --force");
+    assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed]);
+}
+
+#[test]
+fn a_failover_of_a_saved_original_names_the_options_that_work() {
+    let mut sites = Sites::backed_up();
+    sites.set_power(&key(1), 1, "saved");
+
+    let refusal = steps::running_original(sites.state(), &sites.live, &key(1), false);
+    assert_says(&refusal.expect("refused"), "--planned --turn-off");
+}
+
+#[test]
 fn a_failover_on_the_host_cancels_a_waiting_start_of_the_original() {
     let mut sites = Sites::backed_up();
     sites.set_power(&key(1), 1, "off");
@@ -256,6 +309,19 @@ fn a_failback_refuses_a_disk_that_the_backups_of_the_standby_cannot_read() {
     sites.leader.w.apply(Change::Commit(Box::new(proposal)));
 
     assert_says(&sites.plan_text(Kind::Failback), "backup lacks data.img");
+}
+
+#[test]
+fn a_failback_to_a_new_host_names_the_disks_that_the_standby_has_gained_and_lost() {
+    let mut sites = Sites::failed_over(1);
+    let disk = |slot: &str| DiskInfo { id: slot.into(), size_bytes: 1, slot: slot.into() };
+    let standby = sites.leader.w.state.vms.get_mut(&standby_key(1)).expect("listed");
+    standby.disks = vec![disk("system"), disk("logs")];
+
+    let warnings = plan::rebuilt_disk_warnings(sites.state(), sites.standby(1));
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert_says(&warnings[0], "lack the standby's new disk logs");
+    assert_says(&warnings[1], "have disk data with its data from before");
 }
 
 #[test]
