@@ -12,9 +12,11 @@ use crate::config::Config;
 /// Folder with the records of standbys.
 pub(crate) const STANDBYS: &str = "standbys";
 /// The folders of records, those of the backends too. The name of each entry begins with an id.
-const FOLDERS: [&str; 9] = [
+const FOLDERS: [&str; 11] = [
     STANDBYS,
     "autostart",
+    "disk-layouts",
+    "shutdowns",
     "hooks",
     "restores",
     "restore-folders",

@@ -230,7 +230,7 @@ impl Operator {
 
     /// The environment in which the program acts as this operator.
     #[must_use]
-    pub fn environment(&self) -> [(&str, &std::ffi::OsStr); 2] {
+    pub fn environment(&self) -> [(&'static str, &std::ffi::OsStr); 2] {
         [
             ("OUTRIDER_COORDINATORS", self.coordinators.as_ref()),
             ("OUTRIDER_IDENTITY", self.identity.as_os_str()),

@@ -50,6 +50,12 @@ pub struct StartPlan {
     pub networks: Vec<String>,
     /// What the host lacks.
     pub missing: Vec<MissingResource>,
+    /// One sentence for each device of the original that the VM does not get.
+    pub device_notes: Vec<String>,
+    /// The memory that the VM needs to start; 0 if unknown.
+    pub vm_memory_bytes: u64,
+    /// All memory of the host, whether it is free or not.
+    pub host_memory_bytes: Option<u64>,
 }
 
 /// Updates the disks of VMs that are off, and keeps VMs off.

@@ -141,6 +141,16 @@ impl Client {
         reply.and_then(|mut r| r.u64()).map_err(LibvirtError::host("read the version"))
     }
 
+    /// All memory of the host.
+    pub(crate) async fn host_memory_bytes(&self) -> Result<u64, LibvirtError> {
+        /// The name of the processor comes first: 32 characters, each in a word of its own.
+        const MODEL_BYTES: usize = 128;
+
+        let reply = self.call(remote(6), XdrWriter::default()).await;
+        let kib = reply.and_then(|mut info| info.array::<MODEL_BYTES>().and_then(|_| info.u64()));
+        Ok(kib.map_err(LibvirtError::host("read the host's memory"))?.saturating_mul(1024))
+    }
+
     /// The names of the active virtual networks.
     pub(crate) async fn networks(&self) -> Result<Vec<String>, LibvirtError> {
         let reply = self.call(remote(38), XdrWriter::default().u32(MAX_NETWORKS)).await;

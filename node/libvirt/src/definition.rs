@@ -23,6 +23,8 @@ pub(crate) struct DomainPlan {
     pub(crate) xml: String,
     /// What differs from the original, one sentence each.
     pub(crate) notes: Vec<String>,
+    /// Those of the notes that name a device which only the original may use.
+    pub(crate) device_notes: Vec<String>,
     /// The disks that change their kind, and what the XML does without.
     pub(crate) effects: RestoreEffects,
 }

@@ -12,6 +12,7 @@
 //! | `growth` | how much space an update or a failback takes |
 //! | `plan` | the checks before a switch of sides |
 //! | `power` | shuts a side down, and keeps it off |
+//! | `restarts` | notices that a standby has run again after its last backup |
 //! | `local` | what works without coordinators |
 
 mod failback;
@@ -24,6 +25,7 @@ mod plan;
 mod power;
 mod record;
 mod redo;
+mod restarts;
 mod update;
 
 use std::path::Path;
@@ -117,10 +119,11 @@ async fn carry_out(
     match work.action() {
         ShutDown => {
             Box::pin(check_failback(context, reader, work)).await?;
-            return host
-                .shut_down(side, options.turn_off, work.keeps_autostart)
-                .await
-                .map(|()| String::new());
+            host.shut_down(side, options.turn_off, work.keeps_autostart).await?;
+            if side != vm.guid {
+                host.watch_for_restart(side).await?;
+            }
+            return Ok(String::new());
         }
         Fence => return host.fence(side).await.map(|()| String::new()),
         Unregister => return Box::pin(host.unregister_moved(side)).await.map(|()| String::new()),

@@ -170,6 +170,31 @@ async fn a_standby_follows_new_and_resized_disks_and_keeps_what_an_administrator
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_names_the_memory_and_the_devices_that_a_standby_lacks() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    let device = format!("{IMAGES}/share.xml");
+    let xml = format!(
+        "<filesystem type='mount'><source dir='{IMAGES}'/><target dir='share'/></filesystem>"
+    );
+    std::fs::write(site.image(&device), xml).expect("written");
+    vm.virsh(&format!("attach-device VM {device} --config"));
+    vm.virsh("setmaxmem VM 16T --config");
+    vm.virsh("setmem VM 16T --config");
+
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    site.operator().backed_up("web", BackupKind::Full).await;
+    reaches(&site.fabric, "broken").await;
+
+    vm.virsh("destroy VM");
+    site.known("web", 0, "off").await;
+    let plan = site.outrider("standby failover --vm web --unplanned --dry-run").to_string();
+    assert!(plan.contains("needs 16.0 TiB of memory"), "{plan}");
+    assert!(plan.contains("<filesystem> device"), "{plan}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
     let Some(site) = LibvirtFabric::start(2, "").await else { return };
     let vm = TrackedVm::install(&site, "web", 4, 1).await;

@@ -1,7 +1,7 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
-use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, MigrationKind};
+use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, HostSetup, MigrationKind};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, text};
 use outrider_tests::eventually;
@@ -186,6 +186,46 @@ async fn a_standby_keeps_its_point_if_the_next_is_refused_and_is_broken_without_
     let point = fabric.operator.points("web").await.pop().expect("a point");
     holds(fabric, "web", &point).await;
     assert!(sites.standby().await.rights);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_is_larger_than_the_memory_of_its_host_is_not_ready() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let small = HostSetup { memory_bytes: Some(1024 * MIB), ..HostSetup::default() };
+    sites.second.lab.set_up_host("dr1", small).await.expect("set up");
+
+    let shortage = "needs 2.0 GiB of memory";
+    refuses(fabric, "standby failover --vm web --planned", shortage);
+    assert!(reaches(fabric, "broken").await.to_string().contains(shortage));
+    assert_eq!(sites.running().await, [true, false]);
+
+    let large = HostSetup { memory_bytes: Some(4096 * MIB), ..HostSetup::default() };
+    sites.second.lab.set_up_host("dr1", large).await.expect("set up");
+    reaches(fabric, "ready").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_whose_volume_is_away_is_not_rebuilt_in_its_place() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let disk = sites.standby().await.disks[0].chain[0].clone();
+    let folder = disk.ancestors().nth(2).expect("the standby's folder");
+    let away = folder.with_extension("away");
+
+    std::fs::rename(folder, &away).expect("moved");
+    reaches(fabric, "broken").await;
+    refuses(fabric, "standby resync --vm web", "mount that volume");
+    assert!(!folder.exists());
+
+    std::fs::rename(&away, folder).expect("moved back");
+    run(fabric, "standby update --vm web");
+    reaches(fabric, "ready").await;
+
+    std::fs::remove_dir_all(folder).expect("deleted");
+    std::fs::create_dir(folder).expect("created");
+    run(fabric, "standby resync --vm web");
+    sites.assert_follows(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,10 @@
 use std::fs::File;
 
 use outrider_disk::DiskWriter;
-use outrider_tests::{Fabric, eventually};
+use outrider_lab::{GuestWrite, HoldSpec, WaitFor, When};
+use outrider_tests::fabric::MIB;
+use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, eventually, operator};
 
 use super::switches::{NO_START, empty, failing};
 use super::{Sites, content, holds, reaches, refuses, run};
@@ -151,4 +154,64 @@ async fn a_repeated_failback_spares_a_disk_that_was_attached_in_between() {
     fill(0);
     run(fabric, failback);
     assert!(content(&fabric.seen("web").await) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_fails_if_the_standby_has_run_again_unseen_by_the_coordinators() {
+    let mut sites = Sites::with_standby("").await;
+    run(&sites.fabric, "standby failover --vm web --planned");
+
+    for (seed, starts_by_hand) in [(2, false), (3, true)] {
+        let environment =
+            sites.fabric.operator.environment().map(|(name, value)| (name, value.to_owned()));
+        let lab = &sites.second.lab;
+        let hold_after = |method: &str| {
+            lab.hold(HoldSpec { method: method.into(), vm: None, host: None, when: When::After })
+        };
+
+        // The coordinator goes away when the standby's last backup is committed.
+        let shutdown = hold_after("InitiateShutdown").await.expect("a hold");
+        let failback = std::thread::spawn(move || {
+            let environment =
+                environment.each_ref().map(|(name, value)| (*name, value.as_os_str()));
+            operator::run(&["standby", "failback", "--vm", "web"], &environment)
+        });
+        lab.wait(WaitFor::MethodHeld { hold: shutdown }, DEADLINE).await.expect("it shuts down");
+        let commit = hold_after("ConvertToReferencePoint").await.expect("a hold");
+        lab.release(shutdown).await.expect("released");
+        lab.wait(WaitFor::MethodHeld { hold: commit }, DEADLINE).await.expect("it is backed up");
+        sites.fabric.coordinators[0].kill();
+        lab.release(commit).await.expect("released");
+
+        if starts_by_hand {
+            lab.start_vm("web").await.expect("started");
+        } else {
+            sites.on_its_host("--failover web --force");
+        }
+        lab.guest_write(GuestWrite::scattered("web", MIB, seed)).await.expect("written");
+        await_recorded_restart(&sites).await;
+        lab.stop_vm("web").await.expect("stopped");
+        sites.fabric.coordinators[0].restart();
+
+        failback.join().expect("the command ends");
+        let shown = reaches(&sites.fabric, "failed-over").await.to_string();
+        assert!(shown.contains("has run again after its last backup"), "{shown}");
+        assert_eq!(sites.running().await, [false, true]);
+    }
+
+    let written = sites.standby_writes(4).await;
+    run(&sites.fabric, "standby failback --vm web");
+    assert!(content(&sites.fabric.seen("web").await) == written);
+}
+
+async fn await_recorded_restart(sites: &Sites) {
+    let config = std::fs::read_to_string(sites.fabric.dir().join("node-dr1.toml")).expect("read");
+    let config: outrider_node::Config = toml::from_str(&config).expect("a configuration");
+    let file = config.state_dir().join(format!("shutdowns/{}.json", sites.standby().await.id));
+
+    eventually("the agent has noticed the start", async || {
+        let record = std::fs::read_to_string(&file).map_err(|error| error.to_string())?;
+        if record.contains("Restarted") { Ok(()) } else { Err(record) }
+    })
+    .await;
 }

@@ -181,6 +181,8 @@ pub struct HostSetup {
     pub node_name: Option<String>,
     /// Number of logical processors.
     pub processors: Option<u64>,
+    /// The memory that it reports.
+    pub memory_bytes: Option<u64>,
     /// Names of its switches.
     pub switches: Option<Vec<String>>,
     /// Configuration versions that it supports.

@@ -111,8 +111,13 @@ impl HyperV {
 
     /// `None` if unknown.
     pub(super) async fn logical_processors(&self) -> Option<u64> {
-        let wql = "SELECT NumberOfLogicalProcessors FROM Win32_ComputerSystem";
-        let host = self.provider.wmi.query(NS_CIM, wql).await.ok()?.pop()?;
-        host.u64("NumberOfLogicalProcessors").filter(|count| *count > 0)
+        self.host_quantity("NumberOfLogicalProcessors").await
+    }
+
+    /// A number that describes the computer; `None` if unknown.
+    pub(super) async fn host_quantity(&self, property: &'static str) -> Option<u64> {
+        let wql = format!("SELECT {property} FROM Win32_ComputerSystem");
+        let host = self.provider.wmi.query(NS_CIM, &wql).await.ok()?.pop()?;
+        host.u64(property).filter(|quantity| *quantity > 0)
     }
 }

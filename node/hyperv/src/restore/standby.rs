@@ -49,7 +49,11 @@ impl DiskAccess for Leaf {
 #[async_trait]
 impl StandbyHost for HyperV {
     async fn plan_new(&self, new: &NewVm) -> Result<StartPlan, HypervisorError> {
-        Ok(start_plan(&new.machine.nics, &self.switches().await?, &new.networks))
+        Ok(StartPlan {
+            vm_memory_bytes: new.machine.hardware.memory_bytes,
+            host_memory_bytes: self.host_quantity("TotalPhysicalMemory").await,
+            ..start_plan(&new.machine.nics, &self.switches().await?, &new.networks)
+        })
     }
 
     async fn plan_start(&self, vm: VmGuid) -> Result<StartPlan, HypervisorError> {

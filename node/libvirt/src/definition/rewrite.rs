@@ -71,6 +71,8 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
     }
     children(devices, "interface").for_each(|interface| rewriter.interface(interface));
     children(devices, "graphics").for_each(|graphics| rewriter.console_address(graphics));
+
+    let first_device_note = rewriter.notes.len();
     if !new.keep_guid {
         devices.children().for_each(|device| rewriter.separate_from_original(device));
         for passed in children(root, "commandline") {
@@ -82,6 +84,7 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
     }
     Ok(DomainPlan {
         xml: rewriter.edits.apply(xml),
+        device_notes: rewriter.notes[first_device_note..].to_vec(),
         notes: rewriter.notes,
         effects: rewriter.effects,
     })
@@ -420,6 +423,10 @@ mod tests {
         let disks = domain.disks.into_iter().map(|d| (d.slot, PathBuf::from(d.top.path)));
         assert_eq!(disks.collect::<Vec<_>>(), new.disks);
         assert_eq!(plan.notes.len(), 5, "{:?}", plan.notes);
+
+        let device_notes = plan.device_notes.join("; ");
+        assert!(device_notes.contains("<hostdev>"), "{device_notes}");
+        assert!(!device_notes.contains("adapter"), "{device_notes}");
     }
 
     #[test]

@@ -29,17 +29,32 @@ pub(super) fn networks_of(xml: &str) -> Result<Vec<String>, LibvirtError> {
     Ok(names.map(str::to_owned).collect())
 }
 
+/// The memory that a guest has after its start, in bytes. libvirt reports each size in KiB.
+fn memory_of(xml: &str) -> Result<u64, LibvirtError> {
+    let document = roxmltree::Document::parse(xml)?;
+    let size = |name| child_text(document.root_element(), name)?.trim().parse::<u64>().ok();
+    let kib = size("currentMemory").or_else(|| size("memory"));
+    Ok(kib.unwrap_or(0).saturating_mul(1024))
+}
+
 #[async_trait]
 impl StandbyHost for Libvirt {
     async fn plan_new(&self, new: &NewVm) -> Result<StartPlan, HypervisorError> {
-        let xml = self.host.plan(new, VmGuid::random(), PathBuf::new()).await?.xml;
+        let plan = self.host.plan(new, VmGuid::random(), PathBuf::new()).await?;
         let remedy = "another domain has it; rename or undefine that one";
         let missing = match self.host.client.find_domain(&new.name).await {
             Ok(()) => vec![required("free name", format!("{:?}", new.name), remedy)],
             Err(error) if error.code() == Some(NO_DOMAIN) => Vec::new(),
             Err(error) => return Err(LibvirtError::host("look up a name")(error).into()),
         };
-        Ok(StartPlan { networks: networks_of(&xml)?, missing })
+
+        Ok(StartPlan {
+            networks: networks_of(&plan.xml)?,
+            missing,
+            device_notes: plan.device_notes,
+            vm_memory_bytes: memory_of(&plan.xml)?,
+            host_memory_bytes: Some(self.host.client.host_memory_bytes().await?),
+        })
     }
 
     async fn plan_start(&self, vm: VmGuid) -> Result<StartPlan, HypervisorError> {
@@ -55,7 +70,7 @@ impl StandbyHost for Libvirt {
         let absent =
             networks.iter().filter(|it| !host.networks.contains(it) && !host.bridges.contains(it));
         missing.extend(absent.map(|it| required("network", it, "create or start it")));
-        Ok(StartPlan { networks, missing })
+        Ok(StartPlan { networks, missing, ..StartPlan::default() })
     }
 
     async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {

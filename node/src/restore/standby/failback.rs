@@ -339,14 +339,14 @@ fn pair(
              (the standby's slot is {slot})"
         ))
     });
-    let kept = own.iter().map(|it| {
-        PlanItem::new(
-            "keep",
-            format!(
-                "{}: it stays as it is, because the standby has no such disk",
-                it.path.display()
-            ),
-        )
+    let kept = own.iter().flat_map(|disk| {
+        let path = disk.path.display();
+        let kept = format!("{path}: it stays as it is, because the standby has no such disk");
+        let warning = format!(
+            "the original starts with its disk {path}, whose data is from before the failover: if \
+             you have removed that disk from the standby, detach it from the original, too"
+        );
+        [PlanItem::new("keep", kept), PlanItem::new(PlanItem::WARNING, warning)]
     });
     let spared = excluded_disks.iter().map(|disk| {
         let path = disk.path.display();

@@ -93,6 +93,11 @@ impl OpenStandby<'_> {
             None => {
                 if !options.force {
                     self.require_unchanged().await?;
+                } else if self.vm().await?.is_some_and(|vm| self.has_moved_disk(&vm)) {
+                    return Err(self.refusal(
+                        "has disks outside that folder: move its storage back, and repeat the \
+                         command",
+                    ));
                 } else if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) {
                     return Err(self.refusal(
                         "has checkpoints or added disks, whose data a failover would lose: \
@@ -133,6 +138,8 @@ impl OpenStandby<'_> {
             return self.confirm_idle().await;
         }
         if let Some(vm) = self.vm().await? {
+            self.host.require_no_restart(vm.guid, &vm.name).await?;
+
             let mut contents = self.record.contents.clone();
             for disk in contents.iter_mut().flat_map(|it| &mut it.disks) {
                 let path = self.record.folder.join(disk.file());
@@ -146,8 +153,7 @@ impl OpenStandby<'_> {
         }
         self.unregister().await?;
         if let Some(vm) = self.record.guid {
-            self.host.forget_autostart(vm).await;
-            self.host.forget_layout(vm).await;
+            self.host.forget(vm).await;
         }
         self.save(|it| {
             it.last_active = it.guid;
@@ -162,6 +168,10 @@ impl OpenStandby<'_> {
         if self.record.phase != Phase::FailedOver {
             return Err(self.refusal("is not failed over"));
         }
+        if let Some(vm) = self.record.guid {
+            self.host.forget_shutdown(vm).await;
+        }
+
         self.save(|it| {
             it.garbage.extend(it.contents.as_ref().map(|contents| contents.subfolder.clone()));
         })

@@ -58,6 +58,10 @@ impl LocalStandbys {
 
     /// Without `plans`, it does not ask again whether the host has all that they need.
     pub(crate) async fn survey_with(&self, plans: bool) -> Result<Vec<StandbyReport>, JobError> {
+        if let Err(error) = self.host(&self.lease()).find_restarts().await {
+            tracing::warn!(%error, "cannot record that a standby was started again");
+        }
+
         let mut paths = record_file::list(RecordFile::folder(&self.state_dir)).await?;
         paths.sort();
         let mut records = Vec::new();
@@ -109,8 +113,12 @@ impl LocalStandbys {
         file: RecordFile,
         lease: &'a Lease,
     ) -> Result<Option<OpenStandby<'a>>, JobError> {
-        let host = Host { hypervisor: &self.hypervisor, lease, state_dir: &self.state_dir };
+        let host = self.host(lease);
         Ok(file.read().await?.map(|record| OpenStandby { host, file, record, notes: Vec::new() }))
+    }
+
+    fn host<'a>(&'a self, lease: &'a Lease) -> Host<'a> {
+        Host { hypervisor: &self.hypervisor, lease, state_dir: &self.state_dir }
     }
 
     fn lease(&self) -> Lease {

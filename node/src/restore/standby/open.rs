@@ -202,7 +202,24 @@ impl OpenStandby<'_> {
         self.save(|it| it.garbage.clear()).await
     }
 
+    /// A folder that has vanished as a whole is probably on a volume that is not mounted. Creating it
+    /// again would fill the volume below, and abandon the intact standby.
+    pub(super) async fn require_folder(&self) -> Result<(), JobError> {
+        let folder = self.record.folder.clone();
+        let is_gone = move || folder.try_exists().is_ok_and(|exists| !exists);
+        if self.record.contents.is_none() || !blocking(is_gone).await? {
+            return Ok(());
+        }
+
+        Err(self.refusal(
+            "has lost its folder: mount that volume, or, if the files were deleted, create the \
+             empty folder and run `outrider standby resync`",
+        ))
+    }
+
     pub(super) async fn stamps(&self) -> Result<Vec<Stamp>, JobError> {
+        self.require_folder().await?;
+
         let stamp = |path: PathBuf| {
             fs::metadata(&path)
                 .and_then(|it| Ok((it.len(), it.modified()?)))
@@ -230,6 +247,12 @@ impl OpenStandby<'_> {
             || vm.disks.iter().filter(|it| it.uncapturable.is_none()).count() > own.len()
     }
 
+    /// Whether a storage migration has taken one of its disks out of its folder.
+    pub(super) fn has_moved_disk(&self, vm: &VmSummary) -> bool {
+        let own_paths = self.record.disk_paths();
+        own_paths.iter().any(|own| vm.disks.iter().any(|disk| plan::is_moved(own, disk)))
+    }
+
     /// The first call for a VM records its hardware.
     async fn has_other_hardware(&mut self, vm: &VmSummary) -> Result<bool, JobError> {
         let now = support(self.host.hypervisor)?.hardware_fingerprint(vm.guid).await?;
@@ -252,6 +275,9 @@ impl OpenStandby<'_> {
         }
         let change = match self.vm().await? {
             Some(vm) if is_started(&vm) => "it was started outside Outrider",
+            Some(vm) if self.has_moved_disk(&vm) => {
+                "its storage was moved, and it cannot start until that is moved back"
+            }
             Some(vm) if self.has_other_disks(&vm) => "it was given a checkpoint or other disks",
             Some(vm) if vm.name != standby_name(&self.record.name, self.record.id) => {
                 "it was renamed"
@@ -399,10 +425,13 @@ impl Record {
             contents.machine.group.clone().filter(|_| takes_over && hypervisor.cluster().is_some());
         let is_done = |from: &str| contents.is_mapped && switches.iter().any(|it| it.to == from);
         let open = switches.iter().filter(|it| !is_done(&it.from));
+
+        let mut machine = contents.machine.clone();
+        machine.hardware.memory_bytes = contents.memory_bytes;
         Ok(NewVm {
             definition: folder.join(DEFINITION_FOLDER).join(config_name(definition)),
             config,
-            machine: contents.machine.clone(),
+            machine,
             folder: folder.clone(),
             name: if takes_over { name.clone() } else { standby_name(name, *id) },
             takes_over,

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bytesize::ByteSize;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAtRest, Hypervisor, PowerState, StartPlan, VmDisk, paths};
 use outrider_proto::ids::VmGuid;
@@ -88,9 +89,24 @@ fn tampered(record: &Record, is_forced: bool) -> Vec<PlanItem> {
     found.collect()
 }
 
-fn lines(plan: StartPlan, needs_network: bool) -> Vec<PlanItem> {
-    let lacks = plan.missing.iter().map(|it| PlanItem::lack(it, needs_network));
-    plan.networks.into_iter().map(|it| PlanItem::new("network", it)).chain(lacks).collect()
+/// With `is_strict`, a missing network or too little memory is an obstacle, and not only a warning.
+fn lines(plan: StartPlan, is_strict: bool) -> Vec<PlanItem> {
+    let memory = memory_shortage(&plan, is_strict);
+    let networks = plan.networks.into_iter().map(|network| PlanItem::new("network", network));
+    let lacks = plan.missing.iter().map(|resource| PlanItem::lack(resource, is_strict));
+    let warnings = plan.device_notes.into_iter().map(|note| PlanItem::new(PlanItem::WARNING, note));
+    networks.chain(lacks).chain(memory).chain(warnings).collect()
+}
+
+fn memory_shortage(plan: &StartPlan, is_strict: bool) -> Option<PlanItem> {
+    let host_bytes = plan.host_memory_bytes.filter(|bytes| *bytes < plan.vm_memory_bytes)?;
+    let text = format!(
+        "the VM needs {} of memory, and the host that is to run it has only {}: choose a larger \
+         host, or give the VM less memory and back it up",
+        ByteSize(plan.vm_memory_bytes),
+        ByteSize(host_bytes)
+    );
+    Some(PlanItem::new(if is_strict { PlanItem::OBSTACLE } else { PlanItem::WARNING }, text))
 }
 
 impl Host<'_> {
@@ -107,7 +123,13 @@ impl Host<'_> {
             StandbyAction::ConfirmOff => match self.hypervisor.local_vm(side).await {
                 Ok(vm) if vm.power != PowerState::Off => {
                     let power = vm.power.as_str();
-                    let text = format!("VM {:?} is {power} on host {name}: turn it off", vm.name);
+                    let remedy = if vm.power == PowerState::Saved {
+                        "discard its saved state with `virsh managedsave-remove` or \
+                         `Remove-VMSavedState`"
+                    } else {
+                        "turn it off"
+                    };
+                    let text = format!("VM {:?} is {power} on host {name}: {remedy}", vm.name);
                     Ok(vec![PlanItem::new(PlanItem::OBSTACLE, text)])
                 }
                 // A cluster without quorum unregisters its VMs.
@@ -230,6 +252,15 @@ impl Host<'_> {
         let (has_ids, mut needed) = (self.hypervisor.capabilities().stable_disk_ids, 0);
         for (disk, path) in record.disks().iter().zip(record.disk_paths()) {
             let (kind, text) = match self.attachment(&attached, disk, &path) {
+                Some(it) if is_moved(&path, it) => {
+                    let text = format!(
+                        "the standby's disk was moved to {}: afterwards, run `outrider standby \
+                         resync`, and delete that file",
+                        it.path
+                    );
+                    items.push(PlanItem::new(PlanItem::WARNING, text));
+                    continue;
+                }
                 Some(it) if !paths::is_same(it.path.as_ref(), &path) => (
                     PlanItem::WARNING,
                     "was moved, or has checkpoints: Outrider merges any checkpoints",
@@ -272,11 +303,12 @@ impl Host<'_> {
         attached.iter().find(|it| paths::is_same(it.path.as_ref(), path)).or(above)
     }
 
-    /// In a disaster, a VM without its network is better than none.
+    /// In a disaster, a VM without its network is better than none, and a start is worth trying
+    /// even on a small host. So only a plan that `is_strict` has these as obstacles.
     pub(super) async fn plan_standby(
         self,
         record: &Record,
-        needs_network: bool,
+        is_strict: bool,
     ) -> Result<Vec<PlanItem>, JobError> {
         let (Some(contents), files) = (&record.contents, record.disk_paths()) else {
             return Ok(Vec::new());
@@ -290,7 +322,7 @@ impl Host<'_> {
         let effects = self.hypervisor.restore_effects(&new).await?;
         let mut plan = support(self.hypervisor)?.plan_new(&new).await?;
         plan.missing.extend(effects.missing);
-        items.extend(lines(plan, needs_network));
+        items.extend(lines(plan, is_strict));
         let conversions = effects
             .conversions
             .into_iter()
@@ -312,6 +344,13 @@ impl Host<'_> {
                 .to_owned()
         })
     }
+}
+
+/// Whether an attached disk is a standby's own file in another folder. A checkpoint's file has
+/// another name.
+pub(super) fn is_moved(own_path: &Path, attached: &VmDisk) -> bool {
+    let path = Path::new(&attached.path);
+    path.file_name() == own_path.file_name() && !paths::is_same(path, own_path)
 }
 
 pub(super) fn is_excluded(disk: &DiskAtRest, work: &StandbyWork) -> bool {

@@ -103,13 +103,20 @@ impl Host<'_> {
                 found.power.as_str()
             )));
         }
+        self.require_no_restart(vm, &found.name).await?;
 
         // Waits for the merges of its checkpoints.
         self.hypervisor.prepare_replacement(self.lease, vm, &mut Vec::new()).await?;
         self.hypervisor.remove_vm(self.lease, vm).await?;
+        self.forget(vm).await;
+        Ok(())
+    }
+
+    /// Removes all that this host has noted when it shut the VM down.
+    pub(super) async fn forget(self, vm: VmGuid) {
         self.forget_autostart(vm).await;
         self.forget_layout(vm).await;
-        Ok(())
+        self.forget_shutdown(vm).await;
     }
 
     /// Returns what was seen.
@@ -119,6 +126,7 @@ impl Host<'_> {
         name: &str,
         boot_check: Option<BootCheck>,
     ) -> Result<String, JobError> {
+        self.note_restart(vm).await?;
         self.restore_autostart(vm).await?;
         self.forget_layout(vm).await;
         let Some(check) = boot_check.as_ref().map(request::boot_check) else {
@@ -140,7 +148,7 @@ impl Host<'_> {
         Ok(())
     }
 
-    pub(super) async fn forget_autostart(self, vm: VmGuid) {
+    async fn forget_autostart(self, vm: VmGuid) {
         record_file::remove(self.autostart_file(vm)).await;
     }
 

@@ -76,6 +76,9 @@ pub(super) struct Contents {
     pub(super) taken_ms: u64,
     pub(super) chunk_size: u32,
     pub(super) machine: Machine,
+    /// The VM's startup memory, which is not stored with `machine`; 0 if unknown.
+    #[serde(default)]
+    pub(super) memory_bytes: u64,
     /// Holds the configuration files and the redo logs. Hypervisors delete the copies that they are given.
     pub(super) subfolder: PathBuf,
     pub(super) config: Vec<String>,

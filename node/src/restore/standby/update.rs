@@ -115,6 +115,7 @@ impl OpenStandby<'_> {
     ) -> Result<String, JobError> {
         let action = work.action();
         self.confirm_idle().await?;
+        self.require_folder().await?;
         self.recover().await?;
         // A failover matters more than a clone, and this check reads the disks of every VM.
         if action != StandbyAction::Verify && !work.is_urgent {
@@ -230,6 +231,7 @@ impl OpenStandby<'_> {
             taken_ms: manifest.taken_unix_ms,
             chunk_size: manifest.chunk_size,
             machine: manifest.machine.clone(),
+            memory_bytes: manifest.machine.hardware.memory_bytes,
             config: manifest.config.iter().map(|it| it.name.clone()).collect(),
             subfolder,
             disks: planned,

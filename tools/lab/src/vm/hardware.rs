@@ -59,6 +59,7 @@ pub(crate) struct HostResources {
     pub(crate) node_name: Option<String>,
     pub(crate) owner_name: Option<String>,
     pub(crate) processors: u64,
+    pub(crate) memory_bytes: u64,
     /// Processor pools. The primordial one has no name.
     pub(crate) pools: Vec<String>,
     pub(crate) switches: Vec<Switch>,
@@ -78,6 +79,7 @@ impl HostResources {
             node_name: None,
             owner_name: None,
             processors: 64,
+            memory_bytes: 512 << 30,
             pools: vec![String::new()],
             switches: vec![switch(host, "External")],
             versions: VERSIONS.map(str::to_owned).to_vec(),
@@ -454,6 +456,7 @@ pub(crate) fn set_up_host(s: &mut State, name: &str, setup: &HostSetup) -> Resul
     host.resources.owner_name.take_if(|_| setup.node_name.is_some());
     host.resources.node_name = setup.node_name.clone().or(host.resources.node_name.take());
     host.resources.processors = setup.processors.unwrap_or(host.resources.processors);
+    host.resources.memory_bytes = setup.memory_bytes.unwrap_or(host.resources.memory_bytes);
     host.resources.exportable = setup.exportable_keys.unwrap_or(host.resources.exportable);
     for guardian in guardians {
         if !host.resources.guardians.contains(&guardian) {

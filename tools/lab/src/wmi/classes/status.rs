@@ -36,7 +36,12 @@ pub(super) fn windows(state: &State, host: &str, class: &str) -> Option<Vec<Obje
     } else if is("Win32_ComputerSystem") {
         let class = "Win32_ComputerSystem";
         let system = Object::new(class, path_of(class, &[("Name", host)])).with("Name", host);
-        vec![system.with("NumberOfLogicalProcessors", state.hosts.get(host)?.resources.processors)]
+        let resources = &state.hosts.get(host)?.resources;
+        vec![
+            system
+                .with("NumberOfLogicalProcessors", resources.processors)
+                .with("TotalPhysicalMemory", resources.memory_bytes),
+        ]
     } else if is("Win32_Service") {
         let service = |name: &str| {
             Object::new("Win32_Service", path_of("Win32_Service", &[("Name", name)]))
