@@ -152,6 +152,7 @@ pub fn expired(taken_ms: &[u64], rule: RetentionRule) -> Vec<bool> {
         taken_ms,
         misdated: false,
         good: true,
+        partial: false,
         full: false,
         protected: None,
     };

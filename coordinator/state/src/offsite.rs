@@ -170,6 +170,9 @@ pub struct OffsiteCopy {
     pub full: bool,
     /// Whether the point was complete beyond doubt when it was copied.
     pub good: bool,
+    /// Whether the point lacks a disk or a volume. That is not known of a copy that was found.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
     /// Whether its root says that it may be encrypted, so that a note has to settle that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_change_warning: bool,
@@ -371,6 +374,7 @@ impl OffsiteCopy {
             taken_ms,
             full: false,
             good: true,
+            partial: false,
             has_change_warning: false,
             stored_bytes: 0,
             immutable_until_ms: 0,
@@ -404,6 +408,7 @@ impl OffsiteCopy {
             vm_name: point.vm_name.clone(),
             full: point.kind == BackupKind::Full,
             good: state.is_good(point),
+            partial: state.is_partial(point),
             has_change_warning: state.copy_needs_warning(point),
             log: point.log_entry().filter(|_| state.keeps_logs()),
             policies: target.policies_due(&point.id),

@@ -114,10 +114,16 @@ impl State {
             taken_ms: point.taken_ms,
             misdated: self.is_misdated(&point.id) || is_after(point.taken_ms, now),
             good: self.is_good(point),
+            partial: self.is_partial(point),
             full: point.kind == crate::facts::BackupKind::Full,
             protected: self.protection(point, now).map(|protection| protection.to_string()),
         };
         self.history(vm).into_iter().map(candidate).collect()
+    }
+
+    /// Whether retention keeps a complete point beside this one. Older members would not.
+    pub(crate) fn is_partial(&self, point: &Point) -> bool {
+        self.members.level >= crate::levels::SUCCESSION && !point.missing_disks().is_empty()
     }
 
     /// The number of the next commit. Members of older releases do not number commits, so numbering

@@ -145,6 +145,7 @@ impl PolicyReview<'_> {
             taken_ms: copy.taken_ms,
             misdated: state.is_copy_misdated(&id, copy.taken_ms),
             good: copy.good && self.is_intact(id),
+            partial: copy.partial,
             full: copy.full,
             protected: None,
         });
@@ -154,6 +155,7 @@ impl PolicyReview<'_> {
             taken_ms: point.taken_ms,
             misdated: state.is_copy_misdated(&point.id, point.taken_ms),
             good: state.is_good(point),
+            partial: state.is_partial(point),
             full: point.kind == BackupKind::Full,
             protected: state.copy_hold(&point.id),
         });

@@ -71,6 +71,10 @@ impl State {
                     taken_ms: copy.taken_ms,
                     misdated: self.is_copy_misdated(&id, copy.taken_ms),
                     good: self.points.get(&id).map_or(copy.good, |point| self.is_good(point)),
+                    partial: self
+                        .points
+                        .get(&id)
+                        .map_or(copy.partial, |point| self.is_partial(point)),
                     full: copy.full,
                     protected: None,
                 };

@@ -86,7 +86,15 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     let describe = |disk: &DiskInfo| {
         let swapped =
             later.disks.iter().any(|new| new.slot == disk.slot && !earlier.disks.contains(new));
-        let fate = if swapped { "was replaced or shrunk" } else { "has disappeared" };
+        let is_left_out = state.members.level >= levels::SUCCESSION
+            && later.omitted.iter().any(|omitted| omitted.slot == disk.slot);
+        let fate = if swapped {
+            "was replaced or shrunk"
+        } else if is_left_out {
+            "could not be backed up"
+        } else {
+            "has disappeared"
+        };
         format!("the disk at {} {fate}", windows_names::slot(&disk.slot))
     };
     let is_backed_up =

@@ -25,10 +25,32 @@ pub struct RetentionCandidate {
     pub misdated: bool,
     /// Whether the point is complete beyond doubt.
     pub good: bool,
+    /// Whether it lacks a disk or a volume of its VM.
+    pub partial: bool,
     /// Whether its backup read everything, and so began a cycle.
     pub full: bool,
     /// What protects the point: a hold, a lock, or a job that reads it.
     pub protected: Option<String>,
+}
+
+/// How well a point can stand for its period, worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Quality {
+    Doubtful,
+    Partial,
+    Complete,
+}
+
+impl RetentionCandidate {
+    fn quality(&self) -> Quality {
+        if !self.good {
+            Quality::Doubtful
+        } else if self.partial {
+            Quality::Partial
+        } else {
+            Quality::Complete
+        }
+    }
 }
 
 /// The decision about a point.
@@ -70,6 +92,7 @@ pub enum KeepReason {
     Cycle(u32),
     Of(Period, u32),
     GoodOf(Period),
+    CompleteOf(Period),
     Misdated(Period, u32),
 }
 
@@ -143,6 +166,9 @@ impl fmt::Display for KeepReason {
             Self::Misdated(period, count) => write!(f, "a wrong clock may have dated it, so it is kept until later points fill {count} {}s", period.name()),
             Self::GoodOf(period) => {
                 write!(f, "it is the newest good point of its {}", period.name())
+            }
+            Self::CompleteOf(period) => {
+                write!(f, "it is the newest point of its {} that has all disks", period.name())
             }
             Self::Of(period, count) => {
                 let period = period.name();
@@ -226,7 +252,7 @@ fn keep_periods(
         let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
         period.of(&moment.to_zoned_datetime(zone.clone()))
     };
-    // For each period, whether a good point of it is kept.
+    // For each period, the quality of the best point that is kept.
     let mut seen = BTreeMap::new();
     let mut lacks_good = false;
     for (at, point) in points.iter().enumerate().rev() {
@@ -247,10 +273,11 @@ fn keep_periods(
         reasons[at].push(match seen.get(&key) {
             None if is_full => break,
             None => KeepReason::Of(period, count),
-            Some(false) if point.good => KeepReason::GoodOf(period),
-            Some(_) => continue,
+            Some(best) if point.quality() <= *best => continue,
+            Some(Quality::Doubtful) => KeepReason::GoodOf(period),
+            Some(_) => KeepReason::CompleteOf(period),
         });
-        seen.insert(key, point.good);
+        seen.insert(key, point.quality());
         lacks_good = !point.good;
     }
 }
@@ -268,6 +295,7 @@ mod tests {
             taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
             misdated: false,
             good: true,
+            partial: false,
             full: false,
             protected: None,
         }
@@ -288,6 +316,24 @@ mod tests {
                 point(&day.with().hour(if n % 2 == 0 { 6 } else { 18 }).build().expect("a time"))
             })
             .collect()
+    }
+
+    #[test]
+    fn a_month_whose_last_points_lack_a_disk_also_keeps_its_newest_complete_one() {
+        let rule = RetentionRule { monthly: 12, ..RetentionRule::default() };
+        let mut points = twice_a_day(40, &TimeZone::UTC);
+        let end_of_january = 61;
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [end_of_january, 77, 78, 79]);
+
+        points[end_of_january].good = false;
+        points[end_of_january - 2..end_of_january]
+            .iter_mut()
+            .for_each(|point| point.partial = true);
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [58, 60, end_of_january, 77, 78, 79]);
+
+        // A VM with a pass-through disk never has a complete point.
+        points.iter_mut().for_each(|point| point.partial = true);
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [60, end_of_january, 77, 78, 79]);
     }
 
     #[test]
@@ -425,7 +471,7 @@ mod tests {
             let points: Vec<RetentionCandidate> = steps.iter().map(|(hours, good, protected)| {
                 at += hours * 1_800_000;
                 let protected = (*protected == 0).then(|| "held".to_owned());
-                RetentionCandidate { id: PointId::random(), taken_ms: at, misdated: false, good: *good, full: hours % 4 == 0, protected }
+                RetentionCandidate { id: PointId::random(), taken_ms: at, misdated: false, good: *good, partial: false, full: hours % 4 == 0, protected }
             }).collect();
             let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
             let stays = |at: usize| verdicts[at] != RetentionVerdict::Expire;

@@ -30,6 +30,9 @@ pub fn lock_for_writing(path: &Path) -> io::Result<(File, u64, u32)> {
     }
 
     let device = path.metadata()?.rdev();
+    if attribute(device, "ro").is_some_and(|flag| flag == "1") {
+        return Err(io::Error::other("it is read-only; see `blockdev --getro`"));
+    }
     if backs_loop_device(device) {
         return Err(io::ErrorKind::ResourceBusy.into());
     }

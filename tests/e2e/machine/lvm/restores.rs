@@ -63,6 +63,9 @@ async fn no_volume_stands_in_for_another_and_a_restore_spares_pools_snapshots_an
         assert!(output.contains(reason), "{output}");
     };
     assert_refused("/dev/vdd 3<>/dev/vdd", "has it open for writing");
+    guest.sh("blockdev --setro /dev/vdd");
+    assert_refused("/dev/vdd", "it is read-only");
+    guest.sh("blockdev --setrw /dev/vdd");
 
     sh(&fabric, "echo ,8M | sfdisk -q vdd");
     guest.sh("blockdev --rereadpt /dev/vdd; [ -e /dev/vdd1 ]");
