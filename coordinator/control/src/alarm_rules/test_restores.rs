@@ -18,7 +18,7 @@ const MAX_SEPARATE_ALARMS: usize = 50;
 
 pub fn alarms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<Alarm> {
     let alarms: Vec<(GroupId, Alarm)> = due::candidates(state, overview)
-        .filter_map(|wanted| Some((wanted.group, alarm(&wanted, now_ms)?)))
+        .filter_map(|wanted| Some((wanted.group, alarm(state, &wanted, now_ms)?)))
         .collect();
     if alarms.len() <= MAX_SEPARATE_ALARMS {
         return alarms.into_iter().map(|(_, alarm)| alarm).collect();
@@ -36,9 +36,20 @@ pub fn alarms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarm.collect()
 }
 
-fn alarm(wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
+fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
     let name = &wanted.vm.name;
     let object = format!("vm/{}", wanted.key);
+    if wanted.names_foreign_guest(state) {
+        let host = &wanted.rule.host;
+        let what = format!(
+            "database {name:?} gets no test restores, because its group names host {host} for them, \
+             which has no keys for its newest base backup"
+        );
+        let next = "give the database a group whose `--test-restore-host` is in its guest cluster; \
+                    if the database has just joined that cluster, make a base backup";
+        return Some(Alarm::new(AlarmCode::ProofLate, object, what, next));
+    }
+
     if wanted.last.is_some_and(|last| matches!(last.result, TestRestoreResult::Failed(_))) {
         return None;
     }

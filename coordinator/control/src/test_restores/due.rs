@@ -53,6 +53,13 @@ impl TestCandidate<'_> {
         proven.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
     }
 
+    /// Whether it is a database whose group has it tested on a guest that may not read it. It is then
+    /// not tested at all, because the operator wants that load kept away from its own server.
+    pub fn names_foreign_guest(&self, state: &State) -> bool {
+        let base_backup = state.latest(self.key).filter(|point| point.log_entry().is_some());
+        base_backup.is_some_and(|point| !state.may_have_keys(&self.rule.host, point.domain))
+    }
+
     fn is_due(&self, state: &State, now_ms: u64) -> bool {
         let Some(last) = self.last else { return true };
         let is_new = |point: &Point| point.id != last.point;
@@ -122,7 +129,7 @@ pub fn due(
         return Vec::new();
     }
     let mut vms: Vec<TestCandidate<'_>> = candidates(state, overview)
-        .filter(|wanted| wanted.is_due(state, now_ms))
+        .filter(|wanted| wanted.is_due(state, now_ms) && !wanted.names_foreign_guest(state))
         .filter(|wanted| running.iter().all(|job| job.vm != *wanted.key))
         .collect();
     vms.sort_by_key(|wanted| {
@@ -145,7 +152,7 @@ pub fn due(
         // A group may have both kinds, and a host suits only one.
         let host = match rule.host.as_str() {
             host if boots && !host.is_empty() && !is_guest(host) => host,
-            host if recovers && is_guest(host) && state.may_have_keys(host, point.domain) => host,
+            host if recovers && is_guest(host) => host,
             _ => vm.host.as_deref().unwrap_or_default(),
         };
         if busy.contains(host) || !is_complete(state, live, host) || is_read_in_full(state, key) {

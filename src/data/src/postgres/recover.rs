@@ -142,9 +142,15 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         exact_time(plan.to_ms)
     );
     if !args.dry_run {
-        let pg_ctl = pg_ctl_for(dir);
+        let version = major_version(dir);
+        let packaged = packaged_pg_ctl(version);
         let dir = quote(dir.display());
         println!("{dir} is prepared, with {wal_files} WAL files");
+        if packaged.is_none() {
+            println!("it needs PostgreSQL {version}: use the `pg_ctl` of that version");
+        }
+
+        let pg_ctl = packaged.unwrap_or_else(|| "pg_ctl".to_owned());
         if lacks_files {
             println!("it does not start yet: first supply the files that the warnings name");
         }
@@ -159,13 +165,16 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The packages of Debian and of the PostgreSQL project keep `pg_ctl` out of the search path.
-fn pg_ctl_for(folder: &Path) -> String {
+fn major_version(folder: &Path) -> u32 {
     let version = std::fs::read_to_string(folder.join("PG_VERSION")).unwrap_or_default();
-    let version: u32 = version.trim().parse().unwrap_or_default();
+    version.trim().parse().unwrap_or_default()
+}
+
+/// The packages of Debian and of the PostgreSQL project keep `pg_ctl` out of the search path.
+fn packaged_pg_ctl(version: u32) -> Option<String> {
     let packaged = packaged_programs(version).map(|programs| programs.join("pg_ctl"));
     let found = packaged.into_iter().find(|program| program.is_file());
-    found.map_or("pg_ctl".to_owned(), |program| program.display().to_string())
+    found.map(|program| program.display().to_string())
 }
 
 /// Plans and fills the folder, with the next older base backup if one cannot be read.

@@ -226,6 +226,21 @@ async fn a_replacement_does_not_silently_depend_on_the_old_data_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_test_for_a_guest_without_the_keys_does_not_run_on_production_instead() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    database.sh("mkdir other");
+    let _other = super::join(&site.fabric, (None, "other"), &site.path("other"), "").await;
+
+    site.sh(
+        "outrider group edit databases --test-restore-every 7d --test-restore-host guest:other",
+    );
+    site.fabric.alarm("proof-late").await;
+    assert!(site.sh("outrider alarm list").contains("has no keys"));
+    assert!(!site.sh("outrider job list --vm main").contains("test restore"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_is_called_off_is_recovered_only_by_its_timeline() {
     let Some(database) = Database::start().await else { return };
     let moment = database.sh("work; prepare new --to latest --keep-archiving; stop live
