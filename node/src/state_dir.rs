@@ -55,6 +55,16 @@ impl Config {
     }
 }
 
+/// Whether a state folder has the only record of a standby, or of the start action that a failover
+/// has taken from an original. Blocks.
+#[must_use]
+pub fn has_standby_records(state_dir: &Path) -> bool {
+    [STANDBYS, "autostart"].iter().any(|folder| {
+        let mut entries = fs::read_dir(state_dir.join(folder)).into_iter().flatten().flatten();
+        entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "json"))
+    })
+}
+
 /// Creates the state folder, moves all records into it, and returns it. After a crash, the next
 /// call goes on. Blocks.
 pub(crate) fn prepare(config: &Config) -> Result<PathBuf, FsError> {

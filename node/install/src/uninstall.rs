@@ -107,7 +107,17 @@ pub async fn uninstall(
             removed.push(format!("folder {}", folder.display()));
         }
     }
-    if options.keep_identity {
+
+    // The host may join another fabric, which learns of its standbys and failovers only from these.
+    let keeps_records = outrider_node::state_dir::has_standby_records(&paths.records);
+    if keeps_records && !options.keep_identity {
+        left.push(format!(
+            "folder {}: it describes this host's standby VMs and failovers; delete it if you do \
+             not install the agent again",
+            paths.records.display()
+        ));
+    }
+    if options.keep_identity || keeps_records {
         machine::remove_file(&paths.status)?;
         if let Some(log) = &paths.log {
             machine::remove_file(log)?;

@@ -131,6 +131,16 @@ async fn one_line_installs_a_host_that_takes_backups_and_uninstalling_leaves_not
     assert_eq!(left, kept.map(|name| Some(name.into())), "only what was to be kept");
     let outcome = outrider(&root, &line.again());
     assert_eq!(outcome.json()["name"], "gamma", "{outcome:?}");
+
+    // Only the record of a standby outlasts a removal.
+    let standbys = root.join(STATE).join("state/standbys");
+    fs::create_dir_all(&standbys).expect("made");
+    fs::write(standbys.join("web.json"), "{}").expect("written");
+    let outcome = outrider(&root, &["uninstall"]);
+    assert!(outcome.json()["left"].to_string().contains("standby VMs"), "{outcome:?}");
+    assert_eq!(files(&root), [standbys.join("web.json")]);
+
+    fs::remove_dir_all(&standbys).expect("removed");
     let outcome = outrider(&root, &["uninstall"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     assert_eq!(files(&root), Vec::<PathBuf>::new());
