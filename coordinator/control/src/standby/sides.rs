@@ -79,7 +79,8 @@ pub(super) fn obstacle(
             ))
         }
         Kind::PlannedFailover | Kind::UnplannedFailover | Kind::Undo => {
-            let twin = running_twin(state, live, side).filter(|_| !operation.options.force);
+            let twin = running_twin(state, live, side).or_else(|| running_successor(state, side));
+            let twin = twin.filter(|_| !operation.options.force);
             twin.or_else(|| replacing_restore(state, live, original))
         }
         Kind::Failback => {
@@ -95,6 +96,19 @@ fn running_twin(state: &State, live: &LeaderFacts, side: &VmKey) -> Option<Strin
     let (key, twin) = possible_moves(state, live, side)
         .find(|(_, vm)| vm.state == "running" && is_watched(live, vm))?;
     Some(second_copy(&key, twin))
+}
+
+/// A new fabric knows of a failover only from the imported points, if the standby's host has lost
+/// its record.
+fn running_successor(state: &State, side: &VmKey) -> Option<String> {
+    let key = state.workloads.current(side);
+    let successor = present(state, key).filter(|vm| key != side && vm.state == "running")?;
+    Some(format!(
+        "VM {:?} has taken its place, and is running {}, so two copies would run: turn that VM off \
+         first",
+        successor.name,
+        place(key, successor)
+    ))
 }
 
 /// The original of a failover, if it is running in another realm. Its known copies do not count.

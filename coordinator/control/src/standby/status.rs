@@ -1,11 +1,11 @@
 //! Judges each standby, for lists, metrics and alarms alike. Pure.
 
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
-use outrider_state::standby::{INTERRUPTION_WATCH_MS, Standby, StandbyResult, Step};
+use outrider_state::standby::{INTERRUPTION_WATCH_MS, Operation, Standby, StandbyResult, Step};
 
 use super::sides::{
     count_lacking_disks, is_running, is_standby_gone, is_standby_off, moved_original, place,
@@ -399,21 +399,47 @@ impl Subject<'_> {
         Some((if failover.is_permanent { "permanent" } else { "failed-over" }, what, next))
     }
 
-    /// A switch that has shut a side down, and whose next job no host takes.
+    /// A switch that has shut a side down, and whose next job no host takes. Without a job of its
+    /// own, it waits for those of the other VMs that switch with it.
     fn stalled_switch(&self) -> Option<Problem> {
-        let Self { state, vm, standby, now_ms, .. } = *self;
+        let Self { state, vm, standby, name, .. } = *self;
         let operation =
             standby.operation.as_ref().filter(|operation| operation.is_in_downtime())?;
-        let job = state.jobs.get(operation.job?)?;
-        let is_stalled = job.lease().is_none()
-            && !job.has_ended()
-            && now_ms.abs_diff(job.created_ms) > LOST_HOST_MS
-            && !is_running(state, standby.active().unwrap_or(vm));
+        if is_running(state, standby.active().unwrap_or(vm)) {
+            return None;
+        }
 
-        is_stalled.then(|| {
-            let what = format!("the VM is off, and its {} makes no progress", operation.kind);
-            ("interrupted", what, format!("`outrider job show {}` says what it waits for", job.id))
-        })
+        let job = if operation.job.is_some() {
+            self.stalled_job(operation)?
+        } else {
+            let all = state.standbys.vms.values().filter_map(|other| other.operation.as_ref());
+            all.filter(|peer| peer.id == operation.id).find_map(|peer| self.stalled_job(peer))?
+        };
+
+        let what = format!(
+            "no host reports the VM as running, and its {} makes no progress",
+            operation.kind
+        );
+        let next = format!(
+            "`outrider job show {job}` says what it waits for; if that host is lost, make sure that \
+             the VM is off there, cancel each job that `outrider standby show {name}` names until \
+             the {} has ended, and start a side",
+            operation.kind
+        );
+        Some(("interrupted", what, next))
+    }
+
+    /// The job of an operation, if it has waited too long for its host. The restart after a failure
+    /// gets less time, because the VM has been off before.
+    fn stalled_job(&self, operation: &Operation) -> Option<JobId> {
+        let job = self.state.jobs.get(operation.job?)?;
+        let is_restart = operation.log.failure.is_some();
+        let is_overdue = self.now_ms.abs_diff(job.created_ms) > LOST_HOST_MS
+            || is_restart
+                && self.now_ms.abs_diff(operation.log.stopped_ms) > LOST_HOST_MS
+                && self.now_ms.abs_diff(job.created_ms) > ABSENCE_GRACE_MS;
+
+        (is_overdue && job.lease().is_none() && !job.has_ended()).then_some(job.id)
     }
 
     /// Why neither side is running, although one should be.
@@ -482,7 +508,7 @@ impl Subject<'_> {
                 detail.clone(),
                 format!(
                     "correct the problem on host {host}, or have the standby built anew with \
-                     `outrider standby remove --vm {name}`"
+                     `outrider standby remove --vm {name}`; add --force if its files are gone"
                 ),
             ),
             _ if state.standby_policy(vm).is_none() => (

@@ -349,7 +349,10 @@ fn members(
         if applies && is_member(standby.active().unwrap_or(key)) {
             let is_dormant = plan::is_dormant(state, live, key, standby)
                 || kind == Kind::PlannedFailover && is_off(key) && !has_failed;
-            let why = (is_failover && is_dormant && standby.failover.is_none()).then_some(DORMANT);
+            // A switch in progress has turned the original off, and not the operator.
+            let is_switching = standby.operation.as_ref().is_some_and(|own| !own.kind.is_routine());
+            let is_idle = standby.failover.is_none() && !is_switching;
+            let why = (is_failover && is_dormant && is_idle).then_some(DORMANT);
             members.push((key.clone(), standby.name.clone(), why));
         }
     }

@@ -92,7 +92,7 @@ impl OpenStandby<'_> {
             Some(vm) => vm,
             None => {
                 if !options.force {
-                    self.require_unchanged().await?;
+                    self.require_own_point().await?;
                 } else if self.vm().await?.is_some_and(|vm| self.has_moved_disk(&vm)) {
                     return Err(self.refusal(
                         "has disks outside that folder: move its storage back, and repeat the \
@@ -130,6 +130,17 @@ impl OpenStandby<'_> {
             }
         };
         self.host.start(vm, &self.record.name, options.boot_check).await
+    }
+
+    /// Advises no resync: in a disaster, the changes may be the only copy of the newest data.
+    async fn require_own_point(&mut self) -> Result<(), JobError> {
+        self.inspect().await?;
+        let Some(why) = &self.record.change else { return Ok(()) };
+
+        Err(self.refusal(&format!(
+            "may have newer data than its recovery point, because {why}: add --force to start it \
+             with what its disks have now"
+        )))
     }
 
     /// Unregisters the VM of a failover. Its disks stay as they are until they were compared with its last backup.

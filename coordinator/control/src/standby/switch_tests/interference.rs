@@ -103,6 +103,15 @@ fn no_side_starts_while_the_other_one_runs_in_another_realm() {
 }
 
 #[test]
+fn no_undo_starts_an_original_beside_the_standby_of_a_forgotten_failover() {
+    let mut sites = Sites::failed_over(1);
+    assert_eq!(sites.obstacle(Kind::Undo), "");
+
+    sites.leader.w.state.standbys.vms[&key(1)].failover = None;
+    assert_says(&sites.obstacle(Kind::Undo), "has taken its place, and is running on host dr1");
+}
+
+#[test]
 fn a_restore_of_the_vm_prevents_its_failover_unless_that_host_is_lost() {
     let mut sites = Sites::backed_up();
     let point = sites.state().latest(&key(1)).expect("backed up");

@@ -33,6 +33,28 @@ fn a_standby_that_stops_after_its_failover_raises_an_alarm_until_it_runs_again()
 }
 
 #[test]
+fn each_vm_that_waits_behind_a_stalled_one_raises_an_alarm_also_after_a_cancellation() {
+    let waits_for_site = |_, step| match step {
+        Step::StartOriginal | Step::ConfirmOff => Verdict::Wait,
+        _ => Verdict::Succeed,
+    };
+    let mut sites = Sites::failed_over(2);
+    sites.begin(Kind::Failback, true);
+    sites.run(waits_for_site);
+    assert!(sites.open_job(2).is_none(), "it waits for the first VM");
+    assert_eq!(sites.alarms(), []);
+
+    sites.leader.w.now += 2 * steps::LOST_HOST_MS;
+    assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed; 2]);
+
+    let (job, _) = sites.open_job(1).expect("it waits for a host");
+    assert_eq!(sites.cancel(job.id), Outcome::Done);
+    sites.run(waits_for_site);
+    sites.leader.w.now += 2 * status::ABSENCE_GRACE_MS;
+    assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed; 2]);
+}
+
+#[test]
 fn a_standby_keeps_its_data_while_a_failed_undo_leaves_both_sides_off() {
     let mut sites = Sites::failed_over(1);
     sites.begin(Kind::Undo, false);
