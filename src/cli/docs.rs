@@ -7,8 +7,10 @@ use clap::{Args, CommandFactory};
 use outrider_cli_manage::connect::Connection;
 use outrider_terminal::Exit;
 
+use super::help::EXPERIMENTAL_FEATURES;
+
 fn page() -> String {
-    let mut page = String::from(
+    let mut page = format!(
         "# Command line\n\nGenerated from `src`. Results go to standard output, and messages to \
          standard error.\n\n\
          - `-h` shows examples and the common options, and `--help` all options.\n\
@@ -18,6 +20,7 @@ fn page() -> String {
          VM and has no other argument, `--vm` can be left out: `restore web`.\n\
          - `--vm` names any workload: a VM, machine, stream or database.\n\
          - `--dry-run` shows what a command would do, and changes nothing.\n\n\
+         {EXPERIMENTAL_FEATURES} See [maturity](../concepts/limits.md#maturity).\n\n\
          ## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {
