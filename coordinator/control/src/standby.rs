@@ -1,5 +1,6 @@
 //! Gives the VMs of a standby policy their standbys, keeps these current, and drives their operations.
 
+mod disks;
 pub mod downtime;
 mod peers;
 pub mod plan;

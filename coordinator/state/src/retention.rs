@@ -123,7 +123,7 @@ impl State {
 
     /// Whether retention keeps a complete point beside this one. Older members would not.
     pub(crate) fn is_partial(&self, point: &Point) -> bool {
-        self.members.level >= crate::levels::SUCCESSION && !point.missing_disks().is_empty()
+        self.members.level >= levels::SUCCESSION && !point.missing_disks().is_empty()
     }
 
     /// The number of the next commit. Members of older releases do not number commits, so numbering

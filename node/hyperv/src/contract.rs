@@ -128,7 +128,8 @@ pub const CLASSES: &[Class] = &[
         remark: "a restored device leaves a pool that is not listed", source: "B" },
     Class { namespace: NS_CIM, name: "Win32_ComputerSystem", need: Optional,
         properties: &[("NumberOfLogicalProcessors", Number), ("TotalPhysicalMemory", Number)],
-        remark: "the processors that a restored VM gets if Hyper-V refuses more, and whether a standby fits into the host's memory", source: "B" },
+        remark: "the processors that a restored VM gets if Hyper-V refuses more, and whether a \
+                 standby fits into the host's memory", source: "B" },
     Class { namespace: NS_CIM, name: "Win32_OperatingSystem", need: Optional, properties: &[("BuildNumber", Text), ("CSName", Text), ("LastBootUpTime", Text)], remark: "release of the host, its name, and whether it was started anew", source: "B" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Cluster", need: Clustered, properties: &[("Name", Text), ("ClusterFunctionalLevel", Number)], remark: "", source: "C B O" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Node", need: Clustered,

@@ -42,8 +42,8 @@ fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm
     if wanted.names_foreign_guest(state) {
         let host = &wanted.rule.host;
         let what = format!(
-            "database {name:?} gets no test restores, because its group names host {host} for them, \
-             which has no keys for its newest base backup"
+            "database {name:?} gets no test restores, because its group names host {host} for \
+             them, which has no keys for its newest base backup"
         );
         let next = "give the database a group whose `--test-restore-host` is in its guest cluster; \
                     if the database has just joined that cluster, make a base backup";

@@ -5,15 +5,15 @@ use outrider_proto::model::HostFeature;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyOperation as Kind};
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::facts::{Consistency, DiskInfo};
+use outrider_state::facts::Consistency;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
 use outrider_state::points::unusual_change::UnusualChange;
 use outrider_state::retention::moment;
-use outrider_state::standby::{Advance, Operation, PresentDisk, Standby, Step};
+use outrider_state::standby::{Advance, Operation, Standby, Step};
 
 use super::steps::{CurrentStep, present, running_original};
-use super::{downtime, sides};
+use super::{disks, downtime, sides};
 use crate::context::Context;
 use crate::schedule::LeaderFacts;
 
@@ -496,7 +496,7 @@ pub fn outline(
         );
         items.push(PlanItem::new(PlanItem::OBSTACLE, text));
     }
-    items.extend(disks(state, original, operation));
+    items.extend(disks::plan_items(state, original, operation));
     items.extend(downtime::full_reads(state, original, operation));
     for &step in &steps {
         let current = CurrentStep { original, standby, operation, step, live, cx };
@@ -521,7 +521,7 @@ pub fn outline(
                 Ok(Advance::StartJob(mut job)) => {
                     if let (Work::Standby(check), Kind::Failback) = (&mut job.work, operation.kind)
                     {
-                        check.work.present_disks = present_disks(state, standby);
+                        check.work.present_disks = disks::present_disks(state, standby);
                     }
                     jobs.push(*job);
                 }
@@ -532,75 +532,6 @@ pub fn outline(
         }
     }
     Some((items, jobs))
-}
-
-/// What the hosts cannot say of disks and networks, because they judge an earlier point.
-fn disks(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
-    let running = state.standbys.vms[key].active().unwrap_or(key);
-    let chosen = operation.point.and_then(|id| state.points.get(&id));
-    let Some(point) = chosen.or(state.latest(running)) else { return Vec::new() };
-    let mapped = operation.options.switches.iter().map(|it| format!("{} for {}", it.to, it.from));
-    let mut items = Vec::from_iter(mapped.map(|it| PlanItem::new("network", it)));
-    if chosen.is_some() || !operation.options.to_host.is_empty() {
-        let folder = if chosen.is_some() { "the standby's" } else { "the host's default" };
-        items.extend(point.disks.iter().map(|it| {
-            let text = format!("{}: {} bytes, in {folder} folder", it.slot, it.size_bytes);
-            PlanItem::new("disk", text)
-        }));
-    }
-    if !operation.options.to_host.is_empty() {
-        let text = format!(
-            "all disks are rebuilt in the default folder of host {}: if they belong on other \
-             volumes, move them with the hypervisor's tools after the failback",
-            operation.options.to_host
-        );
-        let warnings = rebuilt_disk_warnings(state, &state.standbys.vms[key]);
-        for warning in [text].into_iter().chain(warnings) {
-            items.push(PlanItem::new(PlanItem::WARNING, warning));
-        }
-    }
-    items
-}
-
-/// A rebuilt original has the disks with which the failover began, whatever the standby has now.
-pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<String> {
-    let running = standby.active().and_then(|active| present(state, active));
-    let Some((start, running)) = state.standby_point(standby).zip(running) else {
-        return Vec::new();
-    };
-    let is_among = |disk: &DiskInfo, others: &[DiskInfo]| {
-        others.iter().any(|other| other.id == disk.id || other.slot == disk.slot)
-    };
-
-    let mut warnings = Vec::new();
-    for PresentDisk { slot, size_bytes } in present_disks(state, standby) {
-        if running.disks.iter().any(|disk| disk.slot == slot && !is_among(disk, &start.disks)) {
-            warnings.push(format!(
-                "the rebuilt original will lack the standby's new disk {slot}, so the failback \
-                 will stop before the shutdown: attach an empty one of {size_bytes} bytes then, and \
-                 repeat the failback"
-            ));
-        }
-    }
-    for removed in start.disks.iter().filter(|disk| !is_among(disk, &running.disks)) {
-        warnings.push(format!(
-            "the rebuilt original will have disk {} with its data from before the failover, \
-             although the standby no longer has it: detach it there afterwards",
-            removed.slot
-        ));
-    }
-    warnings
-}
-
-/// The disks that the next backup of a standby that has taken over will read.
-fn present_disks(state: &State, standby: &Standby) -> Vec<PresentDisk> {
-    let Some(active) = standby.active() else { return Vec::new() };
-    let own = state.latest(active).filter(|it| it.origin() == active);
-    let missing = own.map(Point::missing_disks).unwrap_or_default();
-    let all = present(state, active).into_iter().flat_map(|vm| &vm.disks);
-    all.filter(|disk| missing.iter().all(|it| it.slot != disk.slot))
-        .map(|it| PresentDisk { slot: it.slot.clone(), size_bytes: it.size_bytes })
-        .collect()
 }
 
 /// The job that would ask the original of a standby on `host` whether it is off.

@@ -421,9 +421,9 @@ impl Subject<'_> {
             operation.kind
         );
         let next = format!(
-            "`outrider job show {job}` says what it waits for; if that host is lost, make sure that \
-             the VM is off there, cancel each job that `outrider standby show {name}` names until \
-             the {} has ended, and start a side",
+            "`outrider job show {job}` says what it waits for; if that host is lost, make sure \
+             that the VM is off there, cancel each job that `outrider standby show {name}` names \
+             until the {} has ended, and start a side",
             operation.kind
         );
         Some(("interrupted", what, next))

@@ -108,8 +108,8 @@ impl MachinePoint {
             .collect();
         if self.layout.disks.len() > 1 {
             all.push(format!(
-                "if any of the disks {:?} share a volume group, restore all of those, also one that \
-                 has survived: copy its newer files off it first",
+                "if any of the disks {:?} share a volume group, restore all of those, also one \
+                 that has survived: copy its newer files off it first",
                 Vec::from_iter(self.layout.disks.iter().map(|disk| &disk.name))
             ));
         }

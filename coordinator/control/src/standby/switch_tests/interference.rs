@@ -5,7 +5,7 @@ use outrider_state::jobs::{Restore, RestorePurpose};
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory};
 
 use super::*;
-use crate::standby::{plan, sides};
+use crate::standby::{disks, plan, sides};
 
 impl Sites {
     pub(super) fn failed_over(count: u8) -> Self {
@@ -327,7 +327,7 @@ fn a_failback_to_a_new_host_names_the_disks_that_the_standby_has_gained_and_lost
     let standby = sites.leader.w.state.vms.get_mut(&standby_key(1)).expect("listed");
     standby.disks = vec![disk("system"), disk("logs")];
 
-    let warnings = plan::rebuilt_disk_warnings(sites.state(), sites.standby(1));
+    let warnings = disks::rebuilt_disk_warnings(sites.state(), sites.standby(1));
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert_says(&warnings[0], "lack the standby's new disk logs");
     assert_says(&warnings[1], "have disk data with its data from before");

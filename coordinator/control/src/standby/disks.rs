@@ -1,0 +1,79 @@
+//! The disks with which a side starts after a switch, as far as the coordinators know them. Pure.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::PlanItem;
+use outrider_state::State;
+use outrider_state::facts::DiskInfo;
+use outrider_state::points::Point;
+use outrider_state::standby::{Operation, PresentDisk, Standby};
+
+use super::steps::present;
+
+/// What the hosts cannot say of disks and networks, because they judge an earlier point.
+pub(super) fn plan_items(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
+    let running = state.standbys.vms[key].active().unwrap_or(key);
+    let chosen = operation.point.and_then(|id| state.points.get(&id));
+    let Some(point) = chosen.or(state.latest(running)) else { return Vec::new() };
+    let mapped = operation.options.switches.iter().map(|it| format!("{} for {}", it.to, it.from));
+    let mut items = Vec::from_iter(mapped.map(|it| PlanItem::new("network", it)));
+    if chosen.is_some() || !operation.options.to_host.is_empty() {
+        let folder = if chosen.is_some() { "the standby's" } else { "the host's default" };
+        items.extend(point.disks.iter().map(|it| {
+            let text = format!("{}: {} bytes, in {folder} folder", it.slot, it.size_bytes);
+            PlanItem::new("disk", text)
+        }));
+    }
+    if !operation.options.to_host.is_empty() {
+        let text = format!(
+            "all disks are rebuilt in the default folder of host {}: if they belong on other \
+             volumes, move them with the hypervisor's tools after the failback",
+            operation.options.to_host
+        );
+        let warnings = rebuilt_disk_warnings(state, &state.standbys.vms[key]);
+        for warning in [text].into_iter().chain(warnings) {
+            items.push(PlanItem::new(PlanItem::WARNING, warning));
+        }
+    }
+    items
+}
+
+/// A rebuilt original has the disks with which the failover began, whatever the standby has now.
+pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<String> {
+    let running = standby.active().and_then(|active| present(state, active));
+    let Some((start, running)) = state.standby_point(standby).zip(running) else {
+        return Vec::new();
+    };
+    let is_among = |disk: &DiskInfo, others: &[DiskInfo]| {
+        others.iter().any(|other| other.id == disk.id || other.slot == disk.slot)
+    };
+
+    let mut warnings = Vec::new();
+    for PresentDisk { slot, size_bytes } in present_disks(state, standby) {
+        if running.disks.iter().any(|disk| disk.slot == slot && !is_among(disk, &start.disks)) {
+            warnings.push(format!(
+                "the rebuilt original will lack the standby's new disk {slot}, so the failback \
+                 will stop before the shutdown: attach an empty one of {size_bytes} bytes then, and \
+                 repeat the failback"
+            ));
+        }
+    }
+    for removed in start.disks.iter().filter(|disk| !is_among(disk, &running.disks)) {
+        warnings.push(format!(
+            "the rebuilt original will have disk {} with its data from before the failover, \
+             although the standby no longer has it: detach it there afterwards",
+            removed.slot
+        ));
+    }
+    warnings
+}
+
+/// The disks that the next backup of a standby that has taken over will read.
+pub(super) fn present_disks(state: &State, standby: &Standby) -> Vec<PresentDisk> {
+    let Some(active) = standby.active() else { return Vec::new() };
+    let own = state.latest(active).filter(|it| it.origin() == active);
+    let missing = own.map(Point::missing_disks).unwrap_or_default();
+    let all = present(state, active).into_iter().flat_map(|vm| &vm.disks);
+    all.filter(|disk| missing.iter().all(|it| it.slot != disk.slot))
+        .map(|it| PresentDisk { slot: it.slot.clone(), size_bytes: it.size_bytes })
+        .collect()
+}
