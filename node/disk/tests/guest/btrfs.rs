@@ -55,7 +55,7 @@ fn a_damaged_sector_is_read_from_its_second_copy_or_refused() {
     let content = noise(1, 2_500_007);
     std::fs::create_dir(&source).expect("a folder");
     std::fs::write(source.join("rows"), &content).expect("a file");
-    blank(&image, 128);
+    blank(&image, 256);
     run("mkfs.btrfs", &["-qM", "-ddup", "-mdup", "--rootdir", text(&source), text(&image)]);
 
     let mut bytes = std::fs::read(&image).expect("the image");
