@@ -9,6 +9,7 @@ use outrider_proto::shell::quote;
 pub use outrider_proto::workload::Objective;
 use outrider_state::State;
 use outrider_state::groups::Group;
+use outrider_state::points::Point;
 
 use super::{MAX_CLOCK_SKEW_MS, Protection};
 use crate::schedule::timing::span;
@@ -55,6 +56,13 @@ impl<'s> NewestCopies<'s> {
                     let found =
                         (copy.taken_ms, copy.immutable_until_ms, target.settings.name.as_str());
                     let vm = point.map_or(&copy.vm, |point| &point.vm);
+
+                    // A VM that lacks the disk in the fabric, too, is shown as incomplete instead.
+                    let has_all_disks = |newest: &Point| newest.missing_disks().is_empty();
+                    if copy.partial && state.latest(vm).is_some_and(has_all_disks) {
+                        continue;
+                    }
+
                     let known = newest.entry(vm).or_insert(found);
                     *known = found.max(*known);
                     if copy.immutable_until_ms > now_ms {
@@ -298,6 +306,7 @@ mod tests {
         add_copy(&mut w, copy(&vm, 99, 0), false);
         add_copy(&mut w, copy(&vm, 100, 200), true);
         add_copy(&mut w, OffsiteCopy { deleted: true, ..copy(&vm, 100, 200) }, false);
+        add_copy(&mut w, OffsiteCopy { partial: true, ..copy(&vm, 100, 200) }, false);
         add_copy(&mut w, copy(&vm, 150, 200), false);
         let found = at_noon(&w, &vm, 100).recovery;
         assert_eq!((found.copy_ms, found.immutable_until_ms), (Some(99 * DAY), Some(200 * DAY)));

@@ -83,6 +83,10 @@ impl State {
                     kept.extend(
                         verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id),
                     );
+
+                    // The hold in the fabric ends when a volume is back, and so before its next copy.
+                    let last_complete = candidates.iter().rfind(|copy| copy.good && !copy.partial);
+                    kept.extend(last_complete.map(|copy| copy.id));
                 };
                 let mut candidates: Vec<_> = history.iter().map(candidate).collect();
                 keep(&candidates);

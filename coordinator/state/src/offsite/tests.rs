@@ -193,6 +193,28 @@ fn a_hold_keeps_the_copy_from_before_the_held_point() {
 }
 
 #[test]
+fn the_last_copy_with_all_disks_stays_until_a_newer_one_has_them() {
+    let mut s = Scene::new(keeping(3));
+    let complete = s.copied(2);
+    let mut partial = Vec::new();
+    for _ in 0..4 {
+        let id = s.back_up();
+        let omitted = outrider_proto::model::OmittedDisk::new("/srv", "/srv", "it is busy");
+        s.w.state.points.edit(&s.vm, |point| {
+            if point.id == id {
+                point.omitted = vec![omitted.clone()];
+            }
+        });
+        store_copy(&mut s.w, s.target, id);
+        partial.push(id);
+    }
+    assert_eq!(s.expired(), [complete[0], partial[0]].into());
+
+    s.copied(1);
+    assert!(s.expired().contains(&complete[1]));
+}
+
+#[test]
 fn a_hold_on_a_damaged_copy_keeps_the_intact_one_before_it() {
     let mut s = Scene::new(keeping(3));
     let points = s.copied(6);
