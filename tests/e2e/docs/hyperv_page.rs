@@ -30,7 +30,7 @@ const INSTALLER: &str = concat!("outrider-", env!("CARGO_PKG_VERSION"), "-window
 const CLUSTER: &str = "cluster1";
 /// All of 127/8 is loopback, so the backup server has an address of its own and the usual ports.
 const BACKUP_SERVER: &str = "127.0.94.10";
-/// The script prints this before each run of a block, followed by the block's number.
+/// The script prints this to both streams before each run of a block. On stdout, the block's number follows.
 const BLOCK_MARKER: &str = "==== block ";
 
 /// Any command that fails ends the script, and the reader pastes the token that was printed last.
@@ -165,7 +165,8 @@ fn script_of(blocks: &[Block]) -> String {
                 for machine in machines {
                     let scope = if machine == "backup1" { '.' } else { '&' };
                     whole += &format!(
-                        "'{BLOCK_MARKER}{number}'\n$env:MACHINE = '{machine}'\n\
+                        "'{BLOCK_MARKER}{number}'\n[Console]::Error.WriteLine('{BLOCK_MARKER}')\n\
+                         $env:MACHINE = '{machine}'\n\
                          {scope} {{\n{script}}} | Out-String -Stream -Width 200\n"
                     );
                 }
@@ -221,8 +222,9 @@ fn run_script(mut shell: Command, commands: &str, script: &str, dir: &Path) -> S
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let commands = root.join("tests/e2e/docs").join(commands);
     let path = format!("{}:{}", text(&commands), std::env::var("PATH").unwrap_or_default());
-    let transcript_file = File::create(dir.join("transcript")).expect("a file");
 
+    // PowerShell writes a line in pieces, so in one file a program's stderr could tear its words.
+    let [stdout, stderr] = ["stdout", "stderr"].map(|name| dir.join(name));
     let status = shell
         .args(["-NoProfile", "-NonInteractive", "-File", "guide.ps1"])
         .current_dir(dir)
@@ -234,15 +236,27 @@ fn run_script(mut shell: Command, commands: &str, script: &str, dir: &Path) -> S
         .env("MACHINES", dir.join("machines"))
         .env("CLIPBOARD", dir.join("clipboard"))
         .stdin(Stdio::null())
-        .stdout(transcript_file.try_clone().expect("a second handle"))
-        .stderr(transcript_file)
+        .stdout(File::create(&stdout).expect("a file"))
+        .stderr(File::create(&stderr).expect("a file"))
         .status()
         .expect("PowerShell runs");
 
-    let transcript = std::fs::read_to_string(dir.join("transcript")).expect("the transcript");
+    let [stdout, stderr] =
+        [stdout, stderr].map(|file| std::fs::read_to_string(file).expect("the output"));
+    let transcript = merge_streams(&stdout, &stderr);
     println!("{transcript}");
     assert!(status.success(), "a command of the page has failed; see the transcript above");
     transcript
+}
+
+/// Puts the stderr of each run of a block behind its stdout.
+fn merge_streams(stdout: &str, stderr: &str) -> String {
+    let mut errors = stderr.split(BLOCK_MARKER);
+    let runs = stdout.split(BLOCK_MARKER).map(|output| {
+        let errors = errors.next().unwrap_or_default();
+        format!("{output}{}", errors.trim_start())
+    });
+    Vec::from_iter(runs).join(BLOCK_MARKER)
 }
 
 /// Each run of a block must have printed the words of the output that the page shows for it.
