@@ -257,6 +257,22 @@ impl Mounts {
         }
     }
 
+    /// Where the guest sees a file of a volume. `None` if no mount shows it, or another one hides it.
+    pub(crate) fn path_in_guest(&self, volume: usize, on_volume: &[Name]) -> Option<Vec<Name>> {
+        let root = self.base.as_ref().map(|base| (&[][..], self.root, base));
+        let others = self.points.iter().filter_map(|(point, mount)| match &mount.source {
+            MountSource::Volume((index, folder)) => Some((&point[..], *index, folder)),
+            _ => None,
+        });
+
+        let mut mounts = root.into_iter().chain(others).filter(|(_, index, _)| *index == volume);
+        mounts.find_map(|(point, _, folder)| {
+            let path = [point, on_volume.strip_prefix(&folder.names[..])?].concat();
+            let innermost = self.covering(&path).map_or(&[][..], |(point, _)| point);
+            (innermost == point).then_some(path)
+        })
+    }
+
     /// Where the guest sees something else than a volume has at or below a path of its own.
     pub(crate) fn notes_on(&self, volume: usize, names: &[Name]) -> Vec<String> {
         let mut mounted = self.points.iter().filter_map(|(point, mount)| match &mount.source {

@@ -236,6 +236,18 @@ impl Volumes {
         }
     }
 
+    /// The path under which [`Volumes::locate`] finds a file of a volume without a choice. `None` if
+    /// the mounts of a Linux guest do not show that file. Blocks.
+    #[must_use]
+    pub fn path_in_guest(&self, volume: &Volume, on_volume: &[Name]) -> Option<Vec<Name>> {
+        if self.mounts().is_empty() {
+            return Some(on_volume.to_vec());
+        }
+
+        let index = self.volumes.iter().position(|other| std::ptr::eq(other, volume))?;
+        self.mounts().iter().find_map(|mounts| mounts.path_in_guest(index, on_volume))
+    }
+
     fn mounts(&self) -> &[Mounts] {
         self.mounts.get_or_init(|| match &self.recorded_mounts[..] {
             [] => Mounts::read(&self.volumes),

@@ -55,7 +55,7 @@ pub enum MountedData {
         /// The path from the root of its file system, such as that of a subvolume.
         folder: String,
     },
-    /// On a local device that is not in the recovery point.
+    /// On a local device that is not in the recovery point, or that should have been mounted.
     OtherDevice,
     /// In memory, on the network or in an image.
     NotOnDisk {

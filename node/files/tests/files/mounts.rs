@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_disk::guest::Name;
 use outrider_disk::{RangeSet, RawDisk};
 use outrider_files::folder::{Folder, Options};
+use outrider_files::volumes::path_of;
 use outrider_files::{GuestSource, TransferReport, VolumeSelector, Volumes, transfer};
 use outrider_proto::manifest::{MountedData, RecordedMount};
 use tempfile::TempDir;
@@ -339,6 +341,24 @@ fn recorded_mounts_count_instead_of_the_fstab() {
         assert_eq!(files, ["var/log=log"]);
         assert_eq!(report.problem_count, 1);
     }
+}
+
+#[test]
+fn a_file_of_a_volume_has_the_path_at_which_the_guest_sees_it() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let system = root(&dir, &format!("UUID={UUID} /var/db ext4"), &[]);
+    let volumes = open(&[&system, &data(&dir)]);
+    let path_in_guest = |volume: usize, path: &str| {
+        let names: Vec<_> = path.split('/').map(Name::from).collect();
+        volumes.path_in_guest(&volumes.volumes[volume], &names).as_deref().map(path_of)
+    };
+
+    assert_eq!(path_in_guest(0, "var/log").as_deref(), Some("/var/log"));
+    assert_eq!(path_in_guest(1, "sub/deep").as_deref(), Some("/var/db/sub/deep"));
+    assert_eq!(path_in_guest(0, "var/db/table"), None, "the mount hides it");
 }
 
 #[test]

@@ -28,6 +28,13 @@ pub(super) struct KnownVolume {
     identity: String,
 }
 
+impl KnownVolume {
+    /// Its mount point and its device. `None` if it is named by its device.
+    pub(super) fn mount(&self) -> Option<(&Path, &Path)> {
+        (!self.name.starts_with("/dev")).then_some((&self.name, &self.device))
+    }
+}
+
 impl DeviceInventory {
     /// The known volumes that are not excluded, and of which nothing is left. A list that cannot be
     /// read stands for the volumes that it may name.

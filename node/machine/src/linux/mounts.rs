@@ -1,11 +1,14 @@
 //! The mounts that a recovery point records, so that its paths lead to the files that were in use.
 //! `/etc/fstab` lacks what was mounted by hand, by a cluster manager or by a container engine.
 
+use std::path::Path;
+
 use outrider_process::io::mounts::{MOUNTINFO, Mount, MountTable};
 use outrider_proto::manifest::{MountedData, RecordedMount};
 
 use super::error::MachineError;
-use super::inventory::WITHOUT_DATA;
+use super::inventory::{DeviceInventory, WITHOUT_DATA};
+use super::known_volumes::KnownVolume;
 use super::volume::Volume;
 
 /// The size of a manifest is limited, so the deepest mounts are left out beyond this much text.
@@ -13,8 +16,12 @@ const MAX_RECORDED_BYTES: usize = 512 << 10;
 /// Parts of the folders that systemd mounts for the agent's service alone, as on `/usr/lib/modules`.
 const SANDBOX_FOLDERS: [&str; 2] = ["/systemd/inaccessible", "/systemd-private-"];
 
-/// Blocks.
-pub(super) fn record(volumes: &[Volume]) -> Result<Vec<RecordedMount>, MachineError> {
+/// `known` are the volumes of this backup, and those of earlier ones that it lacks. Blocks.
+pub(super) fn record(
+    volumes: &[Volume],
+    inventory: &DeviceInventory,
+    known: &[KnownVolume],
+) -> Result<Vec<RecordedMount>, MachineError> {
     let table = MountTable::read()
         .map_err(|source| MachineError::Open { volume: MOUNTINFO.into(), source })?;
 
@@ -25,7 +32,35 @@ pub(super) fn record(volumes: &[Volume]) -> Result<Vec<RecordedMount>, MachineEr
         };
         Some(volumes.iter().find(is_mounted)?.name.display().to_string())
     };
-    Ok(select(&table, slot_of))
+
+    // An empty record means that none of the volumes is mounted.
+    let mut mounts = select(&table, slot_of);
+    if !mounts.is_empty() {
+        mounts.extend(absent_mounts(inventory, known));
+    }
+    Ok(mounts)
+}
+
+/// The mount points whose volume should be mounted, and is not. Without them in the record, a
+/// restore would take the bare folder for the volume's content.
+fn absent_mounts(inventory: &DeviceInventory, known: &[KnownVolume]) -> Vec<RecordedMount> {
+    let of_fstab = inventory
+        .expected
+        .iter()
+        .filter_map(|entry| Some((entry.target.as_path(), entry.source.as_deref()?)));
+    let of_earlier_backups = known.iter().filter_map(KnownVolume::mount);
+
+    let describe = |(point, device): (&Path, &Path)| {
+        let point = point.canonicalize().unwrap_or_else(|_| point.to_owned());
+        let is_absent =
+            point.is_absolute() && inventory.mounts.iter().all(|mount| mount.target != point);
+        is_absent.then(|| RecordedMount {
+            point: point.display().to_string(),
+            device: device.display().to_string(),
+            data: MountedData::OtherDevice,
+        })
+    };
+    of_fstab.chain(of_earlier_backups).filter_map(describe).collect()
 }
 
 fn select(table: &MountTable, slot_of: impl Fn(&Mount) -> Option<String>) -> Vec<RecordedMount> {
@@ -71,7 +106,36 @@ fn describe(mount: &Mount, slot: Option<String>) -> RecordedMount {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn a_volume_that_should_be_mounted_and_is_not_is_recorded_as_missing() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let home = folder.path().canonicalize().expect("it exists");
+        let link = home.join("link");
+        std::os::unix::fs::symlink(&home, &link).expect("linked");
+
+        let inventory = json!({
+            "mounts": [{"target": "/"}, {"target": home}],
+            "expected": [
+                {"target": "/", "source": "/dev/a"},
+                {"target": link, "source": "/dev/b"},
+                {"target": "/in-fstab", "source": "/dev/c"},
+            ],
+        });
+        let known = [("/", "/dev/a"), ("/by-hand", "/dev/d"), ("/dev/raw", "/dev/raw")];
+        let known =
+            known.map(|(name, device)| json!({"name": name, "device": device, "identity": ""}));
+        let inventory = serde_json::from_value(inventory).expect("valid");
+        let known: Vec<KnownVolume> = serde_json::from_value(json!(known)).expect("valid");
+
+        let absent = absent_mounts(&inventory, &known);
+        let found: Vec<_> = absent.iter().map(|mount| (&*mount.point, &*mount.device)).collect();
+        assert_eq!(found, [("/in-fstab", "/dev/c"), ("/by-hand", "/dev/d")]);
+        assert!(absent.iter().all(|mount| mount.data == MountedData::OtherDevice));
+    }
 
     #[test]
     fn the_mounts_of_the_machine_are_recorded_without_those_of_the_sandbox() {

@@ -103,7 +103,8 @@ impl CapturePlan {
 
         self.known = inventory.volumes_to_remember(settings, &present);
         self.machine.devices = inventory.coverage(&inventory.scope(settings, &sound)).disks;
-        self.machine.mounts = mounts::record(&self.volumes)?;
+        self.machine.mounts =
+            mounts::record(&self.volumes, inventory, self.known.as_deref().unwrap_or_default())?;
         Ok(())
     }
 

@@ -5,11 +5,11 @@ use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use outrider_api::files::SearchMatch;
-use outrider_disk::guest::Name;
+use outrider_disk::guest::{Name, Stat};
 use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{GuestFile, Volume};
+use outrider_files::{GuestFile, Volume, VolumeSelector};
 use outrider_reader::views::found_json;
 use outrider_terminal::CommandResult;
 use serde::Serialize;
@@ -57,24 +57,24 @@ fn search(
             places
         }
     };
+    let searches_all_volumes = under.is_none() && opened.choice == VolumeSelector::default();
     for place in &places {
         warn(place);
         let mut each = |path: &[Name], step: WalkStep<'_>| {
             match step {
                 WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
                     let stat = fs.stat(entry.id);
+                    let full_path = if searches_all_volumes {
+                        opened.volumes.path_in_guest(volume, on_volume).as_deref().map(path_of)
+                    } else {
+                        Some(path_of(path))
+                    };
+
                     if json {
                         let one = found_json(volume, on_volume, entry, &stat);
-                        found.push(SearchMatch { full_path: Some(path_of(path)), ..one });
+                        found.push(SearchMatch { full_path, ..one });
                     } else {
-                        let [kind, size, time, name] = match &stat {
-                            Ok(stat) => row(&path_of(path), stat),
-                            Err(_) => ["?".into(), "?".into(), "?".into(), path_of(path)],
-                        };
-                        println!(
-                            "{:<4} {:<6} {kind:<9} {size:>14} {time:<20} {name}",
-                            volume.disk, volume.name
-                        );
+                        print_match(volume, on_volume, full_path, stat.as_ref().ok());
                     }
                 }
                 WalkStep::Entry { .. } => {}
@@ -96,6 +96,24 @@ fn search(
         opened.print_json(troubles == 0, &SearchOutput { found, troubles });
     }
     Ok(if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Without a `full_path`, the guest's mounts do not lead to the file.
+fn print_match(
+    volume: &Volume,
+    on_volume: &[Name],
+    full_path: Option<String>,
+    stat: Option<&Stat>,
+) {
+    let remark = if full_path.is_some() { "" } else { " (needs --disk and --volume)" };
+    let path = full_path.unwrap_or_else(|| path_of(on_volume));
+    let [kind, size, time, name] = match stat {
+        Some(stat) => row(&path, stat),
+        None => ["?".into(), "?".into(), "?".into(), path],
+    };
+
+    let Volume { disk, name: volume, .. } = volume;
+    println!("{disk:<4} {volume:<6} {kind:<9} {size:>14} {time:<20} {name}{remark}");
 }
 
 /// The root of a volume. If it cannot be read, the error is reported.

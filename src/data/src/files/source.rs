@@ -164,8 +164,9 @@ pub(super) fn failure(error: FilesError) -> CommandError {
         FilesError::Ambiguous { volumes, .. } => with(CommandError::usage(text), volumes)
             .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
         FilesError::Mount { .. } => CommandError::new(text).hint(
-            "`outrider files list` lists the volumes. With --disk and --volume, a path begins at \
-             the root of that volume and ignores mounts.",
+            "`outrider files list` lists the volumes. If this point lacks one, choose another \
+             point with --point. With --disk and --volume, a path begins at the root of that \
+             volume and ignores mounts.",
         ),
         FilesError::NoVolume { .. } => CommandError::usage(text),
         error => error.into(),
