@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Whether retention keeps a complete point beside this one. Older members would not.
-    pub(crate) fn is_partial(&self, point: &Point) -> bool {
+    pub fn is_partial(&self, point: &Point) -> bool {
         self.members.level >= levels::SUCCESSION && !point.missing_disks().is_empty()
     }
 

@@ -9,7 +9,6 @@ use outrider_proto::shell::quote;
 pub use outrider_proto::workload::Objective;
 use outrider_state::State;
 use outrider_state::groups::Group;
-use outrider_state::points::Point;
 
 use super::{MAX_CLOCK_SKEW_MS, Protection};
 use crate::schedule::timing::span;
@@ -58,8 +57,9 @@ impl<'s> NewestCopies<'s> {
                     let vm = point.map_or(&copy.vm, |point| &point.vm);
 
                     // A VM that lacks the disk in the fabric, too, is shown as incomplete instead.
-                    let has_all_disks = |newest: &Point| newest.missing_disks().is_empty();
-                    if copy.partial && state.latest(vm).is_some_and(has_all_disks) {
+                    if copy.partial
+                        && state.latest(vm).is_some_and(|newest| !state.is_partial(newest))
+                    {
                         continue;
                     }
 

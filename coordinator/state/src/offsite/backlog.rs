@@ -15,7 +15,7 @@ use crate::facts::BackupKind;
 use crate::groups::roster::MembershipIndex;
 use crate::points::Point;
 use crate::points::imports::job_of;
-use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
+use crate::retention::policy::{RetentionCandidate, kept_copies, rule_for};
 
 /// Points that a policy asks for, and that are neither on its target nor in its queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,13 +162,7 @@ impl PolicyReview<'_> {
         let mut all: Vec<_> = unlisted.chain(listed).collect();
         all.sort_by_key(|candidate| candidate.taken_ms);
         let zone = self.target.settings.time_zone();
-        let verdicts = all.iter().zip(judge(
-            &all,
-            Some(rule_for(vm, self.policy.settings.keep)),
-            false,
-            &zone,
-        ));
-        verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id).collect()
+        kept_copies(&all, Some(rule_for(vm, self.policy.settings.keep)), &zone)
     }
 
     /// Whether the point was imported or retrieved, and the target has it under its former id.

@@ -7,7 +7,7 @@ use outrider_proto::ids::{PointId, VmKey};
 use super::{CopyPolicy, OffsiteCopy, Repository, Target};
 use crate::State;
 use crate::points::order;
-use crate::retention::policy::{RetentionCandidate, RetentionVerdict, judge, rule_for};
+use crate::retention::policy::{RetentionCandidate, kept_copies, rule_for};
 
 /// A target keeps the WAL files from this long before its oldest base backup, in case a clock was set.
 const WAL_MARGIN_MS: u64 = 24 * 3_600_000;
@@ -78,25 +78,15 @@ impl State {
                     full: copy.full,
                     protected: None,
                 };
-                let mut keep = |candidates: &[RetentionCandidate]| {
-                    let verdicts = candidates.iter().zip(judge(candidates, rule, false, &zone));
-                    kept.extend(
-                        verdicts.filter(|(_, v)| *v != RetentionVerdict::Expire).map(|(c, _)| c.id),
-                    );
-
-                    // The hold in the fabric ends when a volume is back, and so before its next copy.
-                    let last_complete = candidates.iter().rfind(|copy| copy.good && !copy.partial);
-                    kept.extend(last_complete.map(|copy| copy.id));
-                };
                 let mut candidates: Vec<_> = history.iter().map(candidate).collect();
-                keep(&candidates);
+                kept.extend(kept_copies(&candidates, rule, &zone));
 
                 // Damage keeps further copies, and expires none: a listing may only have been short.
                 if !repository.damaged.is_empty() {
                     for candidate in &mut candidates {
                         candidate.good &= !repository.damaged.contains(&candidate.id);
                     }
-                    keep(&candidates);
+                    kept.extend(kept_copies(&candidates, rule, &zone));
                 }
             }
         }

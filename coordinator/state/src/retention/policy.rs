@@ -4,7 +4,7 @@
 //! Some points are kept regardless of the rule: those with holds or locks, those in use, and the
 //! latest ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jiff::tz::TimeZone;
@@ -236,6 +236,21 @@ pub fn judge(
         if why.is_empty() { RetentionVerdict::Expire } else { RetentionVerdict::Keep(why) }
     };
     reasons.into_iter().map(verdict).collect()
+}
+
+/// The copies of one VM that a target keeps; `copies` has the oldest first. The last good copy with
+/// all disks is among them, because the fabric's hold on such a point ends as soon as its volume is
+/// back, which is before the next copy.
+pub fn kept_copies(
+    copies: &[RetentionCandidate],
+    rule: Option<RetentionRule>,
+    zone: &TimeZone,
+) -> BTreeSet<PointId> {
+    let verdicts = copies.iter().zip(judge(copies, rule, false, zone));
+    let kept = verdicts.filter(|(_, verdict)| *verdict != RetentionVerdict::Expire);
+    let last_complete = copies.iter().rfind(|copy| copy.quality() == Quality::Complete);
+
+    kept.map(|(copy, _)| copy).chain(last_complete).map(|copy| copy.id).collect()
 }
 
 /// Keeps the newest point of each of the last `count` periods. A misdated point may be the newest of any
