@@ -14,12 +14,16 @@ pub(super) fn plan_items(state: &State, key: &VmKey, operation: &Operation) -> V
     let running = state.standbys.vms[key].active().unwrap_or(key);
     let chosen = operation.point.and_then(|id| state.points.get(&id));
     let Some(point) = chosen.or(state.latest(running)) else { return Vec::new() };
-    let mapped = operation.options.switches.iter().map(|it| format!("{} for {}", it.to, it.from));
-    let mut items = Vec::from_iter(mapped.map(|it| PlanItem::new("network", it)));
+    let mapped = operation
+        .options
+        .switches
+        .iter()
+        .map(|switch| format!("{} for {}", switch.to, switch.from));
+    let mut items = Vec::from_iter(mapped.map(|text| PlanItem::new("network", text)));
     if chosen.is_some() || !operation.options.to_host.is_empty() {
         let folder = if chosen.is_some() { "the standby's" } else { "the host's default" };
-        items.extend(point.disks.iter().map(|it| {
-            let text = format!("{}: {} bytes, in {folder} folder", it.slot, it.size_bytes);
+        items.extend(point.disks.iter().map(|disk| {
+            let text = format!("{}: {} bytes, in {folder} folder", disk.slot, disk.size_bytes);
             PlanItem::new("disk", text)
         }));
     }
@@ -70,10 +74,10 @@ pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<Str
 /// The disks that the next backup of a standby that has taken over will read.
 pub(super) fn present_disks(state: &State, standby: &Standby) -> Vec<PresentDisk> {
     let Some(active) = standby.active() else { return Vec::new() };
-    let own = state.latest(active).filter(|it| it.origin() == active);
+    let own = state.latest(active).filter(|point| point.origin() == active);
     let missing = own.map(Point::missing_disks).unwrap_or_default();
     let all = present(state, active).into_iter().flat_map(|vm| &vm.disks);
-    all.filter(|disk| missing.iter().all(|it| it.slot != disk.slot))
-        .map(|it| PresentDisk { slot: it.slot.clone(), size_bytes: it.size_bytes })
+    all.filter(|disk| missing.iter().all(|other| other.slot != disk.slot))
+        .map(|disk| PresentDisk { slot: disk.slot.clone(), size_bytes: disk.size_bytes })
         .collect()
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
+use outrider_control::standby::warnings::warnings;
 use outrider_control::standby::{downtime, plan, status, uncovered, without_standby};
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::letter_case;
@@ -389,7 +390,7 @@ fn admitted(
         return Err(refused(&Refusal::Standby { name: standby.name.clone(), why }));
     }
     if state.plans_switches(key, standby) {
-        operation.log.warnings = plan::warnings(state, key, &operation);
+        operation.log.warnings = warnings(state, key, &operation);
     }
     Ok(operation)
 }

@@ -1,0 +1,188 @@
+//! The risks of an operation that do not stop it. Pure.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::StandbyOperation as Kind;
+use outrider_proto::shell::quote;
+use outrider_state::State;
+use outrider_state::facts::Consistency;
+use outrider_state::points::Point;
+use outrider_state::points::unusual_change::UnusualChange;
+use outrider_state::retention::moment;
+use outrider_state::standby::{Operation, Standby};
+
+use super::plan::{ROLLED_BACK, host_of};
+use super::sides;
+use super::steps::present;
+use crate::schedule::LeaderFacts;
+
+/// The point that an unplanned failover starts from.
+pub(super) fn started_point<'s>(
+    state: &'s State,
+    standby: &Standby,
+    of: &Operation,
+) -> Option<&'s Point> {
+    of.point.map_or(state.point_on_standby(standby), |id| state.points.get(&id))
+}
+
+/// What the plan and the result of an operation warn of.
+pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
+    let (standby, mut warnings) = (&state.standbys.vms[key], Vec::new());
+    let side = standby.active().unwrap_or(key);
+    let change = state.unusual_change_of(side);
+    let since_ms = standby.failover.as_ref().map_or(u64::MAX, |it| it.since_ms);
+    let is_of_original = change.is_some_and(|(_, it)| it.noticed_ms < since_ms);
+    let unusual = |(clean, _): (&Point, &UnusualChange)| {
+        format!("the VM's data has changed unusually since recovery point {}", clean.id)
+    };
+    match (operation.kind, started_point(state, standby, operation)) {
+        (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
+            warnings.extend(state.change_before(point).map(unusual));
+            warnings.extend(
+                state
+                    .suspicion(point)
+                    .map(|it| format!("the standby's recovery point is suspect: {it}")),
+            );
+            let starts_as_it_is =
+                operation.kind == Kind::UnplannedFailover && standby.failover.is_none();
+            if starts_as_it_is && state.is_rolled_back(key, point) {
+                warnings.push(format!("{ROLLED_BACK}: --point or --before chooses other data"));
+            }
+            if state.is_unassessed(point) {
+                warnings.push(
+                    "the standby's recovery point is still being checked for an unusual change"
+                        .into(),
+                );
+            }
+        }
+        (Kind::Failback, Some(start)) if is_of_original => {
+            warnings.extend(state.change_before(start).map(unusual));
+        }
+        (Kind::Failback, _) => warnings.extend(state.change_on_disks(side).map(unusual)),
+        (Kind::Commit, _) if present(state, key).is_some_and(|it| it.state != "off") => {
+            let text = "the original may be running, and its last changes are in no backup: turn \
+                        it off, and back it up before you delete it";
+            warnings.push(text.to_owned());
+        }
+        (Kind::Commit, start) if present(state, key).is_some() && !standby.is_torn() => {
+            let is_last = |it: &Point| {
+                it.consistency == Consistency::Off && it.committed_ms >= standby.turned_off_ms
+            };
+            let text =
+                "the original's last changes are in no backup: back it up before you delete it";
+            warnings.extend(
+                (!state.latest(key).or(start).is_some_and(is_last)).then(|| text.to_owned()),
+            );
+        }
+        (Kind::Undo, _) => {
+            let of_original = state.change_on_disks(key).or(change.filter(|_| is_of_original));
+            warnings.extend(of_original.map(unusual));
+        }
+        _ => {}
+    }
+    warnings.extend(newer_point_warning(state, key, operation));
+    warnings.extend(sides::warnings(state, key, operation.kind));
+    if state.is_standby_lost(standby)
+        && let Some(last) = standby.active().and_then(|it| state.latest(it))
+    {
+        let since = moment(last.taken_ms);
+        warnings
+            .push(format!("the standby's host is lost, and so are the VM's changes after {since}"));
+    }
+    if matches!(operation.kind, Kind::Failback | Kind::Undo)
+        && !state.hosts.contains_key(&standby.host)
+        && let Some(host) = state.moved_standby_host(standby)
+    {
+        warnings.push(format!(
+            "host {} kept the standby, and was removed: afterwards, delete the standby's files on \
+             host {host}, and name another host with `outrider standby edit`",
+            standby.host
+        ));
+    }
+    if matches!(operation.kind, Kind::PlannedFailover | Kind::UnplannedFailover) {
+        if let lacking @ 1.. = lacking_disks(state, key, operation) {
+            warnings.push(format!("the standby lacks {lacking} of the original's disks"));
+        }
+        if let Some(why) = &standby.start_failure {
+            warnings.push(format!("the standby did not start in its last failover: {why}"));
+        }
+        if let Some(test) = standby.last_test.as_ref().filter(|test| !test.failure.is_empty()) {
+            warnings.push(format!("the standby's last test failed {}", test.failure));
+        }
+    }
+    warnings
+}
+
+/// An unplanned failover starts a standby as it is, even if that still waits for an update.
+fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let starts_as_it_is = operation.kind == Kind::UnplannedFailover
+        && operation.point.is_none()
+        && standby.failover.is_none();
+    if !starts_as_it_is || state.unusual_change_of(key).is_some() {
+        return None;
+    }
+
+    let is_better = |point: &&Point| {
+        state.is_ahead_of_standby(point, standby) && state.suspicion(point).is_none()
+    };
+    let newer = state.latest(key).filter(is_better)?;
+    Some(format!(
+        "the standby lacks the newer recovery point of {}: to start with that data, fail over with \
+         `--vm {} --point {}`, which needs the storage nodes",
+        moment(newer.taken_ms),
+        quote(&standby.name),
+        newer.id
+    ))
+}
+
+/// How many of the original's disks a failover leaves behind.
+pub(super) fn lacking_disks(state: &State, key: &VmKey, operation: &Operation) -> usize {
+    if operation.kind == Kind::UnplannedFailover {
+        let point = started_point(state, &state.standbys.vms[key], operation);
+        return point.map_or(0, |point| sides::count_lacking_disks(state, key, point));
+    }
+
+    // The last backup obeys today's exclusions. After a failback, the newest points are those of
+    // the standby, which never had the disks that cannot be read.
+    let own_point = state.history(key).into_iter().rfind(|point| point.origin() == key);
+    own_point.map_or(0, |point| point.missing_disks().len()) + state.count_excluded_disks(key)
+}
+
+/// What only a dry run says, because it is of no use once the operation is over.
+pub(super) fn precautions(
+    state: &State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    kind: Kind,
+) -> Vec<String> {
+    let standby = &state.standbys.vms[key];
+    let mut warnings = Vec::new();
+
+    if kind == Kind::UnplannedFailover
+        && let Some(host) = host_of(state, key).filter(|host| !live.attached.contains_key(*host))
+    {
+        warnings.push(format!(
+            "the agent on host {host} is not connected, so the original may still be running: \
+             make sure that it is off"
+        ));
+    }
+
+    if kind == Kind::UnplannedFailover && standby.to_verify.is_some() {
+        warnings.push(format!(
+            "the comparison of the standby with its last backup needs the storage nodes: if they \
+             are lost, start the standby as it is with {}",
+            sides::local_failover(standby)
+        ));
+    }
+
+    let policy = state.standby_policy(standby.active().unwrap_or(key));
+    for name in policy.into_iter().flat_map(|policy| &policy.start_order) {
+        if state.standbys.vms.values().all(|other| other.name != *name) {
+            warnings.push(format!(
+                "the start order names {name:?}, but no standby has that name: correct it with \
+                 `outrider standby edit --start-order`"
+            ));
+        }
+    }
+    warnings
+}
