@@ -91,14 +91,15 @@ impl OpenStandby<'_> {
         let vm = match self.record.guid.filter(|_| self.record.phase == Phase::FailedOver) {
             Some(vm) => vm,
             None => {
+                let registered = if options.force { self.vm().await? } else { None };
                 if !options.force {
                     self.require_own_point().await?;
-                } else if self.vm().await?.is_some_and(|vm| self.has_moved_disk(&vm)) {
+                } else if registered.as_ref().is_some_and(|vm| self.has_moved_disk(vm)) {
                     return Err(self.refusal(
                         "has disks outside that folder: move its storage back, and repeat the \
                          command",
                     ));
-                } else if self.vm().await?.is_some_and(|vm| self.has_other_disks(&vm)) {
+                } else if registered.as_ref().is_some_and(|vm| self.has_other_disks(vm)) {
                     return Err(self.refusal(
                         "has checkpoints or added disks, whose data a failover would lose: \
                          merge the checkpoints, and detach these disks first",

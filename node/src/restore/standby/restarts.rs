@@ -40,7 +40,10 @@ impl Host<'_> {
             // In this order, because the VM may still be running before the shutdown is recorded.
             if self.since_shutdown(vm).await? == Some(SinceShutdown::StillOff)
                 && let Ok(found) = self.hypervisor.local_vm(vm).await
-                && found.power == PowerState::Running
+                && matches!(
+                    found.power,
+                    PowerState::Running | PowerState::Paused | PowerState::Saved
+                )
             {
                 self.note_restart(vm).await?;
             }
