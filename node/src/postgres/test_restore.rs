@@ -2,6 +2,7 @@
 //! and starts no worker. None of the backup's settings are used.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
 use outrider_postgres::RecoveryPlan;
@@ -23,6 +24,8 @@ use crate::stream::{StreamConfig, StreamError};
 
 const WAYS_OUT: &str =
     "free space there, or give the group another --test-restore-folder or --test-restore-host";
+/// How long a `postgres` program may take to print its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct PlanReader<'a> {
     reader: &'a RestoreReader,
@@ -155,7 +158,7 @@ async fn recover(
              the primary, and test again",
             ))
         }
-        Err(StreamError::Command(why)) => Err(failed(why)),
+        Err(StreamError::Command(log)) => Err(failed(Vec::from_iter(log.lines()).join("; "))),
         Ok(()) if !path.join("recovery.signal").exists() => Ok(format!(
             "PostgreSQL {version} recovered the base backup and {files} WAL files, and opened"
         )),
@@ -183,8 +186,8 @@ async fn program(version: u32, config: &StreamConfig) -> Option<PathBuf> {
 /// From `postgres (PostgreSQL) 15.8 (Debian ...)`. The program runs as the stream's user.
 async fn major_version(program: &Path, config: &StreamConfig) -> Option<u32> {
     let command = vec![program.to_string_lossy().into_owned(), "--version".to_owned()];
-    let output =
-        command::output(StreamConfig { command, ..config.clone() }, ErrorOutput::default());
+    let config = StreamConfig { command, timeout: VERSION_TIMEOUT, ..config.clone() };
+    let output = command::output(config, ErrorOutput::default());
     let output = output.try_collect::<Vec<_>>().await.ok()?.concat();
 
     let output = String::from_utf8_lossy(&output);
