@@ -21,6 +21,8 @@ use super::configuration::{Configuration, ForeignFile, MissingFile};
 use crate::restore::space::reserve;
 
 const BUFFER_BYTES: usize = 1 << 20;
+/// The file of `pg_subscription`, unless a `VACUUM FULL` has rewritten it.
+const SUBSCRIPTION_CATALOG: &str = "global/6100";
 /// PostgreSQL removes it after the recovery, so that later backups and replicas do not inherit it.
 pub(super) const SETTINGS: &str = "outrider-recovery.conf";
 pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
@@ -91,6 +93,13 @@ pub struct DataFolder {
     pub tablespaces: Vec<String>,
     /// The base backup has no `postgresql.conf`, or only the one that an earlier recovery wrote.
     pub lacks_configuration: bool,
+    /// The base backup has no `pg_hba.conf`, and the configuration names no other file.
+    pub lacks_access_rules: bool,
+    /// An included file sets these to paths of the original server, so `postgresql.conf` ends with
+    /// others.
+    pub overridden_paths: Vec<&'static str>,
+    /// The server has or had subscriptions to logical replication at the time of its base backup.
+    pub may_subscribe: bool,
     /// A configuration file names synchronous standbys, for which each commit waits.
     pub names_standbys: bool,
     /// The server does not start without these.
@@ -134,6 +143,9 @@ impl DataFolder {
             wal_files: 0,
             tablespaces: Vec::new(),
             lacks_configuration: false,
+            lacks_access_rules: false,
+            overridden_paths: Vec::new(),
+            may_subscribe: false,
             names_standbys: false,
             missing_files: Vec::new(),
             foreign_files: Vec::new(),
@@ -219,6 +231,11 @@ impl DataFolder {
         let reading = blocking::spawn(move || Configuration::read(&path));
         let configuration = reading.await.map_err(io::Error::other)?;
 
+        self.override_paths(&configuration).await?;
+
+        let subscriptions = fs::metadata(self.path.join(SUBSCRIPTION_CATALOG)).await;
+        self.may_subscribe = subscriptions.is_ok_and(|file| file.len() > 0);
+        self.lacks_access_rules &= configuration.value("hba_file").is_none();
         self.names_standbys = configuration.value("synchronous_standby_names").is_some();
         self.missing_files = configuration.missing_files;
         self.foreign_files = configuration.foreign_files;

@@ -8,14 +8,18 @@ use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
 use super::{AUTO_CONF, DataFolder, PENDING_CONTROL, PLAIN_CONF, SETTINGS};
-use crate::postgres::configuration::{ACCESS_FILES, is_data_folder};
+use crate::postgres::configuration::{ACCESS_FILES, Configuration, is_data_folder};
 
 /// A copy must not take the changes that production has subscribed to, nor write to its log files.
 const COPY_CONF: &str =
     "archive_mode = 'off'\nmax_logical_replication_workers = '0'\nlog_directory = 'log'\n";
 /// These would lead a server to the files of the original one.
-const PATH_SETTINGS: [&[u8]; 3] =
-    [b"data_directory", b"external_pid_file", b"stats_temp_directory"];
+/// Each has the file or folder that takes their place in the recovered folder.
+const PATH_SETTINGS: [(&str, &str); 3] = [
+    ("data_directory", ""),
+    ("external_pid_file", "external.pid"),
+    ("stats_temp_directory", "pg_stat_tmp"),
+];
 const WITHHELD_SEGMENT: &str = "pg_wal/outrider-first-segment";
 
 impl DataFolder {
@@ -92,6 +96,7 @@ impl DataFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,
             content => content? == PLAIN_CONF.as_bytes(),
         };
+        self.lacks_access_rules = !self.path.join("pg_hba.conf").exists();
         for (name, content) in [
             ("postgresql.conf", PLAIN_CONF),
             ("pg_hba.conf", "local all all peer\nlocal replication all peer\n"),
@@ -106,6 +111,27 @@ impl DataFolder {
             fs::remove_file(self.path.join("standby.signal")).await?;
         }
         Ok(())
+    }
+
+    /// Overrides the paths of the original server that [`detach`] cannot comment out, because an
+    /// included file outside the folder sets them. PostgreSQL ignores `data_directory` in
+    /// `postgresql.auto.conf`.
+    pub(super) async fn override_paths(&mut self, configuration: &Configuration) -> io::Result<()> {
+        let folder = fs::canonicalize(&self.path).await?;
+        let mut lines = String::new();
+        for (setting, name) in PATH_SETTINGS {
+            if configuration.value(setting).is_some() {
+                let path = folder.join(name).display().to_string();
+                let quoted = path.replace('\\', r"\\").replace('\'', "''");
+                lines += &format!("\n{setting} = '{quoted}'\n");
+                self.overridden_paths.push(setting);
+            }
+        }
+
+        let mut file =
+            fs::File::options().append(true).open(self.path.join("postgresql.conf")).await?;
+        file.write_all(lines.as_bytes()).await?;
+        file.flush().await
     }
 }
 
@@ -125,7 +151,9 @@ pub(super) async fn detach(configuration: &Path) -> io::Result<()> {
             setting.starts_with(name.as_bytes())
                 && named.as_deref().is_some_and(|path| yields_to_default(path.as_ref(), default))
         });
-        if has_own_file || PATH_SETTINGS.iter().any(|name| setting.starts_with(name)) {
+        if has_own_file
+            || PATH_SETTINGS.iter().any(|(name, _)| setting.starts_with(name.as_bytes()))
+        {
             new.push(b'#');
         }
         new.extend_from_slice(line);

@@ -98,25 +98,7 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     let timeline = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
     warnings.extend(plan.warning.iter().map(|it| format!("the database {it}")));
     let needs_service = args.keep_archiving && folder.lacks_configuration;
-    warnings.extend(needs_service.then(|| {
-        "the base backup has no postgresql.conf, so `pg_ctl` starts a server that does not \
-         archive: set `data_directory` in /etc/postgresql to this folder, and start the service"
-            .to_owned()
-    }));
-    if folder.names_standbys {
-        warnings.push(
-            "the configuration names synchronous standbys, so commits wait until one connects: to \
-             write without them, run `ALTER SYSTEM SET synchronous_standby_names = ''` on the \
-             recovered server, and reload it"
-                .to_owned(),
-        );
-    }
-    for missing_file in &folder.missing_files {
-        warnings.push(format!("{missing_file}: supply that file, or turn off what needs it"));
-    }
-    for foreign_file in &folder.foreign_files {
-        warnings.push(format!("{foreign_file}: change that setting before you delete that folder"));
-    }
+    warnings.extend(configuration_warnings(&folder, args.keep_archiving));
     let lacks_files = !folder.missing_files.is_empty();
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
@@ -163,6 +145,50 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// How the recovered server differs from the original one, or still depends on it.
+fn configuration_warnings(folder: &DataFolder, is_production: bool) -> Vec<String> {
+    let known_cases = [
+        (
+            is_production && folder.lacks_configuration,
+            "the base backup has no postgresql.conf, so `pg_ctl` starts a server that does not \
+             archive: set `data_directory` in /etc/postgresql to this folder, and start the service",
+        ),
+        (
+            folder.lacks_access_rules && !folder.lacks_configuration,
+            "the base backup has no pg_hba.conf, so the server accepts only local connections: \
+             put your own file in its place",
+        ),
+        (
+            folder.names_standbys,
+            "the configuration names synchronous standbys, so commits wait until one connects: to \
+             write without them, run `ALTER SYSTEM SET synchronous_standby_names = ''` on the \
+             recovered server, and reload it",
+        ),
+        (
+            is_production && folder.may_subscribe,
+            "a publisher does not send again what this server received after the recovered \
+             moment, so its subscriptions skip those changes: if `pg_subscription` lists any, \
+             copy their tables anew",
+        ),
+    ];
+    let applying = known_cases.into_iter().filter(|(applies, _)| *applies);
+    let mut warnings: Vec<String> = applying.map(|(_, text)| text.to_owned()).collect();
+
+    for setting in &folder.overridden_paths {
+        warnings.push(format!(
+            "an included file sets `{setting}` for the original server, so postgresql.conf now \
+             ends with a path in this folder: change that line if you move the folder"
+        ));
+    }
+    for missing_file in &folder.missing_files {
+        warnings.push(format!("{missing_file}: supply that file, or turn off what needs it"));
+    }
+    for foreign_file in &folder.foreign_files {
+        warnings.push(format!("{foreign_file}: change that setting before you delete that folder"));
+    }
+    warnings
 }
 
 fn major_version(folder: &Path) -> u32 {

@@ -226,6 +226,35 @@ async fn a_replacement_does_not_silently_depend_on_the_old_data_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_included_file_does_not_lead_a_replacement_to_the_old_data_folder() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"echo "data_directory = '$PWD/live'" >site.conf
+        echo "include '$PWD/site.conf'" >>live/postgresql.conf
+        mv live/pg_hba.conf rules; ln -s $PWD/rules live/pg_hba.conf"#);
+    database.base_backup().await;
+
+    let output = database.sh("stop live; prepare new --to latest --keep-archiving 2>&1");
+    assert!(output.contains("an included file sets `data_directory`"), "{output}");
+    assert!(output.contains("has no pg_hba.conf"), "{output}");
+    assert!(!output.contains("subscriptions"), "{output}");
+
+    let folder = database.sh("cp rules new/pg_hba.conf; open new; sql 'show data_directory'");
+    assert!(folder.trim_end_matches('/').ends_with("/new"), "{folder}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_replacement_of_a_subscriber_warns_of_skipped_changes() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"sql "create subscription s connection 'dbname=none' publication p
+        with (connect = false)""#);
+    database.base_backup().await;
+
+    let warning = "its subscriptions skip those changes";
+    assert!(!database.sh("prepare copy --to latest 2>&1").contains(warning));
+    assert!(database.sh("prepare new --to latest --keep-archiving 2>&1").contains(warning));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_test_for_a_guest_without_the_keys_does_not_run_on_production_instead() {
     let Some(database) = Database::start().await else { return };
     let site = &database.site;
