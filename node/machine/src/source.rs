@@ -58,6 +58,8 @@ struct VolumeSet {
     spoiled: Mutex<Vec<(JobId, PathBuf)>>,
     /// Also at the start, for those of an earlier process. It changes only while `open` is locked.
     may_have_snapshots: AtomicBool,
+    /// A backup has ended, and may have seen other volumes than the last inventory.
+    needs_inventory: AtomicBool,
 }
 
 impl VolumeSet {
@@ -175,6 +177,7 @@ impl Machine {
                 open: Mutex::default(),
                 spoiled: Mutex::default(),
                 may_have_snapshots: AtomicBool::new(true),
+                needs_inventory: AtomicBool::new(false),
             })
         };
         let shared = config.shared.iter().filter_map(|(disk, mounts)| {
@@ -260,19 +263,23 @@ impl HostInventory for Machine {
         Ok(Inventory { vms, ..Inventory::default() })
     }
 
-    /// Shared disks come and go. Otherwise only the sizes of the volumes change.
+    /// Shared disks come and go. The other volumes are listed at intervals, and after each backup.
     async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
         let ((events, receiver), interval) = (mpsc::channel(1), self.inventory_interval);
         let sets = self.sets.clone();
         self.tasks.spawn("inventory", async move {
             let (mut known, mut listed) = (None, Instant::now());
             while tokio::time::timeout(OWNER_INTERVAL, events.closed()).await.is_err() {
+                let backed_up =
+                    sets.iter().filter(|set| set.needs_inventory.swap(false, Ordering::Relaxed));
+                let is_due = backed_up.count() > 0 || listed.elapsed() >= interval;
+
                 let sets = sets.clone();
                 let here =
                     blocking::spawn(move || Vec::from_iter(sets.iter().map(|it| it.is_here())))
                         .await
                         .ok();
-                if here != known || listed.elapsed() >= interval {
+                if here != known || is_due {
                     (known, listed) = (here, Instant::now());
                     let _ = events.try_send(InventoryEvent::EventsLost);
                 }
@@ -477,6 +484,7 @@ impl BackupSource for Machine {
             open.take_if(|open| open.checkpoint.id == id);
             if open.is_none() {
                 set.remove_snapshots()?;
+                set.needs_inventory.store(true, Ordering::Relaxed);
             }
             Ok(())
         })

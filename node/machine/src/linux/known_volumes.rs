@@ -20,12 +20,15 @@ const VANISHED: &str = "an earlier backup saw it, and its device is missing or e
 const UNREADABLE: &str = "this list of the machine's volumes is damaged or unreadable, so a \
     detached one would go unnoticed; check that all volumes are mounted, then delete the file";
 
-/// The fields are those of [`Volume`], and their names are the file's format.
+/// The first fields are those of [`Volume`]. The names of all are the file's format.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct KnownVolume {
     name: PathBuf,
     device: PathBuf,
     identity: String,
+    /// The excluded devices, none of which meant this volume when it was backed up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    not_excluded_by: Vec<PathBuf>,
 }
 
 impl KnownVolume {
@@ -36,6 +39,30 @@ impl KnownVolume {
 }
 
 impl DeviceInventory {
+    /// `[machine] exclude`, without the names of devices that have passed to a volume in the backups.
+    /// The kernel may name the disks in another order at each boot.
+    pub(super) fn exclusions(&self, settings: &Settings) -> Vec<PathBuf> {
+        let known = load(settings).unwrap_or_default();
+        let has_strayed = |name: &PathBuf| {
+            let mut others = known.iter().filter(|volume| volume.not_excluded_by.contains(name));
+            others.any(|volume| self.is_only_on(&volume.identity, name))
+        };
+        settings.config.exclude.iter().filter(|name| !has_strayed(name)).cloned().collect()
+    }
+
+    /// Whether this device carries a file system, and no other one has a clone of it.
+    fn is_only_on(&self, identity: &str, device: &Path) -> bool {
+        let is_named = |node: &&Node| {
+            Path::new(&node.name) == device
+                || node.number().is_some_and(|own| self.device_at(device) == Some(own))
+        };
+        let Some(carrier) = self.nodes().find(is_named) else { return false };
+
+        let copies = self.nodes().filter(|node| node.identity(node.name.as_ref()) == identity);
+        let copies = Vec::from_iter(copies.filter_map(Node::number));
+        !copies.is_empty() && copies.into_iter().all(|copy| carrier.carries(copy))
+    }
+
     /// The known volumes that are not excluded, and of which nothing is left. A list that cannot be
     /// read stands for the volumes that it may name.
     pub(super) fn vanished_volumes(&self, settings: &Settings) -> Vec<OmittedVolume> {
@@ -77,6 +104,16 @@ impl DeviceInventory {
                 && !self.find_known(old, &known).and_then(Node::number).is_some_and(is_covered)
         });
 
+        // A volume may also be backed up although one of several devices below it is excluded.
+        let exclusions = self.exclusions(settings);
+        let not_excluded_by = |volume: &Volume| {
+            let devices = settings.config.exclude.iter().filter(|name| name.starts_with("/dev"));
+            let means_it = |name: &PathBuf| {
+                exclusions.contains(name) && self.is_only_on(&volume.identity, name)
+            };
+            devices.filter(|name| !means_it(name)).cloned().collect()
+        };
+
         // The data of an image stays in its file.
         let lasting =
             volumes.iter().filter(|volume| volume.loop_depth == 0 && volume.ciphertext.is_none());
@@ -84,6 +121,7 @@ impl DeviceInventory {
             name: volume.name.clone(),
             device: volume.device.clone(),
             identity: volume.identity.clone(),
+            not_excluded_by: not_excluded_by(volume),
         });
         Some(current.chain(lacking.cloned()).collect())
     }
@@ -95,7 +133,8 @@ impl DeviceInventory {
         for name in config.exclude.iter().chain(config.shared.values().flatten()) {
             // Another disk may have the name of its device by now.
             known.retain(|volume| {
-                volume.name != *name && (volume.device != *name || self.device_at(name).is_some())
+                let is_gone = volume.device == *name && self.device_at(name).is_none();
+                volume.not_excluded_by.contains(name) || volume.name != *name && !is_gone
             });
         }
         Ok(known)
@@ -180,6 +219,35 @@ mod tests {
         let inventory: DeviceInventory = serde_json::from_value(inventory).expect("valid");
         let vanished = inventory.vanished_volumes(&settings).into_iter().map(|volume| volume.name);
         assert_eq!(Vec::from_iter(vanished), ["/clone", "/gone", "/wiped"]);
+    }
+
+    #[test]
+    fn the_name_of_an_excluded_device_does_not_pass_to_a_volume_in_the_backups() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let exclude = vec!["/dev/old".into(), "/dev/new".into()];
+        let config = MachineConfig { exclude, ..MachineConfig::default() };
+        let mut settings = Settings::for_trial(config, folder.path());
+        settings.state_dir = Some(folder.path().to_owned());
+
+        let known = json!([
+            {"name": "/data", "device": "/dev/a", "identity": "u", "not_excluded_by": ["/dev/old"]},
+        ]);
+        std::fs::write(folder.path().join(FILE), known.to_string()).expect("written");
+        let exclusions_with_data_on = |disks: &[&str]| {
+            let tree = Vec::from_iter((1..).zip(disks).map(|(number, name)| {
+                let partition = json!({"maj:min": format!("1:{number}"), "uuid": "u"});
+                json!({"name": name, "maj:min": format!("0:{number}"), "children": [partition]})
+            }));
+            let inventory: DeviceInventory =
+                serde_json::from_value(json!({"tree": tree})).expect("valid");
+            inventory.exclusions(&settings)
+        };
+
+        let both = &settings.config.exclude;
+        assert_eq!(exclusions_with_data_on(&["/dev/old"]), [Path::new("/dev/new")]);
+        assert_eq!(&exclusions_with_data_on(&["/dev/a"]), both);
+        assert_eq!(&exclusions_with_data_on(&["/dev/new"]), both, "it was excluded on purpose");
+        assert_eq!(&exclusions_with_data_on(&["/dev/a", "/dev/old"]), both, "that is a clone");
     }
 
     #[test]

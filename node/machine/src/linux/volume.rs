@@ -183,7 +183,7 @@ impl DeviceInventory {
     }
 
     pub(super) fn scope(&self, settings: &Settings, volumes: &[Volume]) -> BackupScope {
-        let excluded = settings.config.exclude.clone();
+        let excluded = self.exclusions(settings);
         let is_excluded = |device: &Dev| {
             self.are_mounts_excluded(*device, &excluded)
                 || excluded.iter().any(|name| {
