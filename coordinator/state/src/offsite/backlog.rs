@@ -127,7 +127,14 @@ impl PolicyReview<'_> {
                 open.iter().filter(|it| state.is_needed_wal(it)).map(|it| it.id).collect()
             }
             CopySelection::All => self.kept(vm, &history),
-            CopySelection::Latest => BTreeSet::new(),
+            // The next run may be a month later, so a point that lacks a disk is not enough.
+            CopySelection::Latest => {
+                let is_complete =
+                    |point: &&&Point| state.is_good(point) && !state.is_partial(point);
+                let needs_complete = state.latest(vm).is_some_and(|point| state.is_partial(point));
+                let last_complete = history.iter().rfind(is_complete).filter(|_| needs_complete);
+                last_complete.into_iter().map(|point| point.id).collect()
+            }
         };
         let is_asked_for =
             |id: &PointId| kept.contains(id) || Some(*id) == latest && !is_superseded;

@@ -30,22 +30,40 @@ impl State {
     }
 
     pub(super) fn queue_copy(&mut self, target: TargetId, name: &str, id: PointId, now: u64) {
-        let policy = self.offsite.targets.get_mut(&target).and_then(|t| t.policies.get_mut(name));
+        let policy = self.offsite.targets.get(&target).and_then(|t| t.policies.get(name));
         let (Some(policy), Some(point)) = (policy, self.points.get(&id)) else { return };
-        let is_continuous = policy.settings.schedule.is_empty();
-        if policy.settings.select == CopySelection::Latest
-            && point.vm.profile().history != HistoryShape::Log
-        {
-            let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
-            // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
-            for earlier in order::sorted(queued).into_iter().skip(usize::from(is_continuous)) {
-                if is_continuous || policy.queue.get(&earlier.id) == Some(&None) {
-                    policy.queue.remove(&earlier.id);
-                }
-            }
+        let replaced = self.replaced_in_queue(policy, point);
+
+        let policy = self.offsite.targets.get_mut(&target).and_then(|t| t.policies.get_mut(name));
+        let Some(policy) = policy else { return };
+        for earlier in replaced {
+            policy.queue.remove(&earlier);
         }
-        policy.queue.insert(id, is_continuous.then_some(now));
+        policy.queue.insert(id, policy.settings.schedule.is_empty().then_some(now));
         self.offsite.expect(target, &point.vm, CopyExpectation::Expected);
+    }
+
+    /// The queued points whose place `point` takes, if the policy selects only the latest one.
+    fn replaced_in_queue(&self, policy: &CopyPolicy, point: &Point) -> Vec<PointId> {
+        if policy.settings.select != CopySelection::Latest
+            || point.vm.profile().history == HistoryShape::Log
+        {
+            return Vec::new();
+        }
+
+        // A point that lacks a disk is copied together with the last complete one.
+        let is_companion = |other: &Point| match (self.is_partial(point), self.is_partial(other)) {
+            (true, false) => true,
+            (false, true) => order::is_later(other, point),
+            _ => false,
+        };
+        let queued = self.points.of(&point.vm).filter(|p| policy.queue.contains_key(&p.id));
+        let queued = order::sorted(queued.filter(|other| !is_companion(other)));
+
+        // The oldest may be on its way. If each backup replaced it, a slow copy would never end.
+        let is_continuous = policy.settings.schedule.is_empty();
+        let waiting = queued.into_iter().skip(usize::from(is_continuous)).map(|other| other.id);
+        waiting.filter(|id| is_continuous || policy.queue.get(id) == Some(&None)).collect()
     }
 
     /// Takes a point that has left the catalogue out of all queues.

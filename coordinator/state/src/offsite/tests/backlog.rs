@@ -216,3 +216,25 @@ fn an_imported_branch_is_copied_by_the_policy_of_its_workload() {
     s.w.state.workloads.adopt(crate::workloads::Lineage { instances, ..Default::default() });
     assert_eq!(s.catch_up(), [id]);
 }
+
+#[test]
+fn a_latest_point_that_lacks_a_disk_is_copied_with_the_last_complete_one() {
+    let schedule = vec!["monthly on 1 at 01:00".to_owned()];
+    let settings = CopyPolicySettings { select: CopySelection::Latest, schedule, ..keeping(0) };
+    let mut s = Scene::new(settings);
+    let points: Vec<_> = (0..3).map(|_| s.back_up()).collect();
+    assert_eq!((s.queue(), s.unqueued()), ([points[2]].into(), vec![]));
+
+    let omitted = outrider_proto::model::OmittedDisk::new("/srv", "/srv", "it is busy");
+    s.w.state.points.edit(&s.vm, |point| {
+        if point.id == points[2] {
+            point.omitted = vec![omitted.clone()];
+        }
+    });
+    assert_eq!(s.unqueued(), [points[1]]);
+    s.change(TargetChange::Queue { name: "p".into(), points: vec![points[1]] });
+    assert_eq!(s.queue(), [points[1], points[2]].into());
+
+    let complete = s.back_up();
+    assert_eq!((s.queue(), s.unqueued()), ([complete].into(), vec![]));
+}
