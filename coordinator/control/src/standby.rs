@@ -9,6 +9,7 @@ pub mod status;
 mod steps;
 #[cfg(test)]
 mod switch_tests;
+pub mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -79,3 +79,25 @@ async fn a_vm_keeps_its_mac_address_on_new_hardware_after_the_originals_points_a
     assert_ne!(rebuilt.id, lost.id);
     assert_eq!((rebuilt.enabled_state, &rebuilt.nics), (RUNNING, &lost.nics));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_original_that_is_defined_again_with_a_new_guid_counts_as_running() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    run(fabric, "standby failover --vm web --planned");
+    let listed_as = async |wanted: &str| {
+        eventually(&format!("the standby is {wanted}"), async || {
+            let state = run(fabric, "standby list")["standbys"][0]["state"].take();
+            if state == wanted { Ok(()) } else { Err(state.to_string()) }
+        })
+        .await;
+    };
+
+    fabric.lab.delete_vm("web").await.expect("deleted");
+    let disks = vec![DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 }];
+    fabric.lab.create_vm(CreateVm::new("web", "alpha", "Volume2", disks)).await.expect("made");
+    listed_as("split-brain").await;
+
+    fabric.lab.stop_vm("web").await.expect("stopped");
+    listed_as("failed-over").await;
+}

@@ -84,7 +84,16 @@ async fn a_standby_on_a_full_volume_stays_at_its_point() {
     let (fabric, old) = (&sites.fabric, sites.assert_follows(2).await);
     volume.fill();
     let new = sites.back_up(3).await;
-    assert!(reaches(fabric, "lagging").await["problem"].to_string().contains("space"));
+
+    // It is `lagging` until its host's next survey, and then `broken`.
+    eventually("the standby has a problem", async || {
+        let standby = run(fabric, "standby show web")["standby"].take();
+        let is_noticed = standby["problem"].to_string().contains("space");
+        if is_noticed && standby["progress"].is_null() { Ok(()) } else { Err(standby.to_string()) }
+    })
+    .await;
+    let plan = cli(fabric, &["standby", "failover", "--vm=web", "--unplanned", "--dry-run"]).stdout;
+    assert!(plan.contains("may stop when it writes"), "{plan}");
     refuses(fabric, "standby failover --vm web --planned", "space");
     assert_eq!(sites.running().await, [true, false]);
     fabric.assert_disks_are(&sites.standby().await, &old).await;

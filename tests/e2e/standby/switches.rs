@@ -109,6 +109,7 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     assert!(content(&fabric.seen("web").await) != own);
     let plan = run(fabric, "standby undo --vm web --dry-run").to_string();
     assert!(plan.contains("the original's data from before the failback"), "{plan}");
+    assert!(!plan.contains("to get the original's earlier data"), "{plan}");
     first.start_vm("web").await.expect("started");
     reaches(fabric, "split-brain").await;
     run(fabric, "standby undo --vm web");
@@ -180,10 +181,17 @@ async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start
     assert!(content(&fabric.seen("web").await) != before, "it keeps what its standby wrote");
 
     run(fabric, failover);
+    let plan = run(fabric, "standby undo --group gold --dry-run").to_string();
+    assert!(!plan.contains("to get the original's earlier data"), "{plan}");
+
     let failback = "standby failback --group gold";
     fail_second_start(fabric, &fabric.lab, failback, "web: the planned failover took").await;
     assert_eq!(failed_over(), 2);
     assert_eq!(sites.running().await, [false, true]);
+
+    // Both originals have the data of the failback by now.
+    let plan = run(fabric, "standby undo --group gold --dry-run").to_string();
+    assert_eq!(plan.matches("to get the original's earlier data").count(), 2, "{plan}");
 }
 
 /// Runs a switch in which `web` starts and writes on the new site, and the next VM does not start.
@@ -339,6 +347,35 @@ async fn a_failback_refuses_an_unusual_change_but_outlives_the_host_of_its_stand
     assert!(said.contains("host is lost"), "{said}");
     let back = fabric.seen("web").await;
     assert!(back.enabled_state == RUNNING && content(&back) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_is_lost_before_its_first_backup_costs_the_original_nothing() {
+    let mut sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    fabric.lab.guest_write(GuestWrite::at("web", 0, 0, MIB, 7)).await.expect("written");
+    fabric.lab.stop_vm("web").await.expect("stopped");
+    let own = content(&fabric.seen("web").await);
+    run(fabric, "standby failover --vm web --unplanned --force");
+
+    sites.second.agent.kill();
+    host_is_lost(fabric, "dr1").await;
+    run(fabric, "host remove dr1 --force");
+    let status = reaches(fabric, "interrupted").await.to_string();
+    assert!(status.contains("standby undo --vm web"), "{status}");
+    let plan = run(fabric, "standby failback --vm web --dry-run").to_string();
+    assert!(plan.contains("keeps the original's newer data"), "{plan}");
+
+    run(fabric, "standby undo --vm web");
+    let original = fabric.seen("web").await;
+    assert!(original.enabled_state == RUNNING && content(&original) == own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_without_a_failover_does_not_claim_to_have_started_the_vm() {
+    let sites = Sites::with_standby("").await;
+    let result = run(&sites.fabric, "standby undo --vm web").to_string();
+    assert!(result.contains("was running already"), "{result}");
 }
 
 async fn encrypt(fabric: &Fabric) -> Point {

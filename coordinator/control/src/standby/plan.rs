@@ -387,10 +387,6 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
     let (standby, home) = (&state.standbys.vms[key], host_of(state, key));
     let (name, home) = (&standby.name, home.unwrap_or(&operation.options.to_host));
     let last = || Some("a last backup, which is taken after the shutdown".to_owned());
-    let set_aside = format!(
-        "the changes since the failover are discarded, and kept only as recovery points of \
- \"{name} (standby)\""
-    );
     let standby_host = state.moved_standby_host(standby).unwrap_or(&standby.host);
     let (host, point, data) = match operation.kind {
         Kind::PlannedFailover if lacking_disks(state, key, operation) > 0 => {
@@ -425,10 +421,17 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             );
             (home, last(), format!("the original gets all changes of the standby; {kept}"))
         }
-        Kind::Undo if standby.failover.is_some() => {
-            (home, standby.overwritten.map(|it| it.to_string()), set_aside)
-        }
-        Kind::Undo => (home, None, "the original starts as it is".into()),
+        Kind::Undo => match &standby.failover {
+            Some(failover) => {
+                let discarded = format!(
+                    "the changes since the failover of {} are discarded, and kept only as recovery \
+                     points of \"{name} (standby)\"",
+                    moment(failover.since_ms)
+                );
+                (home, standby.overwritten.map(|point| point.to_string()), discarded)
+            }
+            None => (home, None, "the VM is not failed over: the original starts as it is".into()),
+        },
         Kind::Commit => {
             (standby_host, None, "nothing is deleted, but you can no longer fail back".into())
         }

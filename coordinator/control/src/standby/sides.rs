@@ -3,7 +3,7 @@
 //! A failover says which side should run. Administrators start, move, restore and delete VMs
 //! without asking it.
 
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::StandbyOperation as Kind;
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -111,18 +111,34 @@ fn running_successor(state: &State, side: &VmKey) -> Option<String> {
     ))
 }
 
-/// The original of a failover, if it is running in another realm. Its known copies do not count.
+/// The original of a failover, if it is running in another realm, or was defined again with a new
+/// GUID. Its known copies do not count.
 pub(super) fn moved_original<'s>(state: &'s State, original: &'s VmKey) -> Option<(VmKey, &'s Vm)> {
     let standby = &state.standbys.vms[original];
     let failover = standby.failover.as_ref()?;
 
-    state.elsewhere(original).find(|(key, vm)| {
-        let is_known = state.is_restored_copy(key)
-            || state.workloads.instances(original).contains(key)
-            || standby.lost_original.as_ref() == Some(key);
-        let has_moved = vm.first_seen_ms >= failover.since_ms || present(state, original).is_none();
-        vm.state == "running" && vm.gone_since_ms.is_none() && has_moved && !is_known
-    })
+    let is_redefined = |(key, vm): &(&VmKey, &Vm)| {
+        vm.name == standby.name && vm.first_seen_ms >= failover.since_ms && **key != failover.active
+    };
+    let is_deleted = present(state, original).is_none() && !failover.is_permanent;
+    let namesakes = is_deleted.then(|| vms_of_realm(state, original));
+    let namesakes = namesakes.into_iter().flatten().filter(is_redefined);
+
+    state.elsewhere(original).chain(namesakes.map(|(key, vm)| (key.clone(), vm))).find(
+        |(key, vm)| {
+            let is_known = state.is_restored_copy(key)
+                || state.workloads.instances(original).contains(key)
+                || standby.lost_original.as_ref() == Some(key);
+            let has_moved =
+                vm.first_seen_ms >= failover.since_ms || present(state, original).is_none();
+            vm.state == "running" && vm.gone_since_ms.is_none() && has_moved && !is_known
+        },
+    )
+}
+
+fn vms_of_realm<'s>(state: &'s State, of: &'s VmKey) -> impl Iterator<Item = (&'s VmKey, &'s Vm)> {
+    let first = VmKey { guid: VmGuid::from_bytes([0; 16]), ..of.clone() };
+    state.vms.range(first..).take_while(|(key, _)| key.realm == of.realm)
 }
 
 fn is_watched(live: &LeaderFacts, vm: &Vm) -> bool {
@@ -139,7 +155,8 @@ pub(super) fn place(key: &VmKey, vm: &Vm) -> String {
 
 fn second_copy(key: &VmKey, twin: &Vm) -> String {
     format!(
-        "VM {:?} has its GUID, and is running {}, so two copies would run: turn that VM off first",
+        "VM {:?} has its GUID or its name, and is running {}, so two copies would run: turn that VM \
+         off first",
         twin.name,
         place(key, twin)
     )
@@ -211,6 +228,19 @@ fn commit_obstacle(state: &State, original: &VmKey) -> Option<String> {
     Some(why.to_owned())
 }
 
+/// Whether the standby was lost before its first backup, so that no recovery point has newer data
+/// than the original's own disks.
+pub(super) fn is_original_newest(state: &State, original: &VmKey) -> bool {
+    let standby = &state.standbys.vms[original];
+    let Some(failover) = &standby.failover else { return false };
+    let is_from_before = |point: &Point| point.committed_ms < failover.since_ms;
+
+    state.is_standby_lost(standby)
+        && state.latest(&failover.active).is_some_and(is_from_before)
+        && present(state, original).is_some()
+        && standby.overwritten.is_none()
+}
+
 /// What the operator may not know of the sides of a failover that is about to end.
 pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<String> {
     let standby = &state.standbys.vms[original];
@@ -229,6 +259,13 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
                  overwrites its changes, and keeps them only in a recovery point",
             );
         }
+    }
+
+    if kind == Kind::Failback && is_original_newest(state, original) {
+        warnings.push(
+            "the standby was never backed up, so the failback sets the original back to an \
+             earlier backup of its own: `outrider standby undo` keeps the original's newer data",
+        );
     }
 
     if is_standby_off(state, standby) {

@@ -8,7 +8,8 @@ use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::standby::{INTERRUPTION_WATCH_MS, Operation, Standby, StandbyResult, Step};
 
 use super::sides::{
-    count_lacking_disks, is_running, is_standby_gone, is_standby_off, moved_original, place,
+    count_lacking_disks, is_original_newest, is_running, is_standby_gone, is_standby_off,
+    moved_original, place,
 };
 use super::steps::{LOST_HOST_MS, present};
 use crate::alarm::{Alarm, AlarmCode};
@@ -300,7 +301,7 @@ impl Subject<'_> {
 
         if let Some((key, moved)) = moved_original(state, vm) {
             let what = format!(
-                "the standby has taken over, but VM {:?} has the original's GUID, and is \
+                "the standby has taken over, but VM {:?} has the original's GUID or name, and is \
                  running {}",
                 moved.name,
                 place(&key, moved)
@@ -363,10 +364,17 @@ impl Subject<'_> {
         if state.is_standby_lost(standby) && !is_running(state, active) {
             let what =
                 "the VM was failed over, and was then lost with the standby's host".to_owned();
-            let next = format!(
-                "run `outrider standby failback --vm {name}`, which starts the original with the \
-                 data of the last backup"
-            );
+            let next = if is_original_newest(state, self.vm) {
+                format!(
+                    "the standby was never backed up, so run `outrider standby undo --vm {name}`, \
+                     which starts the original with its own data"
+                )
+            } else {
+                format!(
+                    "run `outrider standby failback --vm {name}`, which starts the original with \
+                     the data of the last backup"
+                )
+            };
             return Some(("interrupted", what, next));
         }
 

@@ -76,6 +76,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         (Kind::Undo, _) => {
             let of_original = state.change_on_disks(key).or(change.filter(|_| is_of_original));
             warnings.extend(of_original.map(unusual));
+            warnings.extend(failed_failback_warning(state, key));
         }
         _ => {}
     }
@@ -110,6 +111,24 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
         }
     }
     warnings
+}
+
+/// A failback that fails after its last write is followed by a new failover. An operator may take
+/// that for the first one, and expect an undo to bring the original's own data back.
+fn failed_failback_warning(state: &State, key: &VmKey) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let failover = standby.failover.as_ref().filter(|_| standby.follows_failed_failback())?;
+
+    let branches = state.workloads.lineage(key)?.branches.iter();
+    let replaced = branches.filter(|branch| branch.is_failed_over && branch.until_ms.is_some());
+    let points = replaced.filter_map(|branch| state.history(&branch.vm).pop());
+    let own_point = points.max_by_key(|point| point.committed_ms)?;
+    Some(format!(
+        "the failed failback has written the standby's data to the original, so the undo goes back \
+         only to {}: to get the original's earlier data, restore recovery point {} afterwards",
+        moment(failover.since_ms),
+        own_point.id
+    ))
 }
 
 /// An unplanned failover starts a standby as it is, even if that still waits for an update.

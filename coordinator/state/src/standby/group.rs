@@ -7,7 +7,20 @@ use super::{Operation, Standby, StandbyResult};
 use crate::State;
 use crate::access::audit::LEADER;
 
+/// How the warning of a switch begins that brings a VM back to its group.
+const RETURN_WARNING: &str = "Outrider began this";
+
 impl Standby {
+    /// Whether its failover began because a failback had failed: its own, or one of its group.
+    pub fn follows_failed_failback(&self) -> bool {
+        let (Some(failover), Some(last)) = (&self.failover, &self.last_operation) else {
+            return false;
+        };
+        let has_failed = last.operation() == Kind::Failback && !last.failure.is_empty();
+        let has_returned = last.warnings.iter().any(|warning| warning.starts_with(RETURN_WARNING));
+        (has_failed || has_returned) && last.began_unix_ms <= failover.since_ms
+    }
+
     /// Whether the VM is where a planned switch of this kind leads.
     pub fn is_on_new_side(&self, kind: Kind) -> bool {
         self.active().is_some() == (kind == Kind::PlannedFailover)
@@ -56,7 +69,7 @@ impl State {
         way_back.is_shared = moved_vms.len() > 1;
         way_back.options.turn_off = ended.options.turn_off;
         way_back.log.warnings.push(format!(
-            "Outrider began this {kind} to keep the group on one site, because the {} of VM \
+            "{RETURN_WARNING} {kind} to keep the group on one site, because the {} of VM \
              {failed_name:?} failed: correct the problem of that VM, or add --partial to move the \
              others",
             ended.kind

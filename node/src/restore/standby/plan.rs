@@ -109,6 +109,16 @@ fn memory_shortage(plan: &StartPlan, is_strict: bool) -> Option<PlanItem> {
     Some(PlanItem::new(if is_strict { PlanItem::OBSTACLE } else { PlanItem::WARNING }, text))
 }
 
+/// A hypervisor pauses a VM whose disk files cannot grow.
+async fn space_shortage(record: &Record, is_strict: bool) -> Option<PlanItem> {
+    let shortage = reserve::shortage(std::slice::from_ref(&record.folder)).await?;
+    let text = format!(
+        "{}, so the standby may stop when it writes: free space there",
+        reserve::describe(&shortage)
+    );
+    Some(PlanItem::new(if is_strict { PlanItem::OBSTACLE } else { PlanItem::WARNING }, text))
+}
+
 impl Host<'_> {
     pub(super) async fn plan(
         self,
@@ -323,6 +333,7 @@ impl Host<'_> {
         let mut plan = support(self.hypervisor)?.plan_new(&new).await?;
         plan.missing.extend(effects.missing);
         items.extend(lines(plan, is_strict));
+        items.extend(space_shortage(record, is_strict).await);
         let conversions = effects
             .conversions
             .into_iter()

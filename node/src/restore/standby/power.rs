@@ -130,8 +130,12 @@ impl Host<'_> {
         self.restore_autostart(vm).await?;
         self.forget_layout(vm).await;
         let Some(check) = boot_check.as_ref().map(request::boot_check) else {
+            let found = self.hypervisor.local_vm(vm).await;
+            let was_running = found.is_ok_and(|vm| vm.power == PowerState::Running);
             self.hypervisor.start_vm(self.lease, vm).await?;
-            return Ok(format!("VM {name:?} was started"));
+
+            let result = if was_running { "was running already" } else { "was started" };
+            return Ok(format!("VM {name:?} {result}"));
         };
         boot::check_supported(self.hypervisor.as_ref(), &check)?;
         let report =

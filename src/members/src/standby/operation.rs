@@ -202,7 +202,9 @@ impl PendingOperation {
                 order,
                 delay_ms,
             };
-            request.vms.extend(map::read(path)?.vms.into_iter().map(wanted));
+            let map = map::read(path)?;
+            warn_of_unused_columns(&map);
+            request.vms.extend(map.vms.into_iter().map(wanted));
         }
         let (operator, id) = (selection.connection.open()?, request.id.clone());
         if dry_run {
@@ -250,6 +252,28 @@ impl PendingOperation {
             (true, false) => ExitCode::FAILURE,
             (true, true) => ExitCode::SUCCESS,
         })
+    }
+}
+
+/// A standby has its host, its folder, its name and its switches already.
+fn warn_of_unused_columns(map: &map::Map) {
+    let is_filled = |cell: fn(&rpc::WantedVm) -> bool| map.vms.iter().any(cell);
+    let restore_columns = [
+        ("host", is_filled(|vm| !vm.host.is_empty())),
+        ("folder", is_filled(|vm| !vm.folder.is_empty())),
+        ("name", is_filled(|vm| !vm.name.is_empty())),
+        ("switch", is_filled(|vm| vm.disconnect || !vm.switches.is_empty())),
+    ];
+    let filled =
+        restore_columns.into_iter().filter_map(|(title, is_used)| is_used.then_some(title));
+
+    let unused = Vec::from_iter(filled.chain(map.unused.iter().map(String::as_str)));
+    if !unused.is_empty() {
+        eprintln!(
+            "warning: these columns of the map are not used for standbys: {}; `outrider standby \
+             edit` sets their host, volumes and switches",
+            unused.join(", ")
+        );
     }
 }
 
