@@ -9,6 +9,7 @@
 //! | `wait_budget` | bounds how long a server waits for the fabric |
 //! | `folder` | prepares a data folder for a recovery |
 //! | `configuration` | finds the files that such a folder lacks |
+//! | `tablespaces` | finds the tablespaces of another server that a recovery would overwrite |
 //! | `test_restore` | lets PostgreSQL recover such a folder |
 
 mod configuration;
@@ -16,6 +17,7 @@ mod folder;
 pub(crate) mod links;
 mod server;
 mod source;
+mod tablespaces;
 pub(crate) mod test_restore;
 mod wait_budget;
 pub(crate) mod watch;
@@ -25,4 +27,5 @@ pub use folder::{DataFolder, FolderError, PointReader, RecoveryTarget, UnreadPar
 pub use server::{is_standby, is_stopping, packaged_programs};
 pub(crate) use source::ScannedFile;
 pub use source::{WalSource, base_label, insists_on_target};
+pub use tablespaces::foreign_tablespace;
 pub use wait_budget::{WaitBudget, WaitExceeded};

@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::task::{Context, Poll};
 
-use outrider_node::postgres::{WaitBudget, base_label, insists_on_target, is_standby};
+use outrider_node::postgres::{
+    WaitBudget, base_label, foreign_tablespace, insists_on_target, is_standby,
+};
 use outrider_postgres::{LogPart, LogQuery, WalFile};
 use outrider_proto::error_code::WAL_GAP;
 use outrider_proto::rpc::ReadAccessRequest;
@@ -43,8 +45,12 @@ pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
 }
 
 async fn fetch(args: &Fetch, json: bool) -> CommandResult {
-    args.file.parse::<WalFile>()?;
-    let read = read_in_time(args, std::fs::File::create_new(&args.path)?).await;
+    let is_segment = matches!(args.file.parse::<WalFile>()?, WalFile::Segment(..));
+    let mut read = read_in_time(args, std::fs::File::create_new(&args.path)?).await;
+    if is_segment && matches!(read, Ok(Some(_))) {
+        read = spare_other_servers(&args.path).and(read);
+    }
+
     let is_found = matches!(read, Ok(Some(_)));
     if !is_found {
         std::fs::remove_file(&args.path)?;
@@ -56,6 +62,23 @@ async fn fetch(args: &Fetch, json: bool) -> CommandResult {
         eprintln!("{} is beyond the archived log", args.file);
     }
     Ok(if is_found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A replica is left alone, because it would get the same log from its primary.
+fn spare_other_servers(segment: &Path) -> Result<(), CommandError> {
+    let folder = Path::new(".");
+    if !folder.join("recovery.signal").exists() || is_standby(folder) {
+        return Ok(());
+    }
+
+    let Some(tablespace) = foreign_tablespace(segment, folder)? else { return Ok(()) };
+    let why = format!(
+        "it creates a tablespace in {}, and would overwrite the files that are there",
+        tablespace.display()
+    );
+    Err(CommandError::refused(why).hint(
+        "Recover on another machine, or recover to an earlier time with `outrider postgres recover`.",
+    ))
 }
 
 /// A replica does not stream while it waits for this command. A recovery has no other source, and the

@@ -243,6 +243,17 @@ async fn an_included_file_does_not_lead_a_replacement_to_the_old_data_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_by_hand_stops_before_it_writes_into_a_tablespace_of_production() {
+    let Some(database) = Database::start().await else { return };
+    database.sh(r#"mkdir space; sql "create tablespace s location '$PWD/space'"; work
+        unpack hand; echo 'archive_mode = off' >>hand/postgresql.conf"#);
+
+    let log = database.sh("! postgres --single -D hand postgres </dev/null 2>&1");
+    assert!(log.contains("would overwrite the files that are there"), "{log}");
+    assert_eq!(database.sh("ls hand/pg_tblspc"), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_replacement_of_a_subscriber_warns_of_skipped_changes() {
     let Some(database) = Database::start().await else { return };
     database.sh(r#"sql "create subscription s connection 'dbname=none' publication p
