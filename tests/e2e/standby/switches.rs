@@ -192,6 +192,11 @@ async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start
     // Both originals have the data of the failback by now.
     let plan = run(fabric, "standby undo --group gold --dry-run").to_string();
     assert_eq!(plan.matches("to get the original's earlier data").count(), 2, "{plan}");
+
+    let (_, advice) = plan.split_once("restore recovery point ").expect("it names one");
+    let point = advice.split(' ').next().expect("an id");
+    let copy = run(fabric, &format!("restore --point {point} --power-on --dry-run")).to_string();
+    assert!(copy.contains("The copy starts on the network"), "{copy}");
 }
 
 /// Runs a switch in which `web` starts and writes on the new site, and the next VM does not start.

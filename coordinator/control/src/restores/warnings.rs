@@ -82,7 +82,11 @@ impl Planner<'_> {
     /// while the disks are written.
     fn warn_of_twin(&self, intent: &RestoreIntent, restore: &Restore, vm: &mut PlannedVm) {
         let state = self.inputs.state;
-        let original = state.current_instance(&intent.workload);
+
+        // The points of a closed branch have a key of their own, which no VM has.
+        let original = Some(state.current_instance(&intent.workload))
+            .filter(|current| state.vms.contains_key(*current))
+            .unwrap_or_else(|| state.workloads.current(intent.point.origin()));
 
         let stays = intent.purpose != RestorePurpose::Replace(original.clone())
             && intent.purpose != RestorePurpose::Recover

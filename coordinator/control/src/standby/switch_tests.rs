@@ -267,6 +267,27 @@ fn the_vms_that_have_started_return_if_a_later_one_cannot_start() {
 }
 
 #[test]
+fn a_standby_runs_again_if_its_change_to_another_point_fails() {
+    for step in [Step::BackUpStandby, Step::Deactivate, Step::Verify, Step::Update] {
+        let mut sites = Sites::new(1);
+        sites.begin(Kind::PlannedFailover, false);
+        sites.run(succeed);
+
+        let point = sites.state().history(&standby_key(1))[0].id;
+        let operation = Operation::new(JobId::random(), Kind::UnplannedFailover, Some(point));
+        sites.change(StandbyChange::Begin(vec![(key(1), operation)]));
+        sites.run(only(1, step, Verdict::Wait));
+        let (job, _) = sites.open_job(1).expect("the step has begun");
+        sites.carry_out(1, &job, step, Verdict::Fail);
+        sites.run(succeed);
+
+        assert!(sites.failure(1).contains("the standby runs again"), "{step:?}");
+        assert_eq!(sites.running(), ["dr1"], "{step:?}");
+        assert!(sites.standby(1).active().is_some(), "{step:?}");
+    }
+}
+
+#[test]
 fn a_partial_switch_leaves_a_group_on_two_sites_with_an_alarm() {
     for step in [Step::StopOriginal, Step::Activate] {
         let mut sites = Sites::new(3);

@@ -77,6 +77,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
             let of_original = state.change_on_disks(key).or(change.filter(|_| is_of_original));
             warnings.extend(of_original.map(unusual));
             warnings.extend(failed_failback_warning(state, key));
+            warnings.extend(interrupted_failover_warning(state, key));
         }
         _ => {}
     }
@@ -125,10 +126,28 @@ fn failed_failback_warning(state: &State, key: &VmKey) -> Option<String> {
     let own_point = points.max_by_key(|point| point.committed_ms)?;
     Some(format!(
         "the failed failback has written the standby's data to the original, so the undo goes back \
-         only to {}: to get the original's earlier data, restore recovery point {} afterwards",
+         only to {}: to get the original's earlier data, restore recovery point {} as a copy",
         moment(failover.since_ms),
         own_point.id
     ))
+}
+
+/// A change to another point ends the failover first, and may then fail.
+fn interrupted_failover_warning(state: &State, key: &VmKey) -> Option<String> {
+    let standby = &state.standbys.vms[key];
+    let last_kind = standby.last_operation.as_ref()?.operation();
+    let is_interrupted = standby.failover.is_none()
+        && standby.interrupted_ms.is_some()
+        && last_kind == Kind::UnplannedFailover;
+
+    let point = state.point_on_standby(standby).filter(|point| point.origin() != key)?;
+    is_interrupted.then(|| {
+        format!(
+            "the standby has run in a failover until {}, and the original may lack those changes: \
+             `outrider standby failover --unplanned` starts the standby with them",
+            moment(point.taken_ms)
+        )
+    })
 }
 
 /// An unplanned failover starts a standby as it is, even if that still waits for an update.

@@ -145,6 +145,19 @@ impl Operation {
             (Kind::PlannedFailover, _, None) => &[StartOriginal],
             (Kind::Failback | Kind::Undo, _, Some(_)) => &[Activate],
             (Kind::UnplannedFailover, BackUpStandby, Some(_)) => &[Activate],
+            // A change to another point has stopped the standby, which must not stay off without
+            // its failover: the original would count as production again.
+            (Kind::UnplannedFailover, Deactivate, Some(_))
+            | (Kind::UnplannedFailover, Update, None)
+                if state.has_safe_switches() =>
+            {
+                &[Activate]
+            }
+            (Kind::UnplannedFailover, Deactivate | Step::Verify, None)
+                if state.has_safe_switches() =>
+            {
+                &[Step::Verify, Activate]
+            }
             (Kind::Failback, StartOriginal, None) => &[ConfirmOff, Step::Verify, Activate],
             (Kind::Undo, StartOriginal, None) if state.has_safe_switches() => {
                 &[ConfirmOff, Step::Verify, Activate]
