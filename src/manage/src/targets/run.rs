@@ -157,6 +157,10 @@ pub(super) async fn verify(
         );
     } else {
         print(&target, false);
+        if percent.is_none() && target.verify_percent < 100 {
+            let share = target.verify_percent;
+            eprintln!("note: this reads {share}% of the data; `--percent 100` reads all of it");
+        }
     }
     if is_intact {
         return Ok(ExitCode::SUCCESS);
