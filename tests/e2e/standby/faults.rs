@@ -92,7 +92,7 @@ async fn a_standby_on_a_full_volume_stays_at_its_point() {
         if is_noticed && standby["progress"].is_null() { Ok(()) } else { Err(standby.to_string()) }
     })
     .await;
-    let plan = cli(fabric, &["standby", "failover", "--vm=web", "--unplanned", "--dry-run"]).stdout;
+    let plan = cli(fabric, &["standby", "failover", "--vm=web", "--planned", "--dry-run"]).stdout;
     assert!(plan.contains("may stop when it writes"), "{plan}");
     refuses(fabric, "standby failover --vm web --planned", "space");
     assert_eq!(sites.running().await, [true, false]);

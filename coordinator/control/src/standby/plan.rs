@@ -15,6 +15,7 @@ use super::steps::{CurrentStep, present, running_original};
 use super::warnings::{lacking_disks, precautions, started_point, warnings};
 use super::{disks, downtime, sides};
 use crate::context::Context;
+use crate::protection::flaws::outage_remedy;
 use crate::schedule::LeaderFacts;
 
 pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM's data, and has \
@@ -173,6 +174,9 @@ pub fn obstacle(
     if let Some(why) = excluded_disk_obstacle(state, standby, operation) {
         return Some(why);
     }
+    if let Some(why) = storage_obstacle(state, live, standby, operation) {
+        return Some(why);
+    }
 
     match operation.kind {
         Kind::UnplannedFailover if is_forced && state.plans_switches(key, standby) => None,
@@ -208,6 +212,26 @@ fn excluded_disk_obstacle(
         "one of its disks is excluded from backups, and {consequence}: run `outrider vm \
          include-disk`, or detach the disk"
     ))
+}
+
+/// A planned switch uses the storage nodes before its shutdown. An undo and a change of the point
+/// first need them for the last backup, and would wait with both sides off.
+fn storage_obstacle(
+    state: &State,
+    live: &LeaderFacts,
+    standby: &Standby,
+    operation: &Operation,
+) -> Option<String> {
+    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
+    let stops_standby = (chooses_point || operation.kind == Kind::Undo)
+        && standby.active().is_some_and(|active| sides::is_running(state, active));
+
+    (stops_standby && !live.storage_outage.is_empty()).then(|| {
+        format!(
+            "its last backup needs storage nodes that are offline, so the VM would stay off: {}",
+            outage_remedy(state, &live.storage_outage)
+        )
+    })
 }
 
 /// A host that was removed from the fabric is no obstacle, because no step waits for it.

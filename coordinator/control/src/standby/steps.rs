@@ -13,9 +13,10 @@ use outrider_state::standby::{
 };
 
 use crate::context::Context;
+use crate::protection::flaws::outage_remedy;
 use crate::schedule::LeaderFacts;
 
-/// While both sides are off, a step waits no longer for a host that is not connected.
+/// While both sides are off, a step waits no longer for a host or for storage that is not connected.
 pub(super) const LOST_HOST_MS: u64 = 120_000;
 /// The time that the inventory gets to show where a VM has gone.
 const MIGRATION_MS: u64 = 60_000;
@@ -37,6 +38,33 @@ pub(super) fn advance(
         id: operation.id,
         steps_left: operation.steps.len(),
         by,
+    })
+}
+
+/// Fails a step that needs the storage nodes while no side runs, so that the old side starts again,
+/// or an alarm is raised. The caller has seen them offline for [`LOST_HOST_MS`].
+pub(super) fn give_up_on_storage(
+    vm: &VmKey,
+    standby: &Standby,
+    live: &LeaderFacts,
+    state: &State,
+) -> Option<StandbyChange> {
+    let operation = standby.operation.as_ref()?;
+    let is_vm_down = operation.is_in_downtime() || operation.kind == Kind::UnplannedFailover;
+    let needs_storage = matches!(
+        operation.steps.front()?,
+        Step::BackUpOriginal | Step::BackUpStandby | Step::Update | Step::Verify | Step::WriteBack
+    );
+    let is_waiting = state.jobs.get(operation.job?).is_some_and(|job| !job.has_ended());
+
+    (is_vm_down && needs_storage && is_waiting).then(|| StandbyChange::Advance {
+        vm: vm.clone(),
+        id: operation.id,
+        steps_left: operation.steps.len(),
+        by: Advance::Fail(format!(
+            "the storage nodes are offline: {}",
+            outage_remedy(state, &live.storage_outage)
+        )),
     })
 }
 

@@ -288,6 +288,45 @@ fn a_standby_runs_again_if_its_change_to_another_point_fails() {
 }
 
 #[test]
+fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take() {
+    let mut sites = Sites::new(1);
+    sites.begin(Kind::PlannedFailover, false);
+    sites.run(succeed);
+    sites.live.storage_outage = vec!["s1".into()];
+
+    let point = sites.state().history(&standby_key(1))[0].id;
+    let is_refused = |kind, point| {
+        let operation = Operation::new(JobId::random(), kind, point);
+        let obstacle = super::plan::obstacle(sites.state(), &sites.live, &key(1), &operation);
+        obstacle.is_some_and(|why| why.contains("start s1"))
+    };
+    assert!(is_refused(Kind::Undo, None));
+    assert!(is_refused(Kind::UnplannedFailover, Some(point)));
+    assert!(!is_refused(Kind::UnplannedFailover, None));
+}
+
+#[test]
+fn the_old_side_starts_again_if_the_storage_is_lost_during_the_downtime() {
+    let give_up = |sites: &Sites| {
+        steps::give_up_on_storage(&key(1), sites.standby(1), &sites.live, sites.state())
+    };
+    let mut sites = Sites::new(1);
+    sites.live.storage_outage = vec!["s1".into()];
+    sites.begin(Kind::PlannedFailover, false);
+    sites.run(only(1, Step::BackUpAhead, Verdict::Wait));
+    assert_eq!(give_up(&sites), None, "the original still runs");
+
+    sites.run(only(1, Step::BackUpOriginal, Verdict::Wait));
+    assert_eq!(sites.running(), [""; 0]);
+    let failure = give_up(&sites).expect("both sides are off");
+    sites.change(failure);
+    sites.run(succeed);
+
+    assert_eq!(sites.running(), ["hv1"]);
+    assert!(sites.failure(1).contains("start s1"), "{}", sites.failure(1));
+}
+
+#[test]
 fn a_partial_switch_leaves_a_group_on_two_sites_with_an_alarm() {
     for step in [Step::StopOriginal, Step::Activate] {
         let mut sites = Sites::new(3);
