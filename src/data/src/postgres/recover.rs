@@ -103,8 +103,10 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
         if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(CommandError::refused(format!("{what}, which is not empty"))
-                .hint("Recover on another machine, or to an earlier time."));
+            return Err(CommandError::refused(format!("{what}, which is not empty")).hint(
+                "Recover on another machine, or to an earlier time. If an earlier copy has left \
+                 these files, and no server uses them, delete them.",
+            ));
         }
         warnings.push(format!("{what}: make that folder before you start the server"));
     }
@@ -250,7 +252,11 @@ async fn prepare(
                 }
                 let before = match at_ms {
                     0 => "there is no commit between the base backup and it".to_owned(),
-                    _ => format!("--to {} does not need it", exact_time(at_ms - 1)),
+                    _ => format!(
+                        "--to {} does not need it, and `outrider postgres status` may show a \
+                         later moment that works",
+                        exact_time(at_ms - 1)
+                    ),
                 };
                 error = error.during(format!("WAL file {file} cannot be read; {before}"));
             }

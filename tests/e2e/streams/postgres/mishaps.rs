@@ -270,10 +270,10 @@ async fn a_test_for_a_guest_without_the_keys_does_not_run_on_production_instead(
     let Some(database) = Database::start().await else { return };
     let site = &database.site;
     database.sh("mkdir other");
-    let _other = super::join(&site.fabric, (None, "other"), &site.path("other"), "").await;
+    let _other = super::join(&site.fabric, (Some("lab"), "other"), &site.path("other"), "").await;
 
     site.sh(
-        "outrider group edit databases --test-restore-every 7d --test-restore-host guest:other",
+        "outrider group edit databases --test-restore-every 7d --test-restore-host guest:lab:other",
     );
     site.fabric.alarm("proof-late").await;
     assert!(site.sh("outrider alarm list").contains("has no keys"));
