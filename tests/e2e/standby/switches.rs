@@ -195,9 +195,9 @@ async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start
 
     let (_, advice) = plan.split_once("restore recovery point ").expect("it names one");
     let point = advice.split(' ').next().expect("an id");
-    let copy = run(fabric, &format!("restore --point {point} --name earlier --power-on --dry-run"))
-        .to_string();
-    assert!(copy.contains("The copy starts on the network"), "{copy}");
+    let copy =
+        run(fabric, &format!("restore --point {point} --name earlier --dry-run")).to_string();
+    assert!(copy.contains("take it off the network of the running VM"), "{copy}");
 }
 
 /// Runs a switch in which `web` starts and writes on the new site, and the next VM does not start.

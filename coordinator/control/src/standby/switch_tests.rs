@@ -4,7 +4,7 @@ mod interference;
 mod outages;
 
 use outrider_proto::ids::{JobId, VmKey};
-use outrider_proto::model::OmittedDisk;
+use outrider_proto::model::{HostFeature, OmittedDisk};
 use outrider_proto::rpc::{PlanItem, StandbyOperation as Kind, StandbyPhase};
 use outrider_state::facts::{Consistency, DiskInfo};
 use outrider_state::jobs::{AttemptReport, Job, Work};
@@ -293,6 +293,11 @@ fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take
     sites.begin(Kind::PlannedFailover, false);
     sites.run(succeed);
     sites.live.storage_outage = vec!["s1".into()];
+    for host in sites.leader.w.state.hosts.values_mut() {
+        let mut capabilities = host.capabilities().into_owned();
+        capabilities.features.push(HostFeature::Standbys.as_str().into());
+        host.capabilities = Some(capabilities);
+    }
 
     let point = sites.state().history(&standby_key(1))[0].id;
     let is_refused = |kind, point| {
