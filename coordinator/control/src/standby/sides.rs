@@ -155,8 +155,8 @@ pub(super) fn place(key: &VmKey, vm: &Vm) -> String {
 
 fn second_copy(key: &VmKey, twin: &Vm) -> String {
     format!(
-        "VM {:?} has its GUID or its name, and is running {}, so two copies would run: turn that VM \
-         off first",
+        "VM {:?} has its GUID or its name, and is running {}, so two copies would run: turn that \
+         VM off first",
         twin.name,
         place(key, twin)
     )

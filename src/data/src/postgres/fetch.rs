@@ -77,7 +77,8 @@ fn spare_other_servers(segment: &Path) -> Result<(), CommandError> {
         tablespace.display()
     );
     Err(CommandError::refused(why).hint(
-        "Recover on another machine, or recover to an earlier time with `outrider postgres recover`.",
+        "Recover on another machine, or recover to an earlier time with `outrider postgres \
+         recover`.",
     ))
 }
 

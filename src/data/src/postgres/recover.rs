@@ -155,7 +155,8 @@ fn configuration_warnings(folder: &DataFolder, is_production: bool) -> Vec<Strin
         (
             is_production && folder.lacks_configuration,
             "the base backup has no postgresql.conf, so `pg_ctl` starts a server that does not \
-             archive: set `data_directory` in /etc/postgresql to this folder, and start the service",
+             archive: set `data_directory` in /etc/postgresql to this folder, and start the \
+             service",
         ),
         (
             folder.lacks_access_rules && !folder.lacks_configuration,
