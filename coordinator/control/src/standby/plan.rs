@@ -189,6 +189,11 @@ pub fn obstacle(
     }
 }
 
+/// Whether the operation starts the standby with a recovery point that the operator has named.
+fn chooses_point(operation: &Operation) -> bool {
+    operation.kind == Kind::UnplannedFailover && operation.point.is_some()
+}
+
 /// Whatever ends a failover relies on the standby's last backup to hold all its changes.
 fn excluded_disk_obstacle(
     state: &State,
@@ -199,11 +204,10 @@ fn excluded_disk_obstacle(
         return None;
     }
 
-    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
     let can_back_up = !state.is_standby_lost(standby) && !sides::is_standby_gone(state, standby);
     let consequence = if operation.kind == Kind::Failback {
         "would not be copied back"
-    } else if can_back_up && (chooses_point || operation.kind == Kind::Undo) {
+    } else if can_back_up && (chooses_point(operation) || operation.kind == Kind::Undo) {
         "no recovery point would keep its changes"
     } else {
         return None;
@@ -222,8 +226,7 @@ fn storage_obstacle(
     standby: &Standby,
     operation: &Operation,
 ) -> Option<String> {
-    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
-    let stops_standby = (chooses_point || operation.kind == Kind::Undo)
+    let stops_standby = (chooses_point(operation) || operation.kind == Kind::Undo)
         && standby.active().is_some_and(|active| sides::is_running(state, active));
 
     (stops_standby && !live.storage_outage.is_empty()).then(|| {
@@ -258,8 +261,7 @@ fn moved_standby_obstacle(
 ) -> Option<String> {
     let standby = &state.standbys.vms[key];
     let host = state.moved_standby_host(standby)?;
-    let chooses_point = operation.kind == Kind::UnplannedFailover && operation.point.is_some();
-    if !chooses_point && !matches!(operation.kind, Kind::Failback | Kind::Undo) {
+    if !chooses_point(operation) && !matches!(operation.kind, Kind::Failback | Kind::Undo) {
         return None;
     }
 
@@ -271,7 +273,7 @@ fn moved_standby_obstacle(
              the VM back to host {}",
             standby.host
         ))
-    } else if chooses_point && !state.hosts.contains_key(&standby.host) {
+    } else if chooses_point(operation) && !state.hosts.contains_key(&standby.host) {
         Some(format!(
             "only host {} could bring it to another recovery point, and that host was removed: run \
              `outrider standby commit`, and then `outrider restore --overwrite`",
