@@ -68,19 +68,40 @@ impl Sites {
         vms.remove(0)
     }
 
-    /// Returns the content of its disk afterwards.
+    /// For a standby that has taken over. Returns the content of its disk afterwards, once the
+    /// coordinators know that it is running again.
     async fn standby_writes(&self, seed: u64) -> Vec<u8> {
-        let standby = self.standby().await;
-        self.second
-            .lab
-            .guest_write(GuestWrite::scattered(&standby.name, MIB, seed))
-            .await
-            .expect("written");
-        // The file is complete only while it is closed.
-        self.second.lab.stop_vm(&standby.name).await.expect("stopped");
-        let written = content(&standby);
-        self.second.lab.start_vm(&standby.name).await.expect("started");
+        let written = self.standby_writes_and_stops(seed).await;
+        self.is_reported_as("off").await;
+
+        self.second.lab.start_vm("web").await.expect("started");
+        self.is_reported_as("running").await;
         written
+    }
+
+    /// Like [`Self::standby_writes`], but without the coordinators.
+    async fn standby_writes_unseen(&self, seed: u64) -> Vec<u8> {
+        let written = self.standby_writes_and_stops(seed).await;
+        self.second.lab.start_vm(&self.standby().await.name).await.expect("started");
+        written
+    }
+
+    /// The disk's file is complete only while it is closed.
+    async fn standby_writes_and_stops(&self, seed: u64) -> Vec<u8> {
+        let standby = self.standby().await;
+        let write = GuestWrite::scattered(&standby.name, MIB, seed);
+        self.second.lab.guest_write(write).await.expect("written");
+
+        self.second.lab.stop_vm(&standby.name).await.expect("stopped");
+        content(&standby)
+    }
+
+    async fn is_reported_as(&self, power: &str) {
+        eventually(&format!("the standby is reported as {power}"), async || {
+            let vm = self.fabric.operator.vm("web").await.map_err(|error| error.to_string())?;
+            (vm.state == power && vm.host == "dr1").then_some(()).ok_or(vm.state)
+        })
+        .await;
     }
 
     async fn running(&self) -> [bool; 2] {
@@ -253,7 +274,7 @@ async fn a_host_fails_over_alone_and_both_branches_are_kept_apart() {
     let alone = format!("node standby --config {} --failover web", text(&config));
     refuses(&sites.fabric, &alone, "is running on host alpha");
     assert_eq!(sites.on_its_host("--failover web --force")["standbys"][0]["state"], "failed-over");
-    let written = sites.standby_writes(3).await;
+    let written = sites.standby_writes_unseen(3).await;
     sites.second.agent.restart();
 
     let fabric = &sites.fabric;

@@ -46,7 +46,7 @@ async fn a_standby_that_was_used_outside_outrider_waits_for_an_operator() {
     let sites = Sites::with_standby("").await;
     let (fabric, lab, name) = (&sites.fabric, &sites.second.lab, sites.standby().await.name);
     lab.start_vm(&name).await.expect("started");
-    let written = sites.standby_writes(2).await;
+    let written = sites.standby_writes_unseen(2).await;
     let point = sites.back_up(3).await;
     reaches(fabric, "changed").await;
     fabric.alarm("standby-not-ready").await;
@@ -66,7 +66,7 @@ async fn a_standby_that_was_used_outside_outrider_waits_for_an_operator() {
     run(fabric, "standby resync --vm web");
 
     lab.start_vm(&name).await.expect("started");
-    let written = sites.standby_writes(4).await;
+    let written = sites.standby_writes_unseen(4).await;
     lab.stop_vm(&name).await.expect("stopped");
     sites.on_its_host("--failover-all --force");
     assert!(content(&lab.vm("web").await.expect("a VM")) == written);
@@ -150,7 +150,7 @@ async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
     sites.fabric.operator.placed_on("web", "dr1").await;
     let later = sites.fabric.operator.backed_up("web", BackupKind::Incremental).await;
     sites.fabric.lose_coordinator(0);
-    let written = sites.standby_writes(3).await;
+    let written = sites.standby_writes_unseen(3).await;
     assert_eq!(sites.fabric.recover(&kit, 0).code, Some(0));
     sites.fabric.start_coordinator(0).await;
 

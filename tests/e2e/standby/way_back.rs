@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use outrider_disk::DiskWriter;
-use outrider_lab::{GuestWrite, HoldSpec, WaitFor, When};
+use outrider_lab::{GuestWrite, HoldSpec, VmState, WaitFor, When};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually, operator};
@@ -26,12 +26,6 @@ async fn an_undo_whose_original_does_not_start_restarts_the_standby_with_its_his
     let own_points = point_ids(fabric, "web (original)").await;
     assert!(own_points.contains(&stranded.point_id));
     let written = sites.standby_writes(3).await;
-    // Only a side that was known to run is started again.
-    eventually("the standby's restart is reported", async || {
-        let vm = fabric.operator.vm("web").await.map_err(|error| error.to_string())?;
-        (vm.state == "running").then_some(()).ok_or(vm.state)
-    })
-    .await;
 
     fabric.lab.set_fault(failing("BringOnline")).await.expect("in force");
     refuses(fabric, "standby undo --vm web", "the standby runs again");
@@ -68,20 +62,46 @@ async fn a_repeated_failback_reads_the_original_again_and_a_failed_one_leaves_it
     refuses(fabric, failback, "while shutting the standby down");
     sites.second.lab.clear_faults().await.expect("cleared");
 
-    // The write changes neither the file's length nor its modification time.
-    let path = fabric.seen("web").await.disks.remove(0).chain.remove(0);
-    let before = path.metadata().expect("it exists");
-    let used_sector = written.iter().position(|byte| *byte != 0).expect("data") / 512;
-    let mut disk = DiskWriter::open(&path).expect("opened");
-    disk.write_at(used_sector as u64 * 512, &[7; 512]).expect("written");
-    disk.close().expect("closed");
-    let file = File::options().write(true).open(&path).expect("opened");
-    file.set_modified(before.modified().expect("a time")).expect("set");
-    assert_eq!(file.metadata().expect("it exists").len(), before.len());
-    drop(file);
-
+    damage_silently(&fabric.seen("web").await);
     run(fabric, failback);
     assert!(content(&fabric.seen("web").await) == written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_planned_failover_leaves_the_original_running_if_the_standbys_storage_has_damaged_it() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    let failover = "standby failover --vm web --planned";
+
+    // Its survey must not see the file before the modification time is set back.
+    let standby = sites.standby().await;
+    sites.second.agent.pause();
+    damage_silently(&standby);
+    sites.second.agent.resume();
+
+    refuses(fabric, failover, "its disks differ from recovery point");
+    assert_eq!(sites.running().await, [true, false]);
+    reaches(fabric, "changed").await;
+
+    run(fabric, "standby resync --vm web");
+    run(fabric, failover);
+    sites.second.lab.stop_vm("web").await.expect("stopped");
+    assert!(content(&sites.standby().await) == content(&fabric.seen("web").await));
+}
+
+/// Overwrites a sector in use, and changes neither the file's length nor its modification time.
+fn damage_silently(vm: &VmState) {
+    let path = &vm.disks[0].chain[0];
+    let before = path.metadata().expect("it exists");
+    let used_sector = content(vm).iter().position(|byte| *byte != 0).expect("data") / 512;
+
+    let mut disk = DiskWriter::open(path).expect("opened");
+    disk.write_at(used_sector as u64 * 512, &[7; 512]).expect("written");
+    disk.close().expect("closed");
+
+    let file = File::options().write(true).open(path).expect("opened");
+    file.set_modified(before.modified().expect("a time")).expect("set");
+    assert_eq!(file.metadata().expect("it exists").len(), before.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]

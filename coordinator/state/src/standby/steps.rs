@@ -224,6 +224,9 @@ impl Operation {
         {
             steps.insert(position, Step::Unregister);
         }
+        if self.kind == Kind::PlannedFailover && is_current && state.has_safe_switches() {
+            add_comparison(&mut steps, state.point_on_standby(standby).is_some());
+        }
         Ok(steps)
     }
 
@@ -334,5 +337,17 @@ impl Operation {
             (Kind::Test, None) if is_current && self.is_shared => &[Step::Test, Step::EndTest],
             (Kind::Test, None) => &[Step::Test],
         })
+    }
+}
+
+/// An update writes only what differs between two points, so damage by the standby's own storage
+/// would survive it. The comparison can take hours. It comes first if the standby's point still
+/// exists, because what the guest writes after the backup ahead lengthens the downtime.
+fn add_comparison(steps: &mut VecDeque<Step>, has_point: bool) {
+    let next_step = if has_point { BackUpAhead } else { CheckStandby };
+    if !steps.contains(&Step::Verify)
+        && let Some(position) = steps.iter().position(|step| *step == next_step)
+    {
+        steps.insert(position, Step::Verify);
     }
 }
