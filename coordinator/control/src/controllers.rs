@@ -43,6 +43,8 @@ pub struct Controllers {
     pub sessions: SessionController,
     term: u64,
     began: Duration,
+    /// Since when storage nodes are offline without which nothing can be restored.
+    storage_outage_since: Option<Duration>,
     leases: LeaseController,
     progress: ProgressTracker,
     clocks: ClockController,
@@ -87,6 +89,7 @@ const DISPATCH: &[Step] = &[
     |c, cx| c.forget_unlisted_hosts(cx),
     |c, cx| c.leases.expire(cx),
     |c, cx| c.sessions.check_liveness(cx),
+    |c, cx| c.time_storage_outage(cx),
     |c, cx| c.follow.hosts.record_nodes(cx.state),
     |c, cx| c.follow.record_clones(cx),
     |c, cx| c.follow.review_clones(&c.sessions, cx.state),
@@ -181,6 +184,7 @@ impl Controllers {
             sessions: SessionController::default(),
             term,
             began: now.monotonic,
+            storage_outage_since: None,
             leases: LeaseController::new(settings.lease.duration),
             progress: ProgressTracker::default(),
             clocks: ClockController::default(),
@@ -199,6 +203,12 @@ impl Controllers {
             gc: GcController::new(),
             offsite: OffsiteController::default(),
         }
+    }
+
+    fn time_storage_outage(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        let since = self.storage_outage_since.unwrap_or(cx.now.monotonic);
+        self.storage_outage_since = (!self.storage_outage(cx).is_empty()).then_some(since);
+        Vec::new()
     }
 
     fn announce(&mut self, cx: &Context<'_>) -> Vec<Action> {

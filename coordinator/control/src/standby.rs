@@ -5,6 +5,7 @@ pub mod downtime;
 mod peers;
 pub mod plan;
 mod sides;
+mod stalls;
 pub mod status;
 mod steps;
 #[cfg(test)]
@@ -47,8 +48,6 @@ pub(crate) struct StandbyController {
     unread: BTreeSet<String>,
     /// Originals in an unknown power state, with their hosts.
     refreshed: BTreeSet<(VmKey, String)>,
-    /// Since when this leader has missed storage nodes without which nothing can be restored.
-    outage_since: Option<Duration>,
 }
 
 impl StandbyController {
@@ -66,11 +65,9 @@ impl StandbyController {
         let mut changes: Vec<_> =
             reported.filter_map(|(vm, it)| self.news(vm, it, cx.state)).collect();
 
-        let is_storage_lost = self.is_storage_lost(live, cx);
-        changes.extend(standbys.iter().filter_map(|(vm, standby)| {
-            let give_up = || steps::give_up_on_storage(vm, standby, live, cx.state);
-            steps::advance(vm, standby, live, cx).or_else(|| is_storage_lost.then(give_up)?)
-        }));
+        changes.extend(
+            standbys.iter().filter_map(|(vm, standby)| steps::advance(vm, standby, live, cx)),
+        );
 
         if self.last_review.is_none_or(|last| cx.now.since(last) >= REVIEW_INTERVAL) {
             self.last_review = Some(cx.now.monotonic);
@@ -81,14 +78,6 @@ impl StandbyController {
         let proposals =
             changes.into_iter().map(|change| Action::propose(Change::Standby(Box::new(change))));
         proposals.chain(self.refresh_originals(live, cx.state)).collect()
-    }
-
-    /// A restart of a storage node, or a new leader, must not end a last backup that has taken hours.
-    fn is_storage_lost(&mut self, live: &LeaderFacts, cx: &Context<'_>) -> bool {
-        let since = self.outage_since.unwrap_or(cx.now.monotonic);
-        self.outage_since = (!live.storage_outage.is_empty()).then_some(since);
-        self.outage_since.is_some()
-            && cx.now.since(since) > Duration::from_millis(steps::LOST_HOST_MS)
     }
 
     /// A failover makes the power state of the original unknown. Its agent reports all VMs when it attaches again.

@@ -59,6 +59,9 @@ impl Controllers {
             orphans: self.orphans.surveys.own_orphans(cx.state),
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),
+            storage_outage_ms: self
+                .storage_outage_since
+                .map_or(0, |since| cx.now.since(since).as_millis() as u64),
             instant_recoveries: self.progress.instant_recoveries(),
             space_claims: self.progress.space_claims(),
         }

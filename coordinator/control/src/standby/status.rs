@@ -11,7 +11,8 @@ use super::sides::{
     count_lacking_disks, is_original_newest, is_running, is_standby_gone, is_standby_off,
     moved_original, place,
 };
-use super::steps::{LOST_HOST_MS, present};
+use super::stalls::MAX_STALL_MS;
+use super::steps::present;
 use crate::alarm::{Alarm, AlarmCode};
 
 pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
@@ -442,9 +443,9 @@ impl Subject<'_> {
     fn stalled_job(&self, operation: &Operation) -> Option<JobId> {
         let job = self.state.jobs.get(operation.job?)?;
         let is_restart = operation.log.failure.is_some();
-        let is_overdue = self.now_ms.abs_diff(job.created_ms) > LOST_HOST_MS
+        let is_overdue = self.now_ms.abs_diff(job.created_ms) > MAX_STALL_MS
             || is_restart
-                && self.now_ms.abs_diff(operation.log.stopped_ms) > LOST_HOST_MS
+                && self.now_ms.abs_diff(operation.log.stopped_ms) > MAX_STALL_MS
                 && self.now_ms.abs_diff(job.created_ms) > ABSENCE_GRACE_MS;
 
         (is_overdue && job.lease().is_none() && !job.has_ended()).then_some(job.id)

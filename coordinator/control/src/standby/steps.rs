@@ -6,18 +6,15 @@ use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::facts::{BackupKind, DiskInfo};
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, Restore, RestoreOptions, Work};
+use outrider_state::jobs::{Restore, RestoreOptions, Work};
 use outrider_state::points::Point;
 use outrider_state::standby::{
     Advance, Operation, Standby, StandbyChange, StandbyJob, StandbyPolicy, StandbyWork, Step,
 };
 
 use crate::context::Context;
-use crate::protection::flaws::outage_remedy;
 use crate::schedule::LeaderFacts;
 
-/// While both sides are off, a step waits no longer for a host or for storage that is not connected.
-pub(super) const LOST_HOST_MS: u64 = 120_000;
 /// The time that the inventory gets to show where a VM has gone.
 const MIGRATION_MS: u64 = 60_000;
 /// While both sides are off, the check of the last backup for an unusual change gets this long.
@@ -38,33 +35,6 @@ pub(super) fn advance(
         id: operation.id,
         steps_left: operation.steps.len(),
         by,
-    })
-}
-
-/// Fails a step that needs the storage nodes while no side runs, so that the old side starts again,
-/// or an alarm is raised. The caller has seen them offline for [`LOST_HOST_MS`].
-pub(super) fn give_up_on_storage(
-    vm: &VmKey,
-    standby: &Standby,
-    live: &LeaderFacts,
-    state: &State,
-) -> Option<StandbyChange> {
-    let operation = standby.operation.as_ref()?;
-    let is_vm_down = operation.is_in_downtime() || operation.kind == Kind::UnplannedFailover;
-    let needs_storage = matches!(
-        operation.steps.front()?,
-        Step::BackUpOriginal | Step::BackUpStandby | Step::Update | Step::Verify | Step::WriteBack
-    );
-    let is_waiting = state.jobs.get(operation.job?).is_some_and(|job| !job.has_ended());
-
-    (is_vm_down && needs_storage && is_waiting).then(|| StandbyChange::Advance {
-        vm: vm.clone(),
-        id: operation.id,
-        steps_left: operation.steps.len(),
-        by: Advance::Fail(format!(
-            "the storage nodes are offline: {}",
-            outage_remedy(state, &live.storage_outage)
-        )),
     })
 }
 
@@ -135,8 +105,7 @@ impl CurrentStep<'_> {
             return Some(withdrawal);
         }
 
-        let host = self.lost_host(job)?;
-        Some(Advance::Fail(format!("the agent on host {host} is not connected: start it")))
+        self.stall(job).map(Advance::Fail)
     }
 
     fn withdrawal(&self) -> Option<Advance> {
@@ -167,23 +136,6 @@ impl CurrentStep<'_> {
             }
             _ => self.original,
         }
-    }
-
-    /// The host for which a job has waited too long while both sides are off.
-    fn lost_host<'j>(&'j self, job: &'j Job) -> Option<&'j str> {
-        let log = &self.operation.log;
-        let host = match &job.work {
-            Work::Standby(work) => &work.host,
-            _ => self.cx.state.vms.get(&job.vm)?.host.as_ref()?,
-        };
-        let is_lost = job.lease().is_none()
-            && !self.live.attached.contains_key(host)
-            && self.cx.now.unix_ms.abs_diff(job.created_ms) > LOST_HOST_MS;
-
-        // A side that may have started rules the other one out, and an unregistered one cannot start.
-        let can_restart = !matches!(self.step, Step::Activate | Step::StartOriginal)
-            && log.unregistered_ms.is_none();
-        (is_lost && can_restart && log.stopped_ms > 0 && log.failure.is_none()).then_some(host)
     }
 
     fn waits(&self) -> bool {

@@ -14,7 +14,7 @@ use outrider_state::standby::{
 use outrider_state::testing::{key, sighting};
 use outrider_state::{Change, Outcome, State};
 
-use super::{downtime, status, steps};
+use super::{downtime, stalls, status, steps};
 use crate::alarm::AlarmCode;
 use crate::schedule::{self, JobPlanner, LeaderFacts, ScheduleDecision, WaitReason};
 use crate::settings::JobLimits;
@@ -312,21 +312,19 @@ fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take
 
 #[test]
 fn the_old_side_starts_again_if_the_storage_is_lost_during_the_downtime() {
-    let give_up = |sites: &Sites| {
-        steps::give_up_on_storage(&key(1), sites.standby(1), &sites.live, sites.state())
-    };
     let mut sites = Sites::new(1);
     sites.live.storage_outage = vec!["s1".into()];
+    sites.live.storage_outage_ms = 2 * stalls::MAX_STALL_MS;
     sites.begin(Kind::PlannedFailover, false);
     sites.run(only(1, Step::BackUpAhead, Verdict::Wait));
-    assert_eq!(give_up(&sites), None, "the original still runs");
+    assert!(sites.open_job(1).is_some(), "it waits while the original runs");
 
+    sites.live.storage_outage_ms = stalls::MAX_STALL_MS / 2;
     sites.run(only(1, Step::BackUpOriginal, Verdict::Wait));
-    assert_eq!(sites.running(), [""; 0]);
-    let failure = give_up(&sites).expect("both sides are off");
-    sites.change(failure);
-    sites.run(succeed);
+    assert_eq!(sites.running(), [""; 0], "it waits for a short outage");
 
+    sites.live.storage_outage_ms = 2 * stalls::MAX_STALL_MS;
+    sites.run(only(1, Step::BackUpOriginal, Verdict::Wait));
     assert_eq!(sites.running(), ["hv1"]);
     assert!(sites.failure(1).contains("start s1"), "{}", sites.failure(1));
 }
@@ -446,7 +444,7 @@ fn a_switch_that_waits_for_a_host_while_both_sides_are_off_raises_an_alarm() {
     sites.run(only(1, Step::Activate, Verdict::Wait));
     assert_eq!(sites.alarms(), []);
 
-    sites.leader.w.now += 2 * steps::LOST_HOST_MS;
+    sites.leader.w.now += 2 * stalls::MAX_STALL_MS;
     assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed]);
 }
 

@@ -44,7 +44,7 @@ fn each_vm_that_waits_behind_a_stalled_one_raises_an_alarm_also_after_a_cancella
     assert!(sites.open_job(2).is_none(), "it waits for the first VM");
     assert_eq!(sites.alarms(), []);
 
-    sites.leader.w.now += 2 * steps::LOST_HOST_MS;
+    sites.leader.w.now += 2 * stalls::MAX_STALL_MS;
     assert_eq!(sites.alarms(), [AlarmCode::FailoverFailed; 2]);
 
     let (job, _) = sites.open_job(1).expect("it waits for a host");
