@@ -6,6 +6,8 @@ use outrider_proto::ids::{GroupId, VmKey};
 use super::roster::MembershipIndex;
 use super::{Group, Outcome, State};
 use crate::levels;
+use crate::parts::Handover;
+use crate::parts::rules::pass_on;
 
 impl State {
     /// Applies a change that a host reported about a VM, and records whether it cost the VM its
@@ -32,6 +34,16 @@ impl State {
         }
         self.prune_dropouts();
         outcome
+    }
+
+    /// A failover or a restore does not bring a workload back into its group, so the instance that
+    /// takes its place has dropped out, too.
+    pub(crate) fn pass_on_dropout(&mut self, handover: Handover<'_>) {
+        if self.requires_evidence() {
+            for group in self.groups.values_mut() {
+                pass_on::copied(&mut group.dropouts, handover);
+            }
+        }
     }
 
     /// The VMs that dropped out and have found no other group that backs them up, each with its

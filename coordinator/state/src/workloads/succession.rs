@@ -65,6 +65,7 @@ impl State {
             self.conditions.keep_gaps(to, &own_verdicts, now);
             self.conditions.keep_owed_run(to, own_obligation);
         }
+        self.pass_on_dropout(handover);
 
         // Points that stay behind in a branch have still settled their runs.
         let newest_ms = self.latest(to).map_or(0, |point| point.taken_ms);
