@@ -234,9 +234,20 @@ async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
     host.run(&["qemu-io", "-c", "write -P 7 0 1M", &foreign_file]);
     replace_disk(&foreign_file);
     refuses(failback, "has data of its own");
+    let plan = site.outrider("standby undo --vm web --turn-off --dry-run").to_string();
+    assert!(plan.contains(&format!("starts with {foreign_file} there")), "{plan}");
 
     let moved_file = Path::new(&own_file).with_extension("moved");
     host.run(&["mv", &own_file, text(&moved_file)]);
     replace_disk(text(&moved_file));
+
+    let standby_host = &site.hosts[1];
+    let new_file = format!("{IMAGES}/new.qcow2");
+    standby_host.run(&["qemu-img", "create", "-f", "qcow2", &new_file, "4M"]);
+    standby_host.virsh("destroy web");
+    standby_host.virsh("detach-disk web vda --config");
+    standby_host.virsh(&format!("attach-disk web {new_file} vda --subdriver qcow2 --config"));
+    let plan = site.outrider(&format!("{failback} --dry-run")).to_string();
+    assert!(plan.contains(&format!("now has {new_file} in slot")), "{plan}");
     site.outrider(failback);
 }

@@ -71,6 +71,27 @@ pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<Str
     warnings
 }
 
+/// An undo writes nothing to an original whose disks were replaced for a failback, or were lost.
+pub(super) fn lost_disk_warnings(state: &State, original: &VmKey) -> Vec<String> {
+    let standby = &state.standbys.vms[original];
+    // The disks of a rebuilt original may have new ids.
+    let is_comparable = standby.failover.is_some() && standby.lost_original.is_none();
+    let start = state.standby_point(standby).filter(|point| point.origin() == original);
+    let Some((start, vm)) = start.zip(present(state, original)).filter(|_| is_comparable) else {
+        return Vec::new();
+    };
+
+    let is_lost = |disk: &&DiskInfo| vm.disks.iter().all(|own| own.id != disk.id);
+    let warning = |disk: &DiskInfo| {
+        format!(
+            "the original no longer has the disk that was in slot {} at the failover: if it needs \
+             that disk's data, put the disk back, or run `outrider standby failback`",
+            disk.slot
+        )
+    };
+    start.disks.iter().filter(is_lost).map(warning).collect()
+}
+
 /// The disks that the next backup of a standby that has taken over will read.
 pub(super) fn present_disks(state: &State, standby: &Standby) -> Vec<PresentDisk> {
     let Some(active) = standby.active() else { return Vec::new() };

@@ -11,8 +11,8 @@ use outrider_state::retention::moment;
 use outrider_state::standby::{Operation, Standby};
 
 use super::plan::{ROLLED_BACK, host_of};
-use super::sides;
 use super::steps::present;
+use super::{disks, sides};
 use crate::schedule::LeaderFacts;
 
 /// The point that an unplanned failover starts from.
@@ -78,6 +78,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
             warnings.extend(of_original.map(unusual));
             warnings.extend(failed_failback_warning(state, key));
             warnings.extend(interrupted_failover_warning(state, key));
+            warnings.extend(disks::lost_disk_warnings(state, key));
         }
         _ => {}
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::PlanItem;
 
 use super::Host;
 use crate::job::{JobError, record_file};
@@ -30,6 +31,21 @@ impl LayoutChange {
             && self.recorded.values().all(|other| other != file)
             && self.present.values().all(|other| other != recorded_file);
         file == recorded_file || has_moved
+    }
+
+    /// For an undo, which starts the original with the disks that it has now.
+    pub(super) fn replacement_warnings(&self) -> Vec<PlanItem> {
+        let replaced = self.recorded.iter().filter(|(slot, _)| !self.is_same_disk(slot, slot));
+        let warning = |(slot, former_file): (&String, &PathBuf)| {
+            let text = format!(
+                "the original had {} in slot {slot} at the failover, and starts with {} there: if \
+                 it needs that disk's data, put the disk back, or run `outrider standby failback`",
+                former_file.display(),
+                self.present.get(slot)?.display()
+            );
+            Some(PlanItem::new(PlanItem::WARNING, text))
+        };
+        replaced.filter_map(warning).collect()
     }
 }
 

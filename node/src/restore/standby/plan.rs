@@ -72,6 +72,19 @@ pub(super) fn released(path: &Path) -> String {
     )
 }
 
+/// A failback pairs disks by their slots if their ids do not match. It cannot tell a snapshot or a
+/// copy of a disk from another disk that has taken its slot.
+fn slot_reuse_warning(attached: &[VmDisk], disk: &StandbyDisk) -> Option<PlanItem> {
+    let successor = attached.iter().find(|other| other.slot == disk.manifest.slot)?;
+    let text = format!(
+        "the standby now has {} in slot {}, and a failback writes its data over the original's \
+         disk of that slot: if it is another disk, and you want to keep the original's file, \
+         replace that with an empty disk first",
+        successor.path, successor.slot
+    );
+    Some(PlanItem::new(PlanItem::WARNING, text))
+}
+
 /// What has happened to the files of an idle standby since the last survey. Blocks.
 fn tampered(record: &Record, is_forced: bool) -> Vec<PlanItem> {
     let Record { phase: Phase::Idle, guid: Some(_), stamps, .. } = record else {
@@ -165,6 +178,9 @@ impl Host<'_> {
                 } else {
                     let disks = self.hypervisor.local_vm(side).await?.disks;
                     items.extend(disks.into_iter().map(|it| PlanItem::new("disk", it.path)));
+                    if let Some(layout) = self.layout_change(side).await? {
+                        items.extend(layout.replacement_warnings());
+                    }
                 }
                 Ok(items)
             }
@@ -282,6 +298,9 @@ impl Host<'_> {
                 ),
                 None => {
                     items.push(PlanItem::new(PlanItem::WARNING, released(&path)));
+                    if !is_overwritten {
+                        items.extend(slot_reuse_warning(&attached, disk));
+                    }
                     needed += disk.manifest.size;
                     let folder = record.folder.clone();
                     let fits = move || reserve::check(&folder, needed).is_ok();

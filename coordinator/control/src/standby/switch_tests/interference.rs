@@ -433,3 +433,58 @@ fn a_failback_checks_for_foreign_disks_after_the_point_of_its_failover_has_expir
     let Work::Standby(check) = job.work else { panic!("not a check") };
     assert_eq!(check.work.common_slots, ["system"]);
 }
+
+#[test]
+fn a_planned_failover_compares_the_standby_while_the_original_is_running() {
+    for mut sites in [Sites::new(1), Sites::backed_up()] {
+        sites.begin(Kind::PlannedFailover, true);
+        sites.run(only(1, Step::Verify, Verdict::Fail));
+
+        assert_says(sites.failure(1), "while comparing the standby");
+        assert_eq!(sites.standby(1).last_operation.as_ref().expect("ended").stopped_unix_ms, 0);
+        assert_eq!(sites.running(), ["hv1"]);
+    }
+}
+
+#[test]
+fn a_vm_that_has_dropped_out_of_its_group_stays_so_on_either_side() {
+    let mut sites = Sites::backed_up();
+    let has_dropped_out = |sites: &Sites, side: VmKey| {
+        sites.state().dropouts().iter().any(|(dropout, ..)| **dropout == side)
+    };
+    let now_ms = sites.leader.w.now;
+    for group in sites.leader.w.state.groups.values_mut() {
+        group.vms.clear();
+        group.dropouts.insert(key(1), now_ms);
+    }
+
+    sites.begin(Kind::PlannedFailover, true);
+    sites.run(succeed);
+    assert!(has_dropped_out(&sites, standby_key(1)));
+
+    sites.begin(Kind::Failback, true);
+    sites.run(succeed);
+    assert_eq!(sites.running(), ["hv1"]);
+    assert!(has_dropped_out(&sites, key(1)));
+}
+
+#[test]
+fn the_plan_of_an_undo_names_a_disk_that_the_original_has_lost() {
+    let mut sites = Sites::failed_over(1);
+    let disk = |id: &str, slot: &str| DiskInfo { id: id.into(), size_bytes: 1, slot: slot.into() };
+
+    for (data_id, is_lost) in [("data", false), ("empty", true)] {
+        let mut seen = sighting(&key(1), "vm1");
+        seen.state = "off".into();
+        seen.disks = vec![disk("system", "system"), disk(data_id, "data")];
+        sites.leader.w.apply(Change::VmSeen(seen.into()));
+
+        let plan = sites.plan_text(Kind::Undo);
+        assert_eq!(
+            plan.contains("no longer has the disk that was in slot data"),
+            is_lost,
+            "{plan}"
+        );
+        assert!(!plan.contains("slot system"), "{plan}");
+    }
+}
