@@ -94,7 +94,10 @@ const DISPATCH: &[Step] = &[
     |c, cx| c.follow.record_clones(cx),
     |c, cx| c.follow.review_clones(&c.sessions, cx.state),
     |c, cx| c.leases.check_renewals(&c.sessions, cx),
-    |c, cx| c.orphans.survey_due(&c.sessions, |host| c.follow.missing_vms(host, cx.state), cx),
+    |c, cx| {
+        let missing_vms = |host: &str| c.follow.missing_vms(host, cx.state);
+        c.orphans.survey_due(&c.sessions, missing_vms, &c.follow.missing_sides(cx.state), cx)
+    },
     |c, cx| c.verification.check_catalogue(&c.sessions, cx.state),
     |c, cx| verification::record_damage(&c.sessions, cx.state),
     |c, cx| {

@@ -24,6 +24,9 @@ use outrider_state::{Change, State, levels};
 
 use crate::events::{FollowEvent, SearchResult, VmInstance};
 
+/// Rule F21: the time between the two searches after which a side of a failover counts as gone.
+pub(crate) const SIDE_GRACE: Duration = Duration::from_secs(10);
+
 /// What agents reported to this leader.
 #[derive(Debug, Default)]
 pub struct PlacementTracker {
@@ -170,33 +173,54 @@ impl PlacementTracker {
     /// VMs of a realm that no host reports, although a cleanup task or a job still refers to them,
     /// or they are listed as present: a leader may have missed their deletion.
     pub fn sought(&self, realm: &str, state: &State) -> Vec<VmKey> {
-        let shown = |vm: &VmKey| {
-            roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
-        };
-        let lists_all = |host: &String| {
-            self.inventoried.contains(host)
-                && state.hosts.get(host).is_some_and(|host| host.capabilities().lists_stopped_vms)
-        };
         let mut sought = state.vms_to_locate();
-        sought.retain(|vm| vm.realm == realm && !shown(vm));
+        sought.retain(|vm| vm.realm == realm && !self.is_shown(vm));
         let missed = state.vms.iter().filter(|(key, vm)| {
             key.realm == realm
                 && key.profile().is_inventoried
                 && vm.gone_since_ms.is_none()
-                && !shown(key)
-                && (vm.host.as_ref().is_some_and(lists_all) || may_drop_duplicate(key, state))
+                && !self.is_shown(key)
+                && (self.has_full_list(vm, state) || may_drop_duplicate(key, state))
                 && state.at_work(key).is_none()
                 && !sought.contains(key)
         });
         let missed = Vec::from_iter(missed.map(|(key, _)| key.clone()));
-        [sought, missed].concat()
+
+        // One search takes only so many VMs, and an operator may be waiting for these.
+        let mut sides = self.missing_sides(state);
+        sides.retain(|side| side.realm == realm);
+        let others = sought.into_iter().chain(missed).filter(|vm| !sides.contains(vm));
+        sides.iter().cloned().chain(others).collect()
     }
 
-    /// Rule F15: a VM is absent only if all hosts and the cluster database report so twice.
+    /// The originals and standbys of failovers that the state has on a host which does not list them.
+    pub(crate) fn missing_sides(&self, state: &State) -> Vec<VmKey> {
+        let failovers = state.standbys.vms.iter();
+        let sides = failovers.filter_map(|(original, standby)| Some([original, standby.active()?]));
+        let is_missing = |side: &&VmKey| {
+            let vm = state.vms.get(*side).filter(|vm| vm.gone_since_ms.is_none());
+            vm.is_some_and(|vm| self.has_full_list(vm, state)) && !self.is_shown(side)
+        };
+        sides.flatten().filter(is_missing).cloned().collect()
+    }
+
+    fn is_shown(&self, vm: &VmKey) -> bool {
+        roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
+    }
+
+    /// Whether the VM's host has listed all its VMs, including those that are off.
+    fn has_full_list(&self, vm: &Vm, state: &State) -> bool {
+        let host = vm.host.as_ref().filter(|name| self.inventoried.contains(*name));
+        host.and_then(|name| state.hosts.get(name))
+            .is_some_and(|host| host.capabilities().lists_stopped_vms)
+    }
+
+    /// Rules F15 and F21: a VM is absent or gone only if all hosts and the cluster database report so twice.
     fn searched(&mut self, answer: &SearchResult, state: &State, changes: &mut Vec<Change>) {
         self.absence.heard(answer);
         let sought = self.sought(&answer.realm, state);
         self.absence.keep(&answer.realm, &sought);
+        let sides = self.missing_sides(state);
         for vm in sought {
             let clustered = state.vms.get(&vm).is_some_and(|known| known.clustered);
             if self.absence.proven(&vm, clustered, self.grace, state) {
@@ -204,6 +228,9 @@ impl PlacementTracker {
                 let target = state.relocation_target(&vm);
                 changes.push(Change::VmAbsent { vm: vm.clone() });
                 changes.extend(target.map(|target| Change::VmRelocated { vm: target, from: vm }));
+            } else if sides.contains(&vm) && self.absence.proven(&vm, clustered, SIDE_GRACE, state)
+            {
+                changes.push(Change::VmGone { vm });
             }
         }
     }

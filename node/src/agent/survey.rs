@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Hypervisor, HypervisorError, VmSearchResult};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc;
 
@@ -118,7 +118,12 @@ async fn search(agent: &Agent, sought: &[String]) -> Option<rpc::Search> {
         return None;
     }
     let vms: Vec<VmGuid> = sought.iter().map(|vm| vm.parse().ok()).collect::<Option<_>>()?;
-    match agent.source.feature(Hypervisor::cluster)?.search(&vms).await {
+    let hypervisor = agent.source.hypervisor()?;
+    let answer = match hypervisor.cluster() {
+        Some(cluster) => cluster.search(&vms).await,
+        None => search_definitions(hypervisor.as_ref(), &vms).await,
+    };
+    match answer {
         Ok(found) => found.map(|found| rpc::Search {
             found: found.vms.iter().map(ToString::to_string).collect(),
             cluster_hosts: found.cluster_hosts,
@@ -128,4 +133,24 @@ async fn search(agent: &Agent, sought: &[String]) -> Option<rpc::Search> {
             None
         }
     }
+}
+
+/// For a hypervisor without a cluster database. One that lists only running VMs proves nothing.
+async fn search_definitions(
+    hypervisor: &dyn Hypervisor,
+    sought: &[VmGuid],
+) -> Result<Option<VmSearchResult>, HypervisorError> {
+    if !hypervisor.capabilities().lists_stopped_vms {
+        return Ok(None);
+    }
+
+    let mut result = VmSearchResult::default();
+    for &vm in sought {
+        match hypervisor.local_vm(vm).await {
+            Ok(_) => result.vms.push(vm),
+            Err(error) if error.is_absent() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(result))
 }

@@ -2,10 +2,11 @@
 
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind, NicSetup, VmSetup};
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
-use super::{RUNNING, Sites, content, holds, host_is_lost, refuses, run};
+use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
 use crate::docs::reader::Reader;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,6 +45,33 @@ async fn a_failback_follows_its_vm_to_another_node_even_if_the_standbys_own_is_l
         let left = fabric.lab.state().await.expect("a state").vms;
         assert!(left.iter().all(|vm| vm.name != "web"), "{left:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_side_that_is_lost_while_its_agent_is_down_is_missed_when_the_agent_returns() {
+    let mut sites = Sites::with_standby("").await;
+    run(&sites.fabric, "standby failover --vm web --planned");
+    let written = sites.standby_writes(2).await;
+
+    sites.fabric.agent("alpha").kill();
+    sites.fabric.lab.delete_vm("web").await.expect("deleted");
+    sites.fabric.agent("alpha").restart();
+    eventually("the original is missed", async || {
+        let plan = cli(&sites.fabric, &["standby", "failback", "--vm=web", "--dry-run"]).stdout;
+        if plan.contains("no host reports the original") { Ok(()) } else { Err(plan) }
+    })
+    .await;
+    run(&sites.fabric, "standby failback --vm web --to-host alpha");
+    assert!(content(&sites.fabric.seen("web").await) == written);
+
+    reaches(&sites.fabric, "ready").await;
+    run(&sites.fabric, "standby failover --vm web --planned");
+    sites.second.agent.kill();
+    sites.second.lab.stop_vm("web").await.expect("stopped");
+    sites.second.lab.delete_vm("web").await.expect("deleted");
+    sites.second.agent.restart();
+    reaches(&sites.fabric, "interrupted").await;
+    sites.fabric.alarm("failover-failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -94,6 +94,10 @@ impl FollowController {
         self.placements.sought(realm, state).iter().map(|vm| vm.guid).take(MAX_SOUGHT_VMS).collect()
     }
 
+    pub(crate) fn missing_sides(&self, state: &State) -> Vec<VmKey> {
+        self.placements.missing_sides(state)
+    }
+
     pub(crate) fn alarms(&self, cx: &Context<'_>) -> Vec<Alarm> {
         let lasting = self.conflicts_older_than(MAX_MIGRATION_OVERLAP, cx.now);
         let both = lasting.filter_map(|(key, hosts)| {

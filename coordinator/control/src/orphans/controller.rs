@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::ids::{JobId, VmGuid, VmKey};
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
@@ -14,6 +14,7 @@ use super::{SurveyLog, VmSurvey, from_message};
 use crate::action::Action;
 use crate::context::Context;
 use crate::events::{FollowEvent, SearchResult};
+use crate::follow::SIDE_GRACE;
 use crate::ids::SessionId;
 use crate::sessions::{AgentSession, PerSession, SessionController};
 use crate::time::Now;
@@ -24,6 +25,9 @@ pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_DOUBLINGS: u32 = 4;
 /// Interval between two surveys of a host that is being drained.
 const DRAIN_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// A host gets so many early surveys for the same missing sides of failovers. Their search may never
+/// end, for example while another host of the realm is down.
+const MAX_EARLY_SURVEYS: u32 = 6;
 
 #[derive(Debug, Default)]
 pub(crate) struct OrphanController {
@@ -47,25 +51,35 @@ struct LastRequest {
     discarding: BTreeSet<JobId>,
     /// Those for the next request.
     to_discard: BTreeSet<JobId>,
+    /// The sides of failovers that its realm is missing, and the number of surveys since.
+    missing_sides: (Vec<VmKey>, u32),
 }
 
 impl OrphanController {
     /// Surveys the hosts that are due. `missing_vms` names the VMs that a host should search for.
+    /// The hosts in the realms of `missing_sides` are due early.
     pub(crate) fn survey_due(
         &mut self,
         sessions: &SessionController,
         missing_vms: impl Fn(&str) -> Vec<VmGuid>,
+        missing_sides: &[VmKey],
         cx: &Context<'_>,
     ) -> Vec<Action> {
         self.discard_after_moves(sessions, cx);
 
         let mut actions = Vec::new();
-        for AgentSession { id, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
+        for AgentSession { id, hello, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
             let mut interval = cx.settings.survey_interval;
             if cx.state.is_draining(&id.name) {
                 interval = interval.min(DRAIN_SURVEY_INTERVAL);
             }
-            if self.requests.entry(id).is_due(cx.now, interval) {
+
+            let last = self.requests.entry(id);
+            let sides = missing_sides.iter().filter(|side| side.realm == hello.realm);
+            if last.hurries_for(sides.cloned().collect()) {
+                interval = interval.min(SIDE_GRACE);
+            }
+            if last.is_due(cx.now, interval) {
                 actions.push(self.request(id, missing_vms(&id.name), None, cx.now).1);
             }
         }
@@ -109,6 +123,7 @@ impl OrphanController {
             start: start.map(|vm| vm.to_string()).unwrap_or_default(),
         };
         let unanswered = last.unanswered.saturating_add(1);
+        let (sides, surveys) = std::mem::take(&mut last.missing_sides);
         *last = LastRequest {
             number,
             at: Some(now.monotonic),
@@ -116,6 +131,7 @@ impl OrphanController {
             sought,
             discarding,
             to_discard: BTreeSet::new(),
+            missing_sides: (sides, surveys.saturating_add(1)),
         };
         (number, Action::to_agent(&id.name, What::Survey(request)))
     }
@@ -158,6 +174,15 @@ impl OrphanController {
 }
 
 impl LastRequest {
+    /// Notes the sides that are missing now, and returns whether they are worth an early survey.
+    fn hurries_for(&mut self, sides: Vec<VmKey>) -> bool {
+        if sides != self.missing_sides.0 {
+            self.missing_sides = (sides, 0);
+        }
+        let (sides, surveys) = &self.missing_sides;
+        !sides.is_empty() && *surveys < MAX_EARLY_SURVEYS
+    }
+
     /// Only the answer to the last survey counts as a search, because only its time is known. So a
     /// host that needs longer than the interval gets the time to answer.
     fn is_due(&self, now: Now, interval: Duration) -> bool {

@@ -1,4 +1,7 @@
-//! Rule F15: when a VM counts as absent.
+//! Rules F15 and F21: when a VM that no host lists counts as absent or gone.
+
+use outrider_proto::rpc::StandbyPhase;
+use outrider_state::standby::{StandbyChange, StandbyReport};
 
 use super::*;
 
@@ -149,4 +152,36 @@ fn f15_a_vm_that_was_deleted_between_two_leaders_is_found_absent() {
     l.searched(10, &ALL, &vm, false);
     l.searched(70, &ALL, &vm, false);
     assert!(l.w.state.vms[&vm].gone_since_ms.is_some());
+}
+
+#[test]
+fn f21_a_side_of_a_failover_that_no_host_has_is_gone_long_before_it_is_absent() {
+    let mut l = Lead::new();
+    l.follow = PlacementTracker::new(GRACE);
+    let [original, standby, other] = [1, 2, 3].map(key);
+    l.inventory("hv1", vec![clustered(&original, "hv1"), clustered(&other, "hv1")]);
+    l.inventory("hv2", vec![clustered(&standby, "hv2")]);
+    let report = StandbyReport {
+        phase: StandbyPhase::FailedOver.into(),
+        guid: standby.guid.to_string(),
+        revision: 1,
+        ..StandbyReport::default()
+    };
+    for change in [
+        StandbyChange::Add { vm: original.clone(), host: "hv2".into() },
+        StandbyChange::Report { vm: original.clone(), host: "hv2".into(), report },
+    ] {
+        l.w.apply(Change::Standby(Box::new(change)));
+    }
+    for host in ALL {
+        l.inventory(host, vec![]);
+    }
+
+    for (second, is_gone) in [(1, false), (5, false), (20, true)] {
+        for vm in [&original, &standby, &other] {
+            l.searched(second, &ALL, vm, false);
+            let is_marked = l.w.state.vms[vm].gone_since_ms.is_some();
+            assert_eq!(is_marked, is_gone && *vm != other, "{vm} after {second} s");
+        }
+    }
 }
