@@ -6,6 +6,7 @@ pub(crate) mod hyperv;
 pub(crate) mod requirements;
 pub(crate) mod rewrite;
 mod secrets;
+mod tuning;
 
 use std::path::Path;
 

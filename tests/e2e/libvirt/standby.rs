@@ -195,6 +195,52 @@ async fn a_plan_names_the_memory_and_the_devices_that_a_standby_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_starts_without_the_tuning_that_its_host_cannot_provide() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    vm.virsh("destroy VM");
+    let tuning = "<cputune><vcpupin vcpu='0' cpuset='1000-1001'/></cputune>\
+                  <numatune><memory mode='strict' nodeset='63'/></numatune>\
+                  <memoryBacking><hugepages><page size='16384'/></hugepages></memoryBacking>";
+    let xml = site.hosts[0].virsh("dumpxml web").replacen("<os>", &format!("{tuning}<os>"), 1);
+    let definition = format!("{IMAGES}/tuned.xml");
+    std::fs::write(site.image(&definition), xml).expect("written");
+    site.hosts[0].virsh(&format!("define {definition}"));
+    site.known("web", 0, "off").await;
+
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &site.operator().backed_up("web", BackupKind::Full).await).await;
+    let plan = site.outrider("standby failover --vm web --unplanned --dry-run").to_string();
+    for lack in ["processors 1000-1001", "NUMA nodes 63", "huge pages for"] {
+        assert!(plan.contains(&format!("lacks the {lack}")), "{plan}");
+    }
+
+    site.outrider("standby failover --vm web --unplanned");
+    assert_eq!(site.hosts[1].virsh("domstate web"), "running");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_is_undefined_while_its_agent_is_down_raises_an_alarm() {
+    let Some(mut site) = LibvirtFabric::start(2, "").await else { return };
+    let mut agent = site.agents.remove(1);
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+    site.outrider("standby failover --vm web --planned --turn-off");
+    site.known("web", 1, "running").await;
+
+    agent.kill();
+    site.hosts[1].virsh("destroy web");
+    site.hosts[1].virsh("undefine web");
+    agent.restart();
+
+    reaches(&site.fabric, "interrupted").await;
+    site.fabric.alarm("failover-failed").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
     let Some(site) = LibvirtFabric::start(2, "").await else { return };
     let vm = TrackedVm::install(&site, "web", 4, 1).await;

@@ -56,8 +56,9 @@ impl State {
         (standby.failover.is_some() || is_switching).then(|| {
             standby.refusal(
                 "has taken the original's place, or is about to, so the VM cannot be started or \
-                 replaced: restore a copy under another name, or first end the failover with \
-                 `outrider standby failback`, `undo` or `commit`",
+                 replaced: restore a copy under another name, set the standby back with `outrider \
+                 standby failover --unplanned --point`, or first end the failover with `outrider \
+                 standby failback`, `undo` or `commit`",
             )
         })
     }

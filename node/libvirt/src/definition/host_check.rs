@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::NewVm;
-use outrider_hypervisor::requirements::{StartRequirements, required};
+use outrider_hypervisor::requirements::{StartRequirements, adapted, required};
 use outrider_proto::rpc::MissingResource;
 
 use super::files::DOMAIN_XML;
@@ -53,7 +53,7 @@ impl Host {
         .await)
     }
 
-    /// The files, volumes and addresses of the original's XML that this host lacks.
+    /// The files, volumes, addresses and tunings of the original's XML that this host lacks.
     pub(crate) async fn absent_sources(
         &self,
         xml: &str,
@@ -66,6 +66,7 @@ impl Host {
                 Requirement::Path { .. }
                     | Requirement::Volume { .. }
                     | Requirement::ConsoleAddress(_)
+                    | Requirement::Tuning(_)
             ) && self.check(&requirement, new).await?.is_some()
             {
                 absent.push(requirement);
@@ -102,6 +103,13 @@ impl Host {
                 let is_local = blocking(move || UdpSocket::bind((address, 0)).is_ok()).await;
                 let remedy = "change the address in the domain's <graphics>";
                 return Ok((!is_local).then(|| required(kind, name, remedy)));
+            }
+            // Only the original keeps such a setting. A hook may allocate huge pages at its start.
+            Requirement::Tuning(tuning) => {
+                let tuning = tuning.clone();
+                let is_available = blocking(move || tuning.is_available(Path::new("/sys"))).await;
+                let remedy = "the VM may not start until you change that setting";
+                return Ok((!is_available).then(|| adapted(kind, &name, remedy)));
             }
             Requirement::Boot(file) => Ok(Some(file.path.clone())),
             Requirement::Path { path, .. } => Ok(Some(path.clone())),

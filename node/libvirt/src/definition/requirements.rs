@@ -7,6 +7,7 @@ use outrider_hypervisor::requirements::BootFile;
 use roxmltree::{Document, Node};
 use uuid::Uuid;
 
+use super::tuning::Tuning;
 use crate::domain::Disk;
 use crate::error::LibvirtError;
 use crate::xml::{child, child_attribute, child_text, children};
@@ -40,6 +41,7 @@ pub(crate) enum Requirement {
     Filter(String),
     /// An address of one host, on which the graphical console listens.
     ConsoleAddress(String),
+    Tuning(Tuning),
     Secret(SecretId, SecretPurpose),
     /// Emulator, architecture, machine type and accelerator.
     Machine([Option<String>; 4]),
@@ -80,6 +82,7 @@ impl Requirement {
             Self::Remote(address) => ("network disk", address.clone()),
             Self::Network(name) => ("network", name.clone()),
             Self::ConsoleAddress(address) => ("console address", address.clone()),
+            Self::Tuning(tuning) => tuning.label(),
             Self::Filter(name) => ("network filter", name.clone()),
             Self::Secret(SecretId::Uuid(uuid), _) => ("secret", uuid.to_string()),
             Self::Secret(SecretId::Usage(_, name), _) => ("secret", name.clone()),
@@ -150,6 +153,7 @@ pub(crate) fn requirements(
     for found in others
         .filter_map(Requirement::of_disk)
         .chain(devices.descendants().filter_map(of_device_part))
+        .chain(Tuning::all_of(root).into_iter().map(|(_, tuning)| Requirement::Tuning(tuning)))
     {
         if !all.contains(&found) {
             all.push(found);
@@ -218,6 +222,11 @@ fn of_device_part(node: Node<'_, '_>) -> Option<Requirement> {
         ("filesystem", _, "source") => path("shared folder", get("dir")?),
         (_, _, "rom") => path("option ROM", get("file").filter(|file| file.starts_with('/'))?),
         ("serial" | "parallel", "dev", "source") => path("device", get("path")?),
+        ("rng", _, "backend") => {
+            let source = node.text()?.trim();
+            let is_everywhere = matches!(source, "/dev/random" | "/dev/urandom" | "");
+            path("source of random numbers", source).filter(|_| !is_everywhere)
+        }
         ("hostdev", "mdev", "source") => path(
             "device",
             &format!("/sys/bus/mdev/devices/{}", child_attribute(node, "address", "uuid")?),

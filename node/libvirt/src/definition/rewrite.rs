@@ -9,6 +9,7 @@ use outrider_proto::rpc::{DiskConversion, RestoreEffects};
 use roxmltree::{Document, Node};
 
 use super::requirements::{Requirement, boot_files};
+use super::tuning::Tuning;
 use super::{Attachment, DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
 use crate::domain::{Disk, has_nvram};
 use crate::error::LibvirtError;
@@ -33,6 +34,8 @@ struct Rewriter<'a> {
     in_place: bool,
     edits: XmlEdits,
     notes: Vec<String>,
+    /// They name the read-only disks for which a copy uses this host's files.
+    shared_disk_notes: Vec<String>,
     effects: RestoreEffects,
 }
 
@@ -48,6 +51,7 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
         in_place,
         edits: XmlEdits::default(),
         notes: Vec::new(),
+        shared_disk_notes: Vec::new(),
         effects: RestoreEffects::default(),
     };
     rewriter.identity(root);
@@ -71,8 +75,12 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
     }
     children(devices, "interface").for_each(|interface| rewriter.interface(interface));
     children(devices, "graphics").for_each(|graphics| rewriter.console_address(graphics));
+    if !in_place {
+        Tuning::all_of(root).into_iter().for_each(|(node, tuning)| rewriter.tuning(node, tuning));
+    }
 
     let first_device_note = rewriter.notes.len();
+    rewriter.notes.append(&mut rewriter.shared_disk_notes);
     if !new.keep_guid {
         devices.children().for_each(|device| rewriter.separate_from_original(device));
         for passed in children(root, "commandline") {
@@ -138,6 +146,12 @@ impl Rewriter<'_> {
         let is_missing = needed.as_ref().is_some_and(|needed| !(self.request.exists)(needed));
         let (kind, name) = needed.map_or_else(|| ("medium", "its medium".into()), |it| it.label());
         if !is_missing && (self.in_place || child(node, "readonly").is_some()) {
+            if disk.is_some() && !self.in_place {
+                self.shared_disk_notes.push(format!(
+                    "the recovery point does not hold the read-only disk {target}, so the VM uses \
+                     {name} of this host: make sure that it has the same content as the original's"
+                ));
+            }
             return None;
         }
         if is_missing {
@@ -257,6 +271,27 @@ impl Rewriter<'_> {
             let remedy = "the console listens on 127.0.0.1 instead";
             self.notes.push(format!("this host lacks the {kind} {name}: {remedy}"));
             self.effects.missing.push(adapted(kind, &name, remedy));
+        }
+    }
+
+    /// A VM that runs more slowly is better than one that does not start.
+    fn tuning(&mut self, node: Node<'_, '_>, tuning: Tuning) {
+        let (kind, name) = tuning.label();
+        if (self.request.exists)(&Requirement::Tuning(tuning)) {
+            return;
+        }
+
+        if node.has_tag_name("vcpu") {
+            self.edits.remove_attribute(node, "cpuset");
+        } else {
+            self.edits.remove(node);
+        }
+
+        let remedy = "the VM runs without that setting";
+        let missing = adapted(kind, &name, remedy);
+        if !self.effects.missing.contains(&missing) {
+            self.notes.push(format!("this host lacks the {kind} {name}: {remedy}"));
+            self.effects.missing.push(missing);
         }
     }
 
