@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use outrider_disk::DiskError;
@@ -13,6 +14,11 @@ use super::POLL_INTERVAL;
 use super::volumes::nearest_folder;
 use crate::job::JobError;
 use crate::restore::blocking;
+
+/// What a program can write into the page cache within one [`POLL_INTERVAL`].
+const BYTES_PER_POLL: u64 = 1 << 30;
+/// Used once less than that is left, because a small volume has a far smaller reserve.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Checks that so many bytes can be written at a path without using the reserve. A volume that does
 /// not report its space passes: the write itself then shows whether it works. Blocks.
@@ -33,15 +39,20 @@ pub(crate) fn check(path: &Path, bytes: u64) -> Result<(), SpaceShortage> {
 
 /// The first of these volumes that has nothing left but its reserve.
 pub(crate) async fn shortage(volumes: &[PathBuf]) -> Option<SpaceShortage> {
+    shortage_for(volumes, 1).await
+}
+
+async fn shortage_for(volumes: &[PathBuf], bytes: u64) -> Option<SpaceShortage> {
     let volumes = volumes.to_vec();
-    blocking(move || volumes.iter().find_map(|volume| check(volume, 1).err())).await.ok()?
+    blocking(move || volumes.iter().find_map(|volume| check(volume, bytes).err())).await.ok()?
 }
 
 /// Returns when one of these volumes has reached its reserve. This is for writers that the agent
 /// cannot hold back write by write, such as other programs.
 pub(crate) async fn reached(volumes: &[PathBuf]) -> SpaceShortage {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_close = shortage_for(volumes, BYTES_PER_POLL).await.is_some();
+        tokio::time::sleep(if is_close { CLOSE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         if let Some(shortage) = shortage(volumes).await {
             return shortage;
         }
