@@ -126,7 +126,9 @@ pub(crate) fn is_label_of_replica(label: &str) -> bool {
     label.lines().any(|line| line == "BACKUP FROM: standby")
 }
 
-pub(super) fn segment_start(high: u32, low: u32, segment_bytes: u64) -> u64 {
+/// The first LSN of the segment whose name has these numbers.
+#[must_use]
+pub fn segment_start(high: u32, low: u32, segment_bytes: u64) -> u64 {
     (u64::from(high) << 32).wrapping_add(u64::from(low).wrapping_mul(segment_bytes))
 }
 

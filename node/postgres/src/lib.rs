@@ -18,5 +18,7 @@ pub use entry::{
     BaseBackup, ClockStep, DatabaseStatus, LogEntry, LogQuery, MAX_RUN_SEGMENTS, Promotion,
     SegmentLink, SegmentRun, fingerprint,
 };
-pub use files::{InvalidWalFile, WalFile, WalPosition, history_text, parse_history, segment_name};
+pub use files::{
+    InvalidWalFile, WalFile, WalPosition, history_text, parse_history, segment_name, segment_start,
+};
 pub use records::{ConsistencyPoint, HEAD_BYTES, WalScanner};

@@ -69,6 +69,8 @@ pub struct WalScanner {
     /// LSN of the first record behind the last transaction that has ended or was prepared by that
     /// moment, and behind the consistency point; 0: there is none yet.
     pub behind_target: u64,
+    /// LSN of the record before that one.
+    pub last_of_target: u64,
     /// Of the base backup that the log continues.
     pub consistency: ConsistencyPoint,
     /// The base backup needs a commit that is later than the moment.
@@ -364,6 +366,7 @@ impl WalScanner {
         let is_consistent = self.consistency == ConsistencyPoint::Reached;
         if self.behind_target == 0 && is_consistent {
             self.behind_target = self.started;
+            self.last_of_target = previous;
         }
 
         let was_shut_down = std::mem::take(&mut self.was_shut_down);

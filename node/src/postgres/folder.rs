@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt
 
 use self::stop::{StopPoint, check_log};
 use super::configuration::{Configuration, ForeignFile, MissingFile};
+use super::server::is_running;
 use crate::restore::space::reserve;
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -41,6 +42,12 @@ pub enum FolderError {
     InUse(PathBuf),
     #[error("{} is not empty: name a new or an empty folder", .0.display())]
     NotEmpty(PathBuf),
+    #[error(
+        "that is inside the data folder {}, whose base backups would include it: name a folder \
+         elsewhere",
+        .0.display()
+    )]
+    InsideDataFolder(PathBuf),
     #[error("WAL file {0} has an invalid record: name an earlier time, and make a base backup")]
     InvalidRecord(String),
     #[error(
@@ -89,6 +96,10 @@ pub struct DataFolder {
     created: Vec<PathBuf>,
     /// Number of the WAL files that were fetched.
     pub wal_files: u64,
+    /// The size of their used parts.
+    pub wal_bytes: u64,
+    /// The volume reaches its reserve if the replay adds as much data as the log holds.
+    pub may_fill_volume: bool,
     /// Replaying them creates tablespaces in these folders, as on the original server.
     pub tablespaces: Vec<String>,
     /// The base backup has no `postgresql.conf`, or only the one that an earlier recovery wrote.
@@ -135,12 +146,21 @@ impl DataFolder {
                 None => false,
             },
         };
+        let absolute = std::path::absolute(path).map_err(FsError::io("resolve", path))?;
+        let existing = absolute.ancestors().find_map(|folder| folder.canonicalize().ok());
+        let mut parents = existing.iter().flat_map(|folder| folder.ancestors());
+        if let Some(data_folder) = parents.find(|folder| is_running(folder)) {
+            return Err(FolderError::InsideDataFolder(data_folder.into()));
+        }
+
         let (path, created) = (path.to_owned(), Vec::new());
         Ok(Self {
             path,
             is_new,
             created,
             wal_files: 0,
+            wal_bytes: 0,
+            may_fill_volume: false,
             tablespaces: Vec::new(),
             lacks_configuration: false,
             lacks_access_rules: false,
@@ -214,6 +234,7 @@ impl DataFolder {
         let stop = StopPoint::choose(&log, target, plan);
         let replayed = log.tablespaces.iter().filter(|(lsn, _)| stop.replays(*lsn));
         self.tablespaces = replayed.map(|(_, path)| path.clone()).collect();
+        stop.cut_log(&self.path.join("pg_wal")).await.map_err(failed)?;
         self.write_histories(plan, timeline).await.map_err(failed)?;
         self.allow_prepared_transactions(log.max_prepared_transactions).await.map_err(failed)?;
         let timeline = if timeline == plan.base_timeline {
@@ -223,6 +244,7 @@ impl DataFolder {
         };
         self.configure(&stop.setting(), &timeline, target.keeps_archiving).await.map_err(failed)?;
         self.inspect_configuration().await.map_err(failed)?;
+        self.may_fill_volume = self.check_space(self.wal_bytes).await.is_err();
         self.finish().await.map_err(failed)
     }
 
@@ -269,7 +291,7 @@ impl DataFolder {
 
     /// The unused rest of a segment takes no space.
     async fn write_wal(
-        &self,
+        &mut self,
         name: &str,
         mut content: impl AsyncRead + Unpin,
         log: &mut WalScanner,
@@ -283,6 +305,7 @@ impl DataFolder {
                 file.seek(io::SeekFrom::Start(size)).await?;
                 file.write_all(&buffer[..len]).await?;
                 file.flush().await?;
+                self.wal_bytes += len as u64;
             }
             size += len as u64;
         }

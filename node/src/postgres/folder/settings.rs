@@ -43,7 +43,7 @@ impl DataFolder {
 
     /// Renames the WAL file in which the recovery begins, and returns a `restore_command` that undoes
     /// that. So a start without the recovery's settings fails before it changes anything. It would
-    /// otherwise be a crash recovery, which replays the log past the target. Patroni tries one.
+    /// otherwise be a crash recovery, which stays on the base backup's timeline. Patroni tries one.
     async fn withhold_first_segment(&self) -> io::Result<Option<String>> {
         let label = self.path.join("backup_label");
         if cfg!(windows) || !label.exists() {
@@ -117,10 +117,10 @@ impl DataFolder {
     /// included file outside the folder sets them. PostgreSQL ignores `data_directory` in
     /// `postgresql.auto.conf`.
     pub(super) async fn override_paths(&mut self, configuration: &Configuration) -> io::Result<()> {
-        let folder = fs::canonicalize(&self.path).await?;
         let mut lines = String::new();
         for (setting, name) in PATH_SETTINGS {
             if configuration.value(setting).is_some() {
+                let folder = fs::canonicalize(&self.path).await?;
                 let path = folder.join(name).display().to_string();
                 let quoted = path.replace('\\', r"\\").replace('\'', "''");
                 lines += &format!("\n{setting} = '{quoted}'\n");

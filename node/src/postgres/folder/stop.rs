@@ -1,6 +1,10 @@
-//! Decides at which record a recovery stops, and whether the log leads there.
+//! Decides at which record a recovery stops and whether the log leads there, and ends the log there.
 
-use outrider_postgres::{RecoveryPlan, WalScanner};
+use std::io;
+use std::path::Path;
+
+use outrider_postgres::{RecoveryPlan, WalFile, WalScanner, segment_start};
+use tokio::fs;
 
 use super::{FolderError, RecoveryTarget};
 
@@ -9,7 +13,8 @@ use super::{FolderError, RecoveryTarget};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum StopPoint {
     EndOfLog,
-    Before(u64),
+    /// The LSNs of the last record that is replayed, and of the first one that is not.
+    Between(u64, u64),
     After(u64),
     Consistency,
 }
@@ -21,7 +26,7 @@ impl StopPoint {
         if plan.is_log_behind || is_end_unknown {
             Self::EndOfLog
         } else if target.time.is_some() && log.behind_target != 0 {
-            Self::Before(log.behind_target)
+            Self::Between(log.last_of_target, log.behind_target)
         } else if log.last_record != 0 {
             Self::After(log.last_record)
         } else {
@@ -30,15 +35,38 @@ impl StopPoint {
     }
 
     pub(super) fn replays(self, lsn: u64) -> bool {
-        !matches!(self, Self::Before(stop) if stop <= lsn)
+        !matches!(self, Self::Between(_, stop) if stop <= lsn)
+    }
+
+    /// Zeroes the log that is not replayed. PostgreSQL forgets its target just before its recovery
+    /// ends, so after a crash at that moment, it replays all that it finds.
+    pub(super) async fn cut_log(self, wal_folder: &Path) -> io::Result<()> {
+        let Self::Between(_, stop) = self else { return Ok(()) };
+
+        let mut entries = fs::read_dir(wal_folder).await?;
+        while let Some(entry) = entries.next_entry().await? {
+            let name = entry.file_name();
+            let Ok(WalFile::Segment(_, high, low)) = name.to_string_lossy().parse() else {
+                continue;
+            };
+
+            let size = entry.metadata().await?.len();
+            let kept_bytes = stop.saturating_sub(segment_start(high, low, size));
+            if kept_bytes < size {
+                let file = fs::File::options().write(true).open(entry.path()).await?;
+                file.set_len(kept_bytes).await?;
+                file.set_len(size).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn setting(self) -> String {
-        let at = |lsn: u64| format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32);
         match self {
             Self::EndOfLog => String::new(),
-            Self::Before(lsn) => at(lsn) + "\nrecovery_target_inclusive = off",
-            Self::After(lsn) => at(lsn),
+            Self::Between(lsn, _) | Self::After(lsn) => {
+                format!("recovery_target_lsn = '{:X}/{:X}'", lsn >> 32, lsn as u32)
+            }
             Self::Consistency => "recovery_target = 'immediate'".to_owned(),
         }
     }

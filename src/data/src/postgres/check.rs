@@ -34,7 +34,8 @@ const FAULTS: [(&str, &str); 6] = [
         "current_setting('max_logical_replication_workers') = '0' and exists (select from \
          pg_subscription where subenabled)",
         "subscriptions are off; run `ALTER SYSTEM RESET max_logical_replication_workers`, and \
-         restart",
+         restart; if this is a recovered server, also copy the subscribed tables anew, because \
+         their publisher does not send the discarded changes again",
     ),
 ];
 

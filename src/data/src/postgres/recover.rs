@@ -99,6 +99,13 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     warnings.extend(plan.warning.iter().map(|it| format!("the database {it}")));
     let needs_service = args.keep_archiving && folder.lacks_configuration;
     warnings.extend(configuration_warnings(&folder, args.keep_archiving));
+    if folder.may_fill_volume {
+        warnings.push(format!(
+            "replaying {} of WAL may fill this volume, which stops every server that uses it: \
+             before the start, free that much space, or move the folder to another volume",
+            output::bytes(folder.wal_bytes)
+        ));
+    }
     let lacks_files = !folder.missing_files.is_empty();
     for path in &folder.tablespaces {
         let what = format!("the log creates a tablespace in {path:?}");
@@ -281,7 +288,9 @@ fn outside(args: &Recover, to_ms: Option<u64>, status: &DatabaseStatus) -> Comma
     let name = &args.database.name;
     let error = CommandError::refused(format!("{name:?} cannot be recovered{moment}{along}"));
     if args.point.is_some() {
-        return error.hint("Name another base backup, or omit --point.");
+        return error
+            .because("that base backup is newer than the moment, or its log does not lead there")
+            .hint("Name another base backup, or omit --point.");
     }
     if args.timeline.is_some() {
         return error.hint("Without --timeline, the command lists the timelines or the windows.");

@@ -58,6 +58,40 @@ async fn a_cluster_manager_that_changes_the_signal_files_cannot_pass_the_target(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_lost_its_target_in_a_crash_finds_no_log_behind_it() {
+    let Some(database) = Database::start().await else { return };
+    let expected = database.sh("pgbench -n -t 10 >&2; count");
+    let target = jiff::Timestamp::now();
+
+    // Without its signal file, PostgreSQL replays all of `pg_wal`, as after such a crash.
+    let found = database.sh(&format!(
+        r#"sql 'truncate pgbench_history' >&2; work
+        export PGPORT=5433; prepare back --to {target}; rm back/recovery.signal
+        first=$(sed -n '1s/.*(file \(.*\))/\1/p' back/backup_label)
+        mv back/pg_wal/outrider-first-segment back/pg_wal/$first; open back; count"#
+    ));
+    assert_eq!(found, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_warns_if_its_replay_may_not_fit_and_stays_out_of_productions_folder() {
+    let Some(database) = Database::start().await else { return };
+    let site = &database.site;
+    site.fails(&format!("{RECOVER} --to latest live/copies/new"), "is inside the data folder");
+    if !SmallDisk::is_supported() {
+        return;
+    }
+
+    database.sh(r#"sql "create table big as select repeat('x', 900)
+        from generate_series(1, 40000)"; work"#);
+    for (size_mib, warns) in [(250, false), (120, true)] {
+        let disk = SmallDisk::mount(&site.path(&format!("small{size_mib}")), size_mib << 20);
+        let output = site.sh(&format!("{RECOVER} --to latest {:?} 2>&1", disk.path.join("copy")));
+        assert_eq!(output.contains("may fill this volume"), warns, "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_without_access_rules_of_its_own_allows_base_backups() {
     let Some(database) = Database::start().await else { return };
     database.sh(r#"sql "create user \"$(id -un)\" superuser"; rm live/pg_hba.conf"#);
