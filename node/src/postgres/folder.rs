@@ -403,7 +403,8 @@ fn pass_to(folder: &Path, user: &str) -> io::Result<()> {
     let owner = Some(folder.metadata()?).map(|it| (it.uid(), it.gid())).filter(|it| it.0 != 0);
     let named = uzers::get_user_by_name(user).map(|it| (it.uid(), it.primary_group_id()));
     match owner.or(named) {
-        Some(owner) if uzers::get_effective_uid() == 0 => change(&folder.canonicalize()?, owner),
+        // The folder itself may be a link.
+        Some(owner) if uzers::get_effective_uid() == 0 => change(&folder.join("."), owner),
         _ => Ok(()),
     }
 }
