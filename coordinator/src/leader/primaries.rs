@@ -119,6 +119,13 @@ impl RunningPrimaries {
         }
     }
 
+    /// Forgets the primaries of hosts that were removed, whose agents cannot report again.
+    pub(crate) fn forget_removed(&self, database: &VmKey, state: &State) {
+        if let Some(reports) = self.databases.lock().get_mut(database) {
+            reports.primaries.retain(|primary| state.hosts.contains_key(&primary.report.host));
+        }
+    }
+
     pub(crate) fn record_contact(&self, database: &VmKey, host: &str, now_ms: u64) {
         let mut databases = self.databases.lock();
         databases.entry(database.clone()).or_default().contacts_ms.insert(host.to_owned(), now_ms);

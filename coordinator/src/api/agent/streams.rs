@@ -143,6 +143,7 @@ impl AgentService {
             other_nodes.clear();
         }
 
+        self.read(|state| self.leader.primaries.forget_removed(database, state));
         let admission =
             self.leader.primaries.admit_base_backup(database, host, timeline, other_nodes);
         admission.await.map_err(|error| status(&error_code::STREAM_FAILED, error.to_string()))

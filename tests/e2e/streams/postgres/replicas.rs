@@ -256,6 +256,29 @@ async fn a_promoted_replica_gets_no_base_backup_until_the_unreachable_primary_is
     assert!(!site.sh(plan).contains(&first_base));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moment_after_a_promotion_warns_and_a_removed_primary_delays_no_base_backup() {
+    let Some(database) = Database::start().await else { return };
+    let mut agents = start_guest_cluster(&database).await;
+    let site = &database.site;
+
+    // The old primary goes on, while the new one has archived only its history file.
+    let moment = database.sh("pg_ctl -s -D next promote
+        PGPORT=5433 await \"select last_archived_wal like '%.history' from pg_stat_archiver\"
+        sql 'select now()'; work");
+    for target in ["latest", &moment] {
+        let recover = format!("outrider postgres recover --name shared --to '{target}'");
+        let plan = site.sh(&format!("{recover} --dry-run back 2>&1"));
+        assert!(plan.contains("has begun timeline 2"), "{plan}");
+    }
+
+    agents[0].kill();
+    database.sh("stop live");
+    site.sh("outrider host remove guest:pg:a --force");
+    database.sh("PGPORT=5433 work");
+    site.sh("outrider backup run --vm shared --wait");
+}
+
 /// Makes the database `shared`, with its primary on node `a`, and an archiving replica on node `b`.
 async fn start_guest_cluster(database: &Database) -> Vec<Process> {
     let site = &database.site;

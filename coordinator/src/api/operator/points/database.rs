@@ -70,8 +70,8 @@ pub(super) fn answer(
                 let why = format!("may have later WAL that is not archived: {}", log.traits.notes);
                 plan.warning.get_or_insert(why);
             }
-            if let (Ok(plan), None, None) = (&mut plan, to_ms, &timeline) {
-                warn_of_new_timeline(state, vm, plan);
+            if let (Ok(plan), None) = (&mut plan, &timeline) {
+                warn_of_new_timeline(state, vm, plan, to_ms.is_none());
             }
             serde_json::to_string(&plan)
         }
@@ -80,14 +80,12 @@ pub(super) fn answer(
 }
 
 /// A promoted server archives its history file at once, and its first segment only minutes later.
-fn warn_of_new_timeline(state: &State, vm: &VmKey, plan: &mut RecoveryPlan) {
-    let log = vm.wal_archive();
-    let with_entries = state.points.of(&log).filter(|point| point.log.is_some());
-    let last_entry = with_entries.max_by_key(|point| point.committed_ms).and_then(Point::log_entry);
-    let Some(LogEntry::History { timeline, .. }) = last_entry.as_deref() else { return };
+fn warn_of_new_timeline(state: &State, vm: &VmKey, plan: &mut RecoveryPlan, is_latest: bool) {
+    let Some((timeline, fork_lsn)) = timeline_without_wal(state, vm) else { return };
 
     let followed = plan.log.last().map_or(plan.base_timeline, |part| part.start.timeline);
-    if *timeline > followed {
+    let may_pass_fork = is_latest || plan.log.last().is_some_and(|part| part.end > fork_lsn);
+    if timeline > followed && may_pass_fork {
         let why = format!(
             "has begun timeline {timeline}, which has no archived WAL yet, so this recovers \
              timeline {followed} with any commits that the new one has discarded (if the new server \
@@ -96,6 +94,29 @@ fn warn_of_new_timeline(state: &State, vm: &VmKey, plan: &mut RecoveryPlan) {
         let other = plan.warning.take().map(|other| format!("; it {other}"));
         plan.warning = Some(why + &other.unwrap_or_default());
     }
+}
+
+/// The timeline that has begun last, and the LSN of its fork, unless one of its segments or a base
+/// backup has followed.
+fn timeline_without_wal(state: &State, vm: &VmKey) -> Option<(u32, u64)> {
+    let log = vm.wal_archive();
+    let mut points = Vec::from_iter(state.points.of(&log));
+    points.sort_by_key(|point| point.committed_ms);
+    let base_ms = state.latest(vm).map_or(0, |base| base.committed_ms);
+
+    let mut newest = None;
+    for point in points.into_iter().filter(|point| point.committed_ms >= base_ms) {
+        match point.log_entry().as_deref() {
+            Some(LogEntry::History { timeline, switches }) => {
+                newest = Some((*timeline, switches.last().map_or(0, |switch| switch.lsn)));
+            }
+            Some(LogEntry::Run(run)) => {
+                newest.take_if(|(timeline, _)| *timeline == run.start.timeline);
+            }
+            Some(LogEntry::Base(_)) | None => {}
+        }
+    }
+    newest
 }
 
 /// The points of an answer that a longer run could replace before they are read.
