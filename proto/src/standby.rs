@@ -1,7 +1,7 @@
 //! The names of standby VMs and of their operations.
 
 use crate::ids::JobId;
-use crate::rpc::{MissingResource, PlanItem, StandbyOperation, StandbyPhase};
+use crate::rpc::{MissingResource, PlanItem, StandbyOperation, StandbyPhase, StandbyReport};
 
 const INFIX: &str = "-outrider-standby-";
 const ID_DIGITS: usize = 8;
@@ -88,6 +88,14 @@ impl PlanItem {
         let is_fatal = *prevents_start || needs_network && kind == "network";
         let text = format!("the host that is to run the VM lacks the {kind} {name}: {remedy}");
         Self::new(if is_fatal { Self::OBSTACLE } else { Self::WARNING }, text)
+    }
+}
+
+impl StandbyReport {
+    /// Whether it could start, but with data that a restore of its original has discarded.
+    #[must_use]
+    pub fn has_discarded_data(&self) -> bool {
+        self.is_discarded && self.phase() == StandbyPhase::Ready
     }
 }
 

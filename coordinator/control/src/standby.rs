@@ -329,8 +329,7 @@ fn routine(
             point.id.to_string() != standby.report.point_id
                 || state.plans_switches(vm, standby)
                     && state.jobs.active(vm).is_none()
-                    && plan::is_recorded_as_dormant(cx, live, vm, standby)
-                        != standby.report.is_dormant
+                    && is_record_outdated(vm, standby, point, live, cx)
         }
         Some(last) => {
             now_ms.abs_diff(last.ended_unix_ms) >= RETRY_MS
@@ -338,6 +337,25 @@ fn routine(
         }
     };
     wanted_point(state, vm, standby).is_some_and(is_due).then(|| begin(Kind::Update))?
+}
+
+/// A failover without coordinators relies on what the host has recorded of the original, and the
+/// host learns that only with an update.
+fn is_record_outdated(
+    vm: &VmKey,
+    standby: &Standby,
+    held: &Point,
+    live: &LeaderFacts,
+    cx: &Context<'_>,
+) -> bool {
+    let (state, report) = (cx.state, &standby.report);
+    if plan::is_recorded_as_dormant(cx, live, vm, standby) != report.is_dormant {
+        return true;
+    }
+
+    // An older agent would be asked again and again.
+    plan::has_safe_agent(state, &standby.host)
+        && (report.name != standby.name || report.is_discarded != state.is_rolled_back(vm, held))
 }
 
 /// When the test of a standby is due, all idle ones of its group are tested with it.

@@ -147,8 +147,14 @@ view! {
     LocalStandby from |report: rpc::StandbyReport| {
         vm: String,
         name: String,
-        state: String = report.phase().name().into(),
-        problem: String = report.detail.clone(),
+        state: String = match report.has_discarded_data() {
+            true => "lagging".into(),
+            false => report.phase().name().into(),
+        },
+        problem: String = match report.has_discarded_data() {
+            true => "a restore of the VM has discarded this data".into(),
+            false => report.detail.clone(),
+        },
         /// Its original is gone or was off, so it starts only when it is named.
         is_dormant: bool,
         point_id: String,

@@ -241,6 +241,23 @@ async fn a_standby_that_is_undefined_while_its_agent_is_down_raises_an_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_host_of_a_standby_learns_its_new_name_without_a_backup() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+
+    vm.virsh("destroy VM");
+    vm.virsh("domrename VM retired");
+    outrider_tests::eventually("its host lists the new name", async || {
+        let listed = on_its_host(&site, &[]);
+        if listed.contains("retired ") { Ok(()) } else { Err(listed) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
     let Some(site) = LibvirtFabric::start(2, "").await else { return };
     let vm = TrackedVm::install(&site, "web", 4, 1).await;

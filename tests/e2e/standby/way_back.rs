@@ -4,6 +4,7 @@ use std::fs::File;
 
 use outrider_disk::DiskWriter;
 use outrider_lab::{GuestWrite, HoldSpec, VmState, WaitFor, When};
+use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually, operator};
@@ -137,9 +138,23 @@ async fn a_standby_is_not_ready_with_data_that_a_restore_has_discarded() {
         })
         .await;
 
+        its_host_lists(&sites, "lagging").await;
+        let config = fabric.dir().join("node-dr1.toml");
+        let alone = format!("node standby --config {} --failover web", text(&config));
+        refuses(fabric, &alone, "has discarded: add --force");
+
         fabric.lab.start_vm("web").await.expect("started");
         sites.assert_follows(seed).await;
+        its_host_lists(&sites, "ready").await;
     }
+}
+
+async fn its_host_lists(sites: &Sites, state: &str) {
+    eventually(&format!("its host lists it as {state}"), async || {
+        let listed = sites.on_its_host("")["standbys"][0].take();
+        if listed["state"] == state { Ok(()) } else { Err(listed.to_string()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,8 +25,9 @@ pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM
 pub(super) const ROLLED_BACK: &str = "the VM was restored to an earlier recovery point, and the \
     standby has the data that this restore has discarded";
 
-/// The first release whose agents unregister a standby that has moved to their host.
-const FIRST_VERSION_WITH_MOVES: (u32, u32) = (0, 5);
+/// The first release whose agents unregister a standby that has moved to their host, and record
+/// that its data was discarded.
+const FIRST_SAFE_VERSION: (u32, u32) = (0, 5);
 
 /// VMs that go off within this time were shut down together, for example by a UPS.
 const GROUP_SHUTDOWN_MS: u64 = 15 * 60_000;
@@ -252,6 +253,11 @@ fn unusable_host(state: &State, live: &LeaderFacts, name: &str) -> Option<String
     }
 }
 
+pub(super) fn has_safe_agent(state: &State, host: &str) -> bool {
+    state.has_safe_switches()
+        && state.agent_version(host).is_none_or(|version| version >= FIRST_SAFE_VERSION)
+}
+
 /// Why the failover of a standby that has moved to another host cannot be ended there.
 fn moved_standby_obstacle(
     state: &State,
@@ -265,9 +271,7 @@ fn moved_standby_obstacle(
         return None;
     }
 
-    let is_upgraded = state.has_safe_switches()
-        && state.agent_version(host).is_none_or(|version| version >= FIRST_VERSION_WITH_MOVES);
-    if !is_upgraded {
+    if !has_safe_agent(state, host) {
         Some(format!(
             "the VM has moved to host {host}: upgrade the coordinators and that agent, or move \
              the VM back to host {}",

@@ -459,6 +459,8 @@ impl CurrentStep<'_> {
             is_dormant: is_current
                 && operation.kind.is_routine()
                 && super::plan::is_recorded_as_dormant(cx, live, original, standby),
+            is_discarded: cx.state.has_safe_switches()
+                && point.is_some_and(|point| cx.state.is_rolled_back(original, point)),
             excluded_disks: excluded.map(|it| it.id.clone()).collect(),
             group_test: group_test.unwrap_or_default(),
             action: action.into(),

@@ -89,6 +89,7 @@ impl Sites {
         let verified = self.standby(number).to_verify.filter(|_| phase == StandbyPhase::Ready);
         let held = verified.or(self.state().latest(&key(number)).map(|point| point.id));
         let report = StandbyReport {
+            name: format!("vm{number}"),
             revision: self.leader.w.now,
             phase: phase.into(),
             guid: standby_key(number).guid.to_string(),

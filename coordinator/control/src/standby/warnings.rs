@@ -1,7 +1,7 @@
 //! The risks of an operation that do not stop it. Pure.
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::StandbyOperation as Kind;
+use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
@@ -157,7 +157,9 @@ fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Opt
     let starts_as_it_is = operation.kind == Kind::UnplannedFailover
         && operation.point.is_none()
         && standby.failover.is_none();
-    if !starts_as_it_is || state.unusual_change_of(key).is_some() {
+    // A changed standby takes no update before a resync.
+    let is_changed = standby.report.phase() == StandbyPhase::Changed;
+    if !starts_as_it_is || is_changed || state.unusual_change_of(key).is_some() {
         return None;
     }
 

@@ -83,6 +83,7 @@ stored! {
         present_disks: Vec<PresentDisk> => each,
         start_action: u32,
         required_hook: String,
+        is_discarded: bool,
     }
     PresentDisk {
         slot: String,
@@ -100,6 +101,7 @@ stored! {
         name: String,
         is_dormant: bool,
         start_action: u32,
+        is_discarded: bool,
     }
 }
 

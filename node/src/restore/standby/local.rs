@@ -103,6 +103,13 @@ impl LocalStandbys {
         let mut standby = self.open(file, &lease).await?.ok_or_else(|| {
             JobError::HostUnsuitable(format!("this host has no standby of VM {vm}"))
         })?;
+        if standby.record.report().has_discarded_data() && !options.force {
+            return Err(standby.refusal(
+                "has data that a restore of the VM has discarded: add --force to start it with \
+                 that data, or recover the coordinators, and fail over with --point",
+            ));
+        }
+
         let name = standby.record.name.clone();
         let seen = Box::pin(standby.activate(name, options)).await?;
         Ok((standby.record.report(), [vec![seen], standby.notes].concat()))

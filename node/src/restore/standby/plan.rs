@@ -197,6 +197,7 @@ impl Host<'_> {
                     let mut items =
                         self.plan_standby(&record, action == StandbyAction::CheckStandby).await?;
                     let is_forced = work.options.as_ref().is_some_and(|it| it.force);
+                    items.extend(self.start_by_hand(&record).await);
                     let own = record.clone();
                     items.extend(blocking(move || tampered(&own, is_forced)).await?);
                     items.extend(record.failure.map(|it| PlanItem::new(PlanItem::OBSTACLE, it)));
@@ -211,6 +212,17 @@ impl Host<'_> {
                 None => Ok(Vec::new()),
             },
         }
+    }
+
+    /// A failover registers the standby anew, which it cannot do while someone has it running.
+    async fn start_by_hand(self, record: &Record) -> Option<PlanItem> {
+        let guid = record.guid.filter(|_| record.phase == Phase::Idle)?;
+        let vm = self.hypervisor.local_vm(guid).await.ok()?;
+
+        (vm.power != PowerState::Off).then(|| {
+            let text = format!("VM {:?} is {}: turn it off first", vm.name, vm.power.as_str());
+            PlanItem::new(PlanItem::OBSTACLE, text)
+        })
     }
 
     pub(super) fn missing_record(self, name: &str) -> String {

@@ -49,6 +49,9 @@ pub(super) struct Record {
     /// Whether its original is gone or was off.
     #[serde(default)]
     pub(super) is_dormant: bool,
+    /// Whether a restore has set its original back behind the point that it holds.
+    #[serde(default)]
+    pub(super) is_discarded: bool,
     /// Since when the VM of its test runs on for the others of its group.
     pub(super) test_passed: Option<SystemTime>,
     /// The VM of its last failover that has ended.
@@ -143,6 +146,7 @@ impl Record {
             id: self.id.to_string(),
             revision: self.revision,
             is_dormant: self.is_dormant,
+            is_discarded: self.is_discarded,
             start_action: self.start_action.map_or(0, u32::from),
             phase: phase.into(),
             detail: detail.cloned().unwrap_or_default(),

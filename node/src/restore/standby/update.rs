@@ -66,6 +66,7 @@ pub(super) async fn new_record(
         obstacle: None,
         order: None,
         is_dormant: false,
+        is_discarded: false,
         test_passed: None,
         last_active: None,
         start_action: None,
@@ -177,6 +178,7 @@ impl OpenStandby<'_> {
                 (Phase::Applying, Some(contents), None, None);
             record.name.clone_from(&work.name);
             (record.is_dormant, record.start_action) = (work.is_dormant, None);
+            record.is_discarded = work.is_discarded;
         })
         .await?;
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };

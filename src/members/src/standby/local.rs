@@ -105,7 +105,11 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         output::result(ok, &LocalOutput { standbys, failures });
     } else {
         let row = |it: LocalStandby| {
-            [it.name, it.state, output::time(it.taken_unix_ms), it.vm, output::or_dash(&it.problem)]
+            let problem = match it.problem.as_str() {
+                "" if it.is_dormant && it.state == "ready" => "its original was deleted or was off",
+                problem => problem,
+            };
+            [it.name, it.state, output::time(it.taken_unix_ms), it.vm, output::or_dash(problem)]
         };
         println!(
             "{}",
