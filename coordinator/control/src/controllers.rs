@@ -45,6 +45,8 @@ pub struct Controllers {
     began: Duration,
     /// Since when storage nodes are offline without which nothing can be restored.
     storage_outage_since: Option<Duration>,
+    /// Since when too few storage nodes take new data.
+    write_outage_since: Option<Duration>,
     leases: LeaseController,
     progress: ProgressTracker,
     clocks: ClockController,
@@ -188,6 +190,7 @@ impl Controllers {
             term,
             began: now.monotonic,
             storage_outage_since: None,
+            write_outage_since: None,
             leases: LeaseController::new(settings.lease.duration),
             progress: ProgressTracker::default(),
             clocks: ClockController::default(),
@@ -209,8 +212,11 @@ impl Controllers {
     }
 
     fn time_storage_outage(&mut self, cx: &Context<'_>) -> Vec<Action> {
-        let since = self.storage_outage_since.unwrap_or(cx.now.monotonic);
-        self.storage_outage_since = (!self.storage_outage(cx).is_empty()).then_some(since);
+        let start = |known: Option<Duration>, outage: Vec<String>| {
+            (!outage.is_empty()).then(|| known.unwrap_or(cx.now.monotonic))
+        };
+        self.storage_outage_since = start(self.storage_outage_since, self.storage_outage(cx));
+        self.write_outage_since = start(self.write_outage_since, self.write_outage(cx));
         Vec::new()
     }
 

@@ -45,6 +45,10 @@ pub struct LeaderFacts {
     pub storage_outage: Vec<String>,
     /// For how long this leader has seen such an outage, or 0.
     pub storage_outage_ms: u64,
+    /// Storage nodes that are offline, full or read-only, and without which no backup completes.
+    pub write_outage: Vec<String>,
+    /// For how long this leader has seen such an outage, or 0.
+    pub write_outage_ms: u64,
     /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
     pub instant_recoveries: BTreeMap<JobId, u64>,
     /// What running jobs have yet to write on each volume, if their agents have reported it.

@@ -285,6 +285,14 @@ impl SessionController {
         self.storage_node(&id.name).filter(|node| node.id == *id)
     }
 
+    /// Whether a storage node is online, and has not reported that it is full or read-only.
+    pub(crate) fn takes_data(&self, node: &str) -> bool {
+        self.storage_node(node).is_some_and(|session| {
+            let state = session.status.as_ref().map(|status| status.state.as_str());
+            !matches!(state, Some("full" | "read-only"))
+        })
+    }
+
     pub(crate) fn is_online(&self, node: &str) -> bool {
         self.storage.contains_key(node)
     }

@@ -56,6 +56,12 @@ impl Leader {
     /// Why `host` should not start its standby of `vm`: the original's host says that it runs.
     pub(crate) async fn probe_original(&self, vm: &VmKey, host: &str) -> Option<String> {
         let live = self.live();
+        if let Some(why) =
+            self.with_term(|_, cx| plan::namesake_obstacle(vm, host, &live, cx.state))?
+        {
+            return Some(why);
+        }
+
         let job = self.with_term(|_, cx| plan::probe(vm, host, &live, cx))??;
         let preview = self.ask_for_preview(&job, Instant::now() + PROBE_TIMEOUT, |_| ());
         Some(preview.await?.items.pop()?.text)

@@ -49,6 +49,9 @@ impl Controllers {
     /// The attached agents, and what else the scheduler needs beside the state.
     pub fn live(&self, cx: &Context<'_>) -> LeaderFacts {
         let nodes = cx.state.storage.layout.nodes.iter();
+        let elapsed_ms = |since: Option<Duration>| {
+            since.map_or(0, |since| cx.now.since(since).as_millis() as u64)
+        };
         LeaderFacts {
             attached: self
                 .sessions
@@ -59,9 +62,9 @@ impl Controllers {
             orphans: self.orphans.surveys.own_orphans(cx.state),
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),
-            storage_outage_ms: self
-                .storage_outage_since
-                .map_or(0, |since| cx.now.since(since).as_millis() as u64),
+            storage_outage_ms: elapsed_ms(self.storage_outage_since),
+            write_outage: self.write_outage(cx),
+            write_outage_ms: elapsed_ms(self.write_outage_since),
             instant_recoveries: self.progress.instant_recoveries(),
             space_claims: self.progress.space_claims(),
         }
@@ -88,6 +91,10 @@ impl Controllers {
     /// The offline storage nodes without which nothing can be restored.
     pub fn storage_outage(&self, cx: &Context<'_>) -> Vec<String> {
         flaws::storage_outage(cx.state, |node| self.sessions.is_online(node))
+    }
+
+    pub(super) fn write_outage(&self, cx: &Context<'_>) -> Vec<String> {
+        flaws::write_outage(cx.state, |node| self.sessions.takes_data(node))
     }
 
     pub fn progress(&self) -> &BTreeMap<JobId, JobProgress> {

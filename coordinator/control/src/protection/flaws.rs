@@ -30,6 +30,23 @@ pub fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) -> Vec<St
     nodes.into_iter().map(str::to_owned).collect()
 }
 
+/// The storage nodes that are offline, full or read-only, and leave some placement group with fewer
+/// replicas than make a chunk durable. No backup can complete unless this is empty.
+pub(crate) fn write_outage(state: &State, takes_data: impl Fn(&str) -> bool) -> Vec<String> {
+    let layout = &state.storage.layout;
+    let is_writable = |node: &String| takes_data(node) && !state.storage.awaits_disk(node);
+    let writable = Vec::from_iter(layout.nodes.iter().map(is_writable));
+    let writes = |place: &&u16| writable.get(usize::from(**place)) == Some(&true);
+
+    let needed = usize::from(layout.min_durable);
+    let short =
+        layout.pgs.iter().filter(|replicas| replicas.iter().filter(writes).count() < needed);
+    let places = short.flatten().filter(|place| !writes(place));
+    let nodes =
+        BTreeSet::from_iter(places.filter_map(|place| layout.nodes.get(usize::from(*place))));
+    nodes.into_iter().cloned().collect()
+}
+
 /// What ends a [`storage_outage`].
 pub(crate) fn outage_remedy(state: &State, outage: &[String]) -> String {
     match outage.iter().find(|node| state.storage.awaits_disk(node)) {

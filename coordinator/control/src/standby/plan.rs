@@ -11,11 +11,11 @@ use outrider_state::points::Point;
 use outrider_state::retention::moment;
 use outrider_state::standby::{Advance, Operation, Standby, Step};
 
+use super::stalls::storage_problem;
 use super::steps::{CurrentStep, present, running_original};
 use super::warnings::{lacking_disks, precautions, started_point, warnings};
 use super::{disks, downtime, sides};
 use crate::context::Context;
-use crate::protection::flaws::outage_remedy;
 use crate::schedule::LeaderFacts;
 
 pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM's data, and has \
@@ -219,8 +219,8 @@ fn excluded_disk_obstacle(
     ))
 }
 
-/// A planned switch uses the storage nodes before its shutdown. An undo and a change of the point
-/// first need them for the last backup, and would wait with both sides off.
+/// A planned switch would wait for the storage before its shutdown. An undo and a change of the point
+/// first need it for the last backup, and would wait with both sides off.
 fn storage_obstacle(
     state: &State,
     live: &LeaderFacts,
@@ -229,13 +229,10 @@ fn storage_obstacle(
 ) -> Option<String> {
     let stops_standby = (chooses_point(operation) || operation.kind == Kind::Undo)
         && standby.active().is_some_and(|active| sides::is_running(state, active));
+    let needs_backup = stops_standby || operation.kind.is_planned();
 
-    (stops_standby && !live.storage_outage.is_empty()).then(|| {
-        format!(
-            "its last backup needs storage nodes that are offline, so the VM would stay off: {}",
-            outage_remedy(state, &live.storage_outage)
-        )
-    })
+    (needs_backup && !live.write_outage.is_empty())
+        .then(|| format!("it needs a last backup, but {}", storage_problem(state, live)))
 }
 
 /// A host that was removed from the fabric is no obstacle, because no step waits for it.
@@ -400,6 +397,17 @@ pub fn outline(
         }
     }
     Some((items, jobs))
+}
+
+/// Why `host` must not start its standby of `vm`, although the original itself is gone.
+pub fn namesake_obstacle(
+    vm: &VmKey,
+    host: &str,
+    live: &LeaderFacts,
+    state: &State,
+) -> Option<String> {
+    let (original, _) = state.standby_of_job(vm).filter(|(_, standby)| standby.host == host)?;
+    sides::running_namesake(state, live, original)
 }
 
 /// The job that would ask the original of a standby on `host` whether it is off.

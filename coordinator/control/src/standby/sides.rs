@@ -80,6 +80,7 @@ pub(super) fn obstacle(
         }
         Kind::PlannedFailover | Kind::UnplannedFailover | Kind::Undo => {
             let twin = running_twin(state, live, side).or_else(|| running_successor(state, side));
+            let twin = twin.or_else(|| running_namesake(state, live, original));
             let twin = twin.filter(|_| !operation.options.force);
             twin.or_else(|| replacing_restore(state, live, original))
         }
@@ -117,12 +118,7 @@ pub(super) fn moved_original<'s>(state: &'s State, original: &'s VmKey) -> Optio
     let standby = &state.standbys.vms[original];
     let failover = standby.failover.as_ref()?;
 
-    let is_redefined = |(key, vm): &(&VmKey, &Vm)| {
-        vm.name == standby.name && vm.first_seen_ms >= failover.since_ms && **key != failover.active
-    };
-    let is_deleted = present(state, original).is_none() && !failover.is_permanent;
-    let namesakes = is_deleted.then(|| vms_of_realm(state, original));
-    let namesakes = namesakes.into_iter().flatten().filter(is_redefined);
+    let namesakes = redefinitions(state, original).filter(|_| !failover.is_permanent);
 
     state.elsewhere(original).chain(namesakes.map(|(key, vm)| (key.clone(), vm))).find(
         |(key, vm)| {
@@ -134,6 +130,35 @@ pub(super) fn moved_original<'s>(state: &'s State, original: &'s VmKey) -> Optio
             vm.state == "running" && vm.gone_since_ms.is_none() && has_moved && !is_known
         },
     )
+}
+
+/// Before a failover: a VM that may be the deleted original under a new GUID.
+pub(super) fn running_namesake(
+    state: &State,
+    live: &LeaderFacts,
+    original: &VmKey,
+) -> Option<String> {
+    let is_idle = state.standbys.vms[original].failover.is_none();
+    let (key, namesake) = redefinitions(state, original)
+        .find(|(key, vm)| is_idle && is_running(state, key) && is_watched(live, vm))?;
+    Some(second_copy(key, namesake))
+}
+
+/// The VMs that have appeared with the name of a deleted original in its realm, since the time of
+/// its standby's data.
+fn redefinitions<'s>(
+    state: &'s State,
+    original: &'s VmKey,
+) -> impl Iterator<Item = (&'s VmKey, &'s Vm)> {
+    let standby = &state.standbys.vms[original];
+    let failover_ms = standby.failover.as_ref().map_or(u64::MAX, |failover| failover.since_ms);
+    let since_ms = standby.report.taken_unix_ms.min(failover_ms);
+
+    let is_deleted = present(state, original).is_none();
+    let candidates = is_deleted.then(|| vms_of_realm(state, original)).into_iter().flatten();
+    candidates.filter(move |(key, vm)| {
+        vm.name == standby.name && vm.first_seen_ms >= since_ms && Some(*key) != standby.active()
+    })
 }
 
 fn vms_of_realm<'s>(state: &'s State, of: &'s VmKey) -> impl Iterator<Item = (&'s VmKey, &'s Vm)> {

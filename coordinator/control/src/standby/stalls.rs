@@ -1,12 +1,14 @@
-//! Ends the wait of a step for a host or for storage nodes that are lost while both sides are off,
+//! Ends the wait of a step for a host or for storage that is lost or full while both sides are off,
 //! so that the old side starts again, or an alarm is raised. Pure.
 
 use outrider_proto::rpc::StandbyOperation as Kind;
+use outrider_state::State;
 use outrider_state::jobs::{Job, Work};
 use outrider_state::standby::Step;
 
 use super::steps::CurrentStep;
 use crate::protection::flaws::outage_remedy;
+use crate::schedule::LeaderFacts;
 
 /// While both sides are off, a step waits no longer for a host or for storage that is not connected.
 pub(super) const MAX_STALL_MS: u64 = 120_000;
@@ -18,10 +20,7 @@ impl CurrentStep<'_> {
             return Some(format!("the agent on host {host} is not connected: start it"));
         }
 
-        self.has_lost_storage().then(|| {
-            let remedy = outage_remedy(self.cx.state, &self.live.storage_outage);
-            format!("the storage nodes are offline: {remedy}")
-        })
+        self.has_lost_storage().then(|| storage_problem(self.cx.state, self.live))
     }
 
     fn lost_host<'j>(&'j self, job: &'j Job) -> Option<&'j str> {
@@ -44,9 +43,24 @@ impl CurrentStep<'_> {
     fn has_lost_storage(&self) -> bool {
         let is_vm_down =
             self.operation.is_in_downtime() || self.operation.kind == Kind::UnplannedFailover;
-        let needs_storage = self.step.is_last_backup()
-            || matches!(self.step, Step::Update | Step::Verify | Step::WriteBack);
+        let outage_ms = match self.step {
+            Step::BackUpOriginal | Step::BackUpStandby => self.live.write_outage_ms,
+            Step::Update | Step::Verify | Step::WriteBack => self.live.storage_outage_ms,
+            _ => 0,
+        };
 
-        is_vm_down && needs_storage && self.live.storage_outage_ms > MAX_STALL_MS
+        is_vm_down && outage_ms > MAX_STALL_MS
+    }
+}
+
+/// Why the storage cannot take a backup now, and what to do.
+pub(super) fn storage_problem(state: &State, live: &LeaderFacts) -> String {
+    if live.storage_outage.is_empty() {
+        format!(
+            "too few storage nodes take new data: free space on {}, or start what is offline",
+            live.write_outage.join(", ")
+        )
+    } else {
+        format!("the storage nodes are offline: {}", outage_remedy(state, &live.storage_outage))
     }
 }

@@ -293,7 +293,7 @@ fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take
     let mut sites = Sites::new(1);
     sites.begin(Kind::PlannedFailover, false);
     sites.run(succeed);
-    sites.live.storage_outage = vec!["s1".into()];
+    sites.live.write_outage = vec!["s1".into()];
     for host in sites.leader.w.state.hosts.values_mut() {
         let mut capabilities = host.capabilities().into_owned();
         capabilities.features.push(HostFeature::Standbys.as_str().into());
@@ -304,9 +304,10 @@ fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take
     let is_refused = |kind, point| {
         let operation = Operation::new(JobId::random(), kind, point);
         let obstacle = super::plan::obstacle(sites.state(), &sites.live, &key(1), &operation);
-        obstacle.is_some_and(|why| why.contains("start s1"))
+        obstacle.is_some_and(|why| why.contains("free space on s1"))
     };
     assert!(is_refused(Kind::Undo, None));
+    assert!(is_refused(Kind::Failback, None));
     assert!(is_refused(Kind::UnplannedFailover, Some(point)));
     assert!(!is_refused(Kind::UnplannedFailover, None));
 }
@@ -315,16 +316,16 @@ fn a_running_standby_is_not_shut_down_for_a_backup_that_no_storage_node_can_take
 fn the_old_side_starts_again_if_the_storage_is_lost_during_the_downtime() {
     let mut sites = Sites::new(1);
     sites.live.storage_outage = vec!["s1".into()];
-    sites.live.storage_outage_ms = 2 * stalls::MAX_STALL_MS;
+    sites.live.write_outage_ms = 2 * stalls::MAX_STALL_MS;
     sites.begin(Kind::PlannedFailover, false);
     sites.run(only(1, Step::BackUpAhead, Verdict::Wait));
     assert!(sites.open_job(1).is_some(), "it waits while the original runs");
 
-    sites.live.storage_outage_ms = stalls::MAX_STALL_MS / 2;
+    sites.live.write_outage_ms = stalls::MAX_STALL_MS / 2;
     sites.run(only(1, Step::BackUpOriginal, Verdict::Wait));
     assert_eq!(sites.running(), [""; 0], "it waits for a short outage");
 
-    sites.live.storage_outage_ms = 2 * stalls::MAX_STALL_MS;
+    sites.live.write_outage_ms = 2 * stalls::MAX_STALL_MS;
     sites.run(only(1, Step::BackUpOriginal, Verdict::Wait));
     assert_eq!(sites.running(), ["hv1"]);
     assert!(sites.failure(1).contains("start s1"), "{}", sites.failure(1));

@@ -488,3 +488,19 @@ fn the_plan_of_an_undo_names_a_disk_that_the_original_has_lost() {
         assert!(!plan.contains("slot system"), "{plan}");
     }
 }
+
+#[test]
+fn a_vm_that_was_defined_again_blocks_the_failover_of_its_former_self_and_then_is_an_alarm() {
+    let mut sites = Sites::backed_up();
+    sites.leader.w.apply(Change::VmGone { vm: key(1) });
+    assert_eq!(sites.obstacle(Kind::UnplannedFailover), "");
+
+    let redefined = sites.leader.w.vm(9, "hv1");
+    sites.set_power(&redefined, 1, "running");
+    assert_says(&sites.obstacle(Kind::UnplannedFailover), "two copies would run");
+    assert!(plan::namesake_obstacle(&key(1), "dr1", &sites.live, sites.state()).is_some());
+
+    sites.leader.w.now += 60_000;
+    sites.take_effect(1, Step::Activate);
+    assert!(sites.alarms().contains(&AlarmCode::SplitBrain));
+}
