@@ -113,10 +113,12 @@ async fn an_original_that_is_defined_again_with_a_new_guid_counts_as_running() {
     let sites = Sites::with_standby("").await;
     let fabric = &sites.fabric;
     run(fabric, "standby failover --vm web --planned");
+    // The new VM may join the group by its name, and then has a standby of its own in the list.
     let listed_as = async |wanted: &str| {
         eventually(&format!("the standby is {wanted}"), async || {
-            let state = run(fabric, "standby list")["standbys"][0]["state"].take();
-            if state == wanted { Ok(()) } else { Err(state.to_string()) }
+            let standbys = run(fabric, "standby list")["standbys"].take();
+            let mut rows = standbys.as_array().into_iter().flatten();
+            if rows.any(|row| row["state"] == wanted) { Ok(()) } else { Err(standbys.to_string()) }
         })
         .await;
     };
