@@ -85,8 +85,12 @@ async fn a_recovery_warns_if_its_replay_may_not_fit_and_stays_out_of_productions
     database.sh(r#"sql "create table big as select repeat('x', 900)
         from generate_series(1, 40000)"; work"#);
     for (size_mib, warns) in [(250, false), (120, true)] {
-        let disk = SmallDisk::mount(&site.path(&format!("small{size_mib}")), size_mib << 20);
-        let output = site.sh(&format!("{RECOVER} --to latest {:?} 2>&1", disk.path.join("copy")));
+        // Not as root, which would pass the files to a user that this namespace lacks.
+        let output = site.sh(&format!(
+            "mkdir -p small; unshare --map-root-user --mount sh -ec '
+                mount -t tmpfs -o size={size_mib}m tmpfs small
+                unshare --map-user=1000 --map-group=1000 {RECOVER} --to latest small/copy' 2>&1"
+        ));
         assert_eq!(output.contains("may fill this volume"), warns, "{output}");
     }
 }
