@@ -81,6 +81,7 @@ impl Host<'_> {
                 );
                 items.push(PlanItem::new(PlanItem::OBSTACLE, text));
             }
+            items.extend(layout.iter().filter_map(|it| it.move_warning(&new.slot, &own.slot)));
         }
         for (_, own) in &disks {
             if version(own, own.size, manifest.chunk_size).await?.is_none() {
