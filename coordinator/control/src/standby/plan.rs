@@ -462,8 +462,8 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
         Kind::Undo => match &standby.failover {
             Some(failover) => {
                 let discarded = format!(
-                    "the changes since the failover of {} are discarded, and kept only as recovery \
-                     points of \"{name} (standby)\"",
+                    "all changes since the failover, which the coordinators learned of at {}, are \
+                     discarded, and kept only as recovery points of \"{name} (standby)\"",
                     moment(failover.since_ms)
                 );
                 (home, standby.overwritten.map(|point| point.to_string()), discarded)

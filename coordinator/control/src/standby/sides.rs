@@ -266,6 +266,18 @@ pub(super) fn is_original_newest(state: &State, original: &VmKey) -> bool {
         && standby.overwritten.is_none()
 }
 
+/// Whether the original was backed up after the point that its standby started from, and before the
+/// coordinators learned of the failover.
+fn has_missed_backup(state: &State, original: &VmKey) -> bool {
+    let standby = &state.standbys.vms[original];
+    let Some(failover) = &standby.failover else { return false };
+    let is_missed = |point: &Point| {
+        point.committed_ms <= failover.since_ms && state.is_ahead_of_standby(point, standby)
+    };
+
+    !standby.follows_failed_failback() && state.history(original).into_iter().any(is_missed)
+}
+
 /// What the operator may not know of the sides of a failover that is about to end.
 pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<String> {
     let standby = &state.standbys.vms[original];
@@ -282,6 +294,11 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
             warnings.push(
                 "the original was running or unreachable after the failover: the failback \
                  overwrites its changes, and keeps them only in a recovery point",
+            );
+        } else if has_missed_backup(state, original) {
+            warnings.push(
+                "the original has a backup with changes that the standby never got: the failback \
+                 overwrites them, and keeps them only in a recovery point",
             );
         }
     }

@@ -383,8 +383,10 @@ impl OpenStandby<'_> {
             && (needed > 0 || logs.len() < self.record.own_disks().count())
         {
             self.save(|it| {
-                it.change =
-                    Some(format!("its disks differ from recovery point {}", contents.point));
+                it.change = Some(format!(
+                    "its disks differ from recovery point {}, and may be damaged",
+                    contents.point
+                ));
             })
             .await?;
             return self.require_unchanged().await;

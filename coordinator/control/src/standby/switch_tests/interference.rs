@@ -229,6 +229,26 @@ fn an_unplanned_failover_names_a_newer_point_than_its_standby_has() {
 }
 
 #[test]
+fn a_failback_warns_of_a_backup_that_was_taken_before_a_host_reported_its_own_failover() {
+    assert!(!Sites::failed_over(1).plan_text(Kind::Failback).contains("never got"));
+
+    let mut sites = Sites::backed_up();
+    let mut report = sites.standby(1).report.clone();
+    sites.leader.w.now += 1_000;
+    let id = sites.leader.w.backup(&key(1)).expect("created");
+    let job = sites.state().jobs.get(id).expect("there").clone();
+    sites.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
+    sites.set_power(&key(1), 1, "off");
+
+    sites.leader.w.now += 1_000;
+    report.revision = sites.leader.w.now;
+    report.phase = StandbyPhase::FailedOver.into();
+    sites.change(StandbyChange::Report { vm: key(1), host: "dr1".into(), report });
+    sites.take_effect(1, Step::Activate);
+    assert_says(&sites.plan_text(Kind::Failback), "changes that the standby never got");
+}
+
+#[test]
 fn a_refused_failover_of_a_standby_that_was_started_by_hand_does_not_call_it_off() {
     let mut sites = Sites::backed_up();
     sites.set_power(&key(1), 1, "off");
