@@ -215,6 +215,22 @@ async fn a_standby_that_is_larger_than_the_memory_of_its_host_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_has_lost_its_firmware_state_is_not_ready() {
+    let sites = Sites::with_standby("").await;
+    let disk = sites.standby().await.disks[0].chain[0].clone();
+    let folder = disk.ancestors().nth(2).expect("the standby's folder");
+
+    let remove = std::process::Command::new("find")
+        .arg(folder)
+        .args(["-path", "*/point-*", "-iname", "*.vmgs", "-delete"])
+        .status();
+    assert!(remove.expect("find is installed").success());
+
+    let shown = reaches(&sites.fabric, "broken").await.to_string();
+    assert!(shown.to_lowercase().contains(".vmgs"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_standby_whose_volume_is_away_is_not_rebuilt_in_its_place() {
     let sites = Sites::with_standby("").await;
     let fabric = &sites.fabric;

@@ -417,9 +417,17 @@ impl Record {
         let mut config = PointConfig::default();
         for name in &contents.config {
             let path = folder.join(&contents.subfolder).join(config_name(name));
-            let read = blocking(move || fs::read(&path).map_err(JobError::file("read", &path)));
             let is_needed = is_definition(&name) || name.starts_with(SECRET_PREFIX);
-            config.0.insert(name.clone(), if is_needed { Some(read.await??) } else { None });
+            // The others, such as UEFI variables, are copied when the VM is registered.
+            let read = move || {
+                let content = if is_needed {
+                    fs::read(&path).map(Some)
+                } else {
+                    fs::File::open(&path).map(|_| None)
+                };
+                content.map_err(JobError::file("read", &path))
+            };
+            config.0.insert(name.clone(), blocking(read).await??);
         }
         let group =
             contents.machine.group.clone().filter(|_| takes_over && hypervisor.cluster().is_some());
