@@ -64,10 +64,10 @@ fn update_protection_gauges(leader: &Leader) {
             .set(gauge(count));
     }
     let now_ms = leader.now().unix_ms;
-    let attached = leader.live().attached;
+    let live = leader.live();
     leader.member().replica().read(|state| {
         targets.update(state, now_ms);
-        standbys.update(&standby::status::list(state, |host| attached.contains_key(host), now_ms));
+        standbys.update(&standby::status::live_list(state, &live, now_ms));
         recovery.update(state, &overview);
         let oldest = [
             (point_age, overview.oldest_by_group()),

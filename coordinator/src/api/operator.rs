@@ -15,6 +15,7 @@ mod refusals;
 mod restores;
 mod retention;
 mod settings;
+mod standby_points;
 mod standbys;
 mod status;
 mod storage;

@@ -84,6 +84,24 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_vm_that_was_set_back_too_far_is_not_restarted_with_the_same_data() {
+    let sites = Sites::with_standby("").await;
+    let fabric = &sites.fabric;
+    run(fabric, "standby failover --vm web --planned");
+    let earlier = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
+    let later = fabric.operator.backed_up("web", BackupKind::Incremental).await.point_id;
+    let after_later = jiff::Timestamp::now();
+
+    let failover = "standby failover --vm web --unplanned";
+    run(fabric, &format!("{failover} --point {earlier}"));
+    reaches(fabric, "failed-over").await;
+
+    let remedy = format!("outrider restore --point {later}");
+    refuses(fabric, &format!("{failover} --point {later}"), &remedy);
+    refuses(fabric, &format!("{failover} --before {after_later}"), &remedy);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_over_vm_goes_back_to_an_earlier_point_and_can_still_fail_back() {
     let mut sites = Sites::with_standby("").await;
     let (kit, nas) = (sites.fabric.recovery_kit().await, sites.fabric.dir().join("nas"));

@@ -460,11 +460,16 @@ fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
             (home, last(), format!("the original gets all changes of the standby; {kept}"))
         }
         Kind::Undo => match &standby.failover {
-            Some(failover) => {
+            Some(_) => {
+                // The recorded time is that of the last change to another point, or of a late report.
+                let since = if standby.follows_failed_failback() {
+                    "the failed failback"
+                } else {
+                    "it first took the original's place"
+                };
                 let discarded = format!(
-                    "all changes since the failover, which the coordinators learned of at {}, are \
-                     discarded, and kept only as recovery points of \"{name} (standby)\"",
-                    moment(failover.since_ms)
+                    "all changes of the standby since {since} are discarded, and kept only as \
+                     recovery points of \"{name} (standby)\""
                 );
                 (home, standby.overwritten.map(|point| point.to_string()), discarded)
             }

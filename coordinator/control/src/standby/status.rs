@@ -14,6 +14,7 @@ use super::sides::{
 use super::stalls::MAX_STALL_MS;
 use super::steps::present;
 use crate::alarm::{Alarm, AlarmCode};
+use crate::schedule::LeaderFacts;
 
 pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
 /// A VM that migrates may be paused, or on no host, for a moment.
@@ -21,6 +22,20 @@ pub(super) const ABSENCE_GRACE_MS: u64 = 10_000;
 
 /// The state of a standby that needs an operator, what is wrong, and the remedy.
 type Problem = (&'static str, String, String);
+
+/// The [`list`] as the leader sees it. A host that cannot reach its hypervisor checks no standby.
+pub fn live_list(state: &State, live: &LeaderFacts, now_ms: u64) -> Vec<rpc::Standby> {
+    let mut standbys = list(state, |host| live.attached.contains_key(host), now_ms);
+    for standby in standbys.iter_mut().filter(|standby| standby.state == "ready") {
+        let host = &standby.host;
+        if live.failing_inventories.contains(host) {
+            standby.state = "unreachable".into();
+            standby.problem = format!("host {host} cannot list its VMs, or start the standby");
+            standby.remedy = "run `outrider node doctor` on that host".into();
+        }
+    }
+    standbys
+}
 
 /// All standbys, and the VMs that should have one.
 pub fn list(state: &State, is_attached: impl Fn(&str) -> bool, now_ms: u64) -> Vec<rpc::Standby> {

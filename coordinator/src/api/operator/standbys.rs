@@ -8,7 +8,7 @@ use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::warnings::warnings;
 use outrider_control::standby::{downtime, plan, status, uncovered, without_standby};
-use outrider_proto::ids::{JobId, PointId, VmKey};
+use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::letter_case;
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
@@ -19,6 +19,7 @@ use tonic::Status;
 use super::OperatorService;
 use super::names;
 use super::refusals::named;
+use super::standby_points::chosen_point;
 use crate::api::refused;
 
 const MIN_TEST_INTERVAL_MS: u64 = 3_600_000;
@@ -45,7 +46,7 @@ impl OperatorService {
         let (live, now_ms) = (self.leader.live(), self.leader.now().unix_ms);
         let wanted: Vec<Option<rpc::VmKey>> = wanted.iter().map(|it| Some(it.into())).collect();
         self.read(|state| {
-            let mut standbys = status::list(state, |host| live.attached.contains_key(host), now_ms);
+            let mut standbys = status::live_list(state, &live, now_ms);
             standbys.retain(|it| wanted.is_empty() || wanted.contains(&it.vm));
             let policies = state.standbys.policies.iter().filter_map(|(id, policy)| {
                 Some(rpc::GroupStandbyPolicy {
@@ -393,40 +394,4 @@ fn admitted(
         operation.log.warnings = warnings(state, key, &operation);
     }
     Ok(operation)
-}
-
-fn chosen_point(
-    state: &State,
-    vm: &VmKey,
-    id: &str,
-    request: &rpc::OperateStandbysRequest,
-) -> Result<Option<PointId>, Status> {
-    let standby = &state.standbys.vms[vm];
-    // A failover to an early point has left the later ones with the original.
-    let (original, vm) = (vm, standby.active().unwrap_or(vm));
-    let latest_before = |before_ms| {
-        let shared = state.latest_before(vm, before_ms);
-        shared
-            .filter(|it| it.origin() == vm)
-            .or(state.latest_before(original, before_ms))
-            .or(shared)
-    };
-    let point = match (id, request.before_unix_ms) {
-        ("", 0) => return Ok(None),
-        _ if request.operation() != Kind::UnplannedFailover => {
-            return Err(Status::invalid_argument(
-                "only an unplanned failover takes a recovery point",
-            ));
-        }
-        ("", before_ms) => latest_before(before_ms),
-        ("latest", _) => latest_before(u64::MAX),
-        _ => Some(names::point(state, id, "").map_err(named)?)
-            .filter(|it| it.vm == *vm || it.vm == *original),
-    };
-    let name = &standby.name;
-    point.map(|it| Some(it.id)).ok_or_else(|| {
-        Status::invalid_argument(format!(
-            "VM {name:?} has no such recovery point: `outrider point list` shows them"
-        ))
-    })
 }

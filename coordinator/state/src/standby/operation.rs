@@ -10,6 +10,7 @@ use super::outcome::STANDBY_OF;
 use super::{Advance, OperationName, StandbyOptions, Step};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
+use crate::offsite::PointVerdict;
 use crate::points::Point;
 use crate::{Outcome, Refusal, State};
 
@@ -267,6 +268,18 @@ impl State {
         }
     }
 
+    /// Marks a backup of an original that an interrupted failback has written to.
+    fn mark_overwritten_original(&mut self, vm: &VmKey, point: PointId) {
+        let earlier = self.standbys.vms[vm].overwritten.filter(|_| self.has_safe_switches());
+        let Some(earlier) = earlier else { return };
+
+        let suspicion = format!(
+            "an interrupted failback had overwritten a part of these disks, so they may mix the \
+             data of both sides; recovery point {earlier} has the original's earlier data"
+        );
+        self.suspect(point, PointVerdict { suspicion, ..PointVerdict::default() });
+    }
+
     fn end_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) -> Result<(), String> {
         if let Some((id, &step)) = operation.job.take().zip(operation.steps.front()) {
             let job =
@@ -330,6 +343,9 @@ impl State {
                     operation.log.check_planned_disks(last_point)?;
                 }
                 operation.earlier_point = operation.point.replace(point);
+                if step == Step::BackUpOriginal {
+                    self.mark_overwritten_original(vm, point);
+                }
             }
         }
         if matches!(operation.steps.front(), Some(Step::Verify | Step::Resync | Step::Activate)) {

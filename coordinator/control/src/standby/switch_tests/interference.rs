@@ -249,6 +249,38 @@ fn a_failback_warns_of_a_backup_that_was_taken_before_a_host_reported_its_own_fa
 }
 
 #[test]
+fn only_the_backup_of_a_partly_overwritten_original_is_suspect() {
+    let mut sites = Sites::failed_over(1);
+    sites.begin(Kind::Failback, false);
+    sites.run(only(1, Step::WriteAhead, Verdict::Fail));
+    let earlier = sites.standby(1).overwritten.expect("it was written to");
+    sites.set_power(&key(1), 1, "running");
+
+    sites.leader.w.now += 1_000;
+    sites.begin(Kind::Undo, false);
+    sites.run(succeed);
+
+    let state = sites.state();
+    let history = state.history(&key(1));
+    let suspicions = Vec::from_iter(history.iter().filter_map(|point| state.suspicion(point)));
+    assert_eq!(suspicions.len(), 1, "{suspicions:?}");
+    assert_says(&suspicions[0], &earlier.to_string());
+    assert_eq!(state.suspicion(history.last().expect("backed up")), None);
+}
+
+#[test]
+fn a_standby_is_not_ready_while_its_host_cannot_reach_the_hypervisor() {
+    let mut sites = Sites::backed_up();
+    let shown = |sites: &Sites| {
+        status::live_list(sites.state(), &sites.live, sites.leader.w.now).remove(0).state
+    };
+    assert_eq!(shown(&sites), "ready");
+
+    sites.live.failing_inventories.insert("dr1".into());
+    assert_eq!(shown(&sites), "unreachable");
+}
+
+#[test]
 fn a_refused_failover_of_a_standby_that_was_started_by_hand_does_not_call_it_off() {
     let mut sites = Sites::backed_up();
     sites.set_power(&key(1), 1, "off");
