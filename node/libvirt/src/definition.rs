@@ -3,6 +3,7 @@
 pub(crate) mod files;
 mod host_check;
 pub(crate) mod hyperv;
+mod networks;
 pub(crate) mod requirements;
 pub(crate) mod rewrite;
 mod secrets;
@@ -33,7 +34,7 @@ pub(crate) struct DomainPlan {
 /// What a restored domain has to fit.
 #[derive(Debug, Default)]
 pub(crate) struct TargetHost {
-    /// Its active virtual networks.
+    /// Its active virtual networks, without those whose bridge or interface is missing.
     pub(crate) networks: Vec<String>,
     /// Its Linux and Open vSwitch bridges.
     pub(crate) bridges: Vec<String>,
@@ -79,11 +80,7 @@ impl TargetHost {
 impl Host {
     pub(crate) async fn target_host(&self) -> Result<TargetHost, LibvirtError> {
         let host = TargetHost::of_capabilities(&self.client.capabilities().await?)?;
-        let networks = match self.client.networks().await {
-            // A host may lack libvirt's network driver.
-            Err(error) if error.code().is_some() => Vec::new(),
-            networks => networks?,
-        };
+        let networks = self.usable_networks().await?;
         let bridges = blocking(|| {
             let links = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
             let is_bridge = |link: &Path| {

@@ -138,13 +138,13 @@ impl Disk {
         let uncapturable = if has("readonly") {
             Some("it is read-only and never changes; copy it once by hand")
         } else if has("shareable") {
-            Some("it is shared with other VMs; protect it from inside the guest")
+            Some("it is shared with other VMs")
         } else if has("transient") {
             Some("it is transient: libvirt discards its changes; copy its image once by hand")
         } else if node.attribute("device") == Some("lun")
             || matches!(node.attribute("type"), Some("dir" | "vhostuser" | "vhostvdpa"))
         {
-            Some("it is passed through to the guest; protect it from inside the guest")
+            Some("it is passed through to the guest")
         } else {
             None
         };

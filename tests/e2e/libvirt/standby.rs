@@ -241,6 +241,29 @@ async fn a_standby_that_is_undefined_while_its_agent_is_down_raises_an_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_is_not_ready_on_a_network_whose_bridge_is_missing() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    let vm = TrackedVm::install(&site, "web", 4, 1).await;
+    vm.virsh("attach-interface VM network default --model virtio --config");
+    vm.virsh("destroy VM");
+    vm.virsh("start VM");
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    holds(&site.fabric, "web", &vm.back_up().await).await;
+
+    let definition = format!("{IMAGES}/network.xml");
+    let xml =
+        "<network><name>default</name><forward mode='bridge'/><bridge name='gone0'/></network>";
+    std::fs::write(site.image(&definition), xml).expect("written");
+    let host = &site.hosts[1];
+    host.virsh("net-destroy default; net-undefine default");
+    host.virsh(&format!("net-define {definition}; net-start default"));
+
+    let listed = on_its_host(&site, &[]);
+    assert!(listed.contains("broken") && listed.contains("default"), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_host_of_a_standby_learns_its_new_name_without_a_backup() {
     let Some(site) = LibvirtFabric::start(2, "").await else { return };
     let vm = TrackedVm::install(&site, "web", 4, 1).await;

@@ -32,9 +32,16 @@ impl Client {
     }
 
     pub(crate) async fn destroy_network(&self, name: &str) -> Result<(), RpcError> {
+        self.call(remote(42), self.network(name).await?).await.map(drop)
+    }
+
+    pub(crate) async fn network_xml(&self, name: &str) -> Result<String, RpcError> {
+        self.call(remote(43), self.network(name).await?.u32(0)).await?.string()
+    }
+
+    async fn network(&self, name: &str) -> Result<XdrWriter, RpcError> {
         let mut found = self.call(remote(46), XdrWriter::default().string(name)).await?;
-        let network = XdrWriter::default().string(&found.string()?).uuid(found.array()?);
-        self.call(remote(42), network).await.map(drop)
+        Ok(XdrWriter::default().string(&found.string()?).uuid(found.array()?))
     }
 
     pub(crate) async fn find_filter(&self, name: &str) -> Result<(), RpcError> {
