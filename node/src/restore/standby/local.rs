@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Hypervisor, PowerState};
 use outrider_process::identity::Identity;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::net::network::Network;
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::rpc::agent_client::AgentClient;
-use outrider_proto::rpc::{ProbeOriginalRequest, StandbyOptions, StandbyReport};
+use outrider_proto::rpc::{ProbeOriginalRequest, StandbyOptions, StandbyPhase, StandbyReport};
 
 use super::Host;
 use super::open::OpenStandby;
@@ -54,6 +54,24 @@ impl LocalStandbys {
     /// The folder of the records cannot be listed.
     pub async fn survey(&self) -> Result<Vec<StandbyReport>, JobError> {
         self.survey_with(true).await
+    }
+
+    /// The [survey](Self::survey) for an operator. It also says which VMs have taken over, and are
+    /// not running.
+    ///
+    /// # Errors
+    /// The folder of the records cannot be listed.
+    pub async fn overview(&self) -> Result<Vec<StandbyReport>, JobError> {
+        let mut reports = self.survey().await?;
+        for report in reports.iter_mut().filter(|it| it.phase() == StandbyPhase::FailedOver) {
+            let Ok(guid) = report.guid.parse() else { continue };
+            report.detail = match self.hypervisor.local_vm(guid).await {
+                Ok(vm) if vm.power == PowerState::Running => continue,
+                Ok(vm) => format!("the VM is {}: --failover starts it", vm.power.as_str()),
+                Err(error) => format!("the VM may not be running: {error}"),
+            };
+        }
+        Ok(reports)
     }
 
     /// Without `plans`, it does not ask again whether the host has all that they need.

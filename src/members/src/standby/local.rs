@@ -54,7 +54,7 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         state_dir: config.standby_state_dir(),
         clock: Arc::new(SystemClock::new()),
     };
-    let mut all = host.survey().await?;
+    let mut all = host.overview().await?;
     let mut chosen =
         args.failover.iter().map(|vm| position(&all, vm)).collect::<Result<Vec<_>, _>>()?;
     chosen.extend(Vec::from_iter(
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
         eprintln!("{}", output::plain(&said));
     }
     if !chosen.is_empty() {
-        all = host.survey().await?;
+        all = host.overview().await?;
     }
     let (standbys, ok): (Vec<LocalStandby>, _) = (outrider_api::list(&all), failures.is_empty());
     if json {
