@@ -95,26 +95,3 @@ fn each_short_help_fits_a_screen_and_has_examples_that_parse() {
     }
     assert!(flaws.is_empty(), "see src/cli/examples.txt:\n{}", flaws.join("\n"));
 }
-
-#[test]
-fn the_help_of_experimental_features_says_so() {
-    let mut commands = std::collections::BTreeMap::from_iter(visible_commands());
-    for (path, is_experimental) in [
-        ("outrider", true),
-        ("outrider standby", true),
-        ("outrider standby failover", true),
-        ("outrider node standby", true),
-        ("outrider postgres recover", true),
-        ("outrider disk write", true),
-        ("outrider fabric token create", true),
-        ("outrider host link", true),
-        ("outrider node install", true),
-        ("outrider disk restore", false),
-        ("outrider restore", false),
-    ] {
-        let command = commands.get_mut(path).expect(path);
-        for help in [command.render_help(), command.render_long_help()] {
-            assert_eq!(help.to_string().contains("are experimental"), is_experimental, "{help}");
-        }
-    }
-}

@@ -7,10 +7,8 @@ use clap::{Args, CommandFactory};
 use outrider_cli_manage::connect::Connection;
 use outrider_terminal::Exit;
 
-use super::help::EXPERIMENTAL_FEATURES;
-
 fn page() -> String {
-    let mut page = format!(
+    let mut page = String::from(
         "# Command line\n\nGenerated from `src`. Results go to standard output, and messages to \
          standard error.\n\n\
          - `-h` shows examples and the common options, and `--help` all options.\n\
@@ -20,7 +18,6 @@ fn page() -> String {
          VM and has no other argument, `--vm` can be left out: `restore web`.\n\
          - `--vm` names any workload: a VM, machine, stream or database.\n\
          - `--dry-run` shows what a command would do, and changes nothing.\n\n\
-         {EXPERIMENTAL_FEATURES} See [maturity](../concepts/limits.md#maturity).\n\n\
          ## Exit codes\n\n| code | meaning |\n| --- | --- |\n",
     );
     for (code, meaning) in Exit::MEANINGS {

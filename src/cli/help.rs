@@ -20,20 +20,6 @@ const TASKS: [(&str, &[&str]); 7] = [
     ("Develop", &["lab", "bench"]),
 ];
 
-/// Stands on the first page of the help, and in the reference.
-pub(super) const EXPERIMENTAL_FEATURES: &str =
-    "Standby VMs and backups of machines' volumes and of PostgreSQL are experimental.";
-
-/// Each warning stands in the help of these commands, and of all commands below them.
-const EXPERIMENTAL_COMMANDS: [(&str, &[&str]); 3] = [
-    ("Standby VMs are experimental.", &["standby", "node standby"]),
-    ("PostgreSQL backups are experimental.", &["postgres"]),
-    (
-        "Backups of machines' volumes are experimental.",
-        &["disk write", "fabric token create", "host link", "node install"],
-    ),
-];
-
 /// The command line with its help.
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, short| Arg::new(name).long(name).short(short).global(true);
@@ -62,9 +48,7 @@ pub(super) fn command() -> Command {
         }
     }
     let shown = example_section(&root, &examples::of(&root, ""));
-    let template =
-        format!("{{about}}\n{EXPERIMENTAL_FEATURES}\n\n{{usage-heading}} {{usage}}{{after-help}}");
-    root.help_template(template)
+    root.help_template("{about}\n\n{usage-heading} {usage}{after-help}")
         .after_help(format!("{short}\n{shown}\n--help describes each command, and the exit codes."))
         .after_long_help(format!(
             "{long}\nEvery command has -h, --help, --version, and --json for scripts.\n\n{}",
@@ -98,24 +82,15 @@ fn with_help(command: Command, parent: &str) -> Command {
         shared(arg.help(first_sentence(&help)).long_help(whole).hide_short_help(is_hidden))
     });
 
-    let warning = experimental_warning(&path).map(|text| format!("\n{text}")).unwrap_or_default();
     command
         .about(first_sentence(&about))
         .long_about(whole.clone())
-        .before_help(about + &warning)
-        .before_long_help(whole + &warning)
+        .before_help(about)
+        .before_long_help(whole)
         .help_template(TEMPLATE)
         .after_help(format!("{shown}{more}"))
         .after_long_help(shown)
         .mut_subcommands(|inner| with_help(inner, &path))
-}
-
-/// `path` has the words of a command, each followed by a space.
-fn experimental_warning(path: &str) -> Option<&'static str> {
-    let (warning, _) = EXPERIMENTAL_COMMANDS.iter().find(|(_, commands)| {
-        commands.iter().any(|command| path.starts_with(&format!("{command} ")))
-    })?;
-    Some(warning)
 }
 
 fn shared(arg: Arg) -> Arg {

@@ -25,7 +25,6 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
 
     browser.press("Standby VMs").await;
-    browser.shows("Standby VMs are experimental").await;
     browser.press("Add a policy").await;
     browser.press("Save the policy").await;
     browser.shows("needs a host").await;

@@ -87,20 +87,18 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     picture(&browser, "kinds");
 
     browser.press("Add a PostgreSQL database").await;
-    browser.shows("PostgreSQL backups are experimental").await;
     browser.fill("name", "shop").await;
     browser.shows("postgres archive --name shop %p").await;
     picture(&browser, "add-database");
     browser.press("Close").await;
     browser.press("main").await;
-    browser.shows("PostgreSQL backups are experimental").await;
     browser.click("//*[@class='title']//button[.='Restore']").await;
     browser.shows("postgres recover --name main --to latest").await;
     picture(&browser, "recover-database");
     browser.press("Close").await;
 
     browser.visit("restore/web");
-    assert!(!browser.shows("As a new VM").await.contains("experimental"));
+    browser.shows("As a new VM").await;
     let hosts = "return [...document.querySelector('select[name=host]').options].map(o => o.value)";
     assert_eq!(browser.script(hosts), Ok(json!(["", "alpha"])), "a guest runs no VMs");
 
@@ -125,7 +123,6 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     picture(&browser, "guest");
     browser.visit("hosts");
     browser.press("Add a guest").await;
-    browser.shows("volumes are experimental").await;
     browser.fill("name", "db2").await;
     browser.click("//dialog//button[@type='submit']").await;
     browser.shows("node install --join").await;

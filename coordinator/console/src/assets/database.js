@@ -3,7 +3,7 @@
 import { dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { instant } from "./format.js";
-import { badge, copyable, experimentalNotice, field, option, problem } from "./parts.js";
+import { badge, copyable, field, option, problem } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/database.js";
 
@@ -13,11 +13,7 @@ function guide(title, fields, result) {
   return dialog({
     title,
     wide: true,
-    content: [
-      experimentalNotice("database"),
-      h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields),
-      shown,
-    ],
+    content: [h("div", { class: "panel", oninput: () => fill(shown, result()) }, fields), shown],
   });
 }
 

@@ -4,7 +4,7 @@ import { ask } from "./api.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { number, text } from "./form.js";
-import { action, badge, copyable, experimentalNotice, may, offers, when } from "./parts.js";
+import { action, badge, copyable, may, offers, when } from "./parts.js";
 import { frame } from "./routes.js";
 import { table } from "./table.js";
 /** @import { Column } from "./table.js" */
@@ -56,7 +56,7 @@ export async function addGuest(inVm = "") {
   const [title, name] = [t("join.addGuest"), text("name", t("name"), inVm, { pattern: REALM, required: true })];
   const vm = await guestVmField(inVm);
   const submit = () => ask("POST", "/join-tokens", { role: "node", name: GUEST_PREFIX + name.read(), vm: vm.read() });
-  const created = await dialog({ title, text: t("join.guestText"), content: [experimentalNotice("machine"), name.element, vm.element], yes: t("join.createLine"), submit });
+  const created = await dialog({ title, text: t("join.guestText"), content: [name.element, vm.element], yes: t("join.createLine"), submit });
   if (created) await watch(title, created);
 }
 

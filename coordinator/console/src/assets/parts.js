@@ -108,15 +108,6 @@ export function kindTag({ kind = "", is_failed_over: isFailedOver = false }) {
   return kind && kind !== "vm" && [" ", h("span", { class: "tag" }, word("workload", kind))];
 }
 
-/** The experimental features. All but standbys are named by their kind of workload. */
-const EXPERIMENTAL = { standby: "standby", machine: "volumes", database: "postgres", wal_archive: "postgres" };
-
-/** Warns if this feature or kind of workload is experimental. */
-export function experimentalNotice(/** @type {string} */ subject) {
-  const feature = EXPERIMENTAL[subject];
-  return feature && h("p", { class: "notice plain experimental" }, word("experimental", feature));
-}
-
 /** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
 export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
   const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && (point.damage_unconfirmed ? t("unreadable") : t("damaged")), point.suspicion && t("suspect")].filter(Boolean).join(" · ");

@@ -5,7 +5,7 @@ import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, duration } from "../format.js";
 import { jobPage } from "../job-parts.js";
-import { badge, diskName, experimentalNotice, failure, field, folded, may, me, option, pageTitle, pointSelect, problem, prose, restoreTabs, runsVms, unusualChange } from "../parts.js";
+import { badge, diskName, failure, field, folded, may, me, option, pageTitle, pointSelect, problem, prose, restoreTabs, runsVms, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
 import { t } from "../texts.js";
@@ -35,7 +35,7 @@ export const restore = definePage({
     const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point"), data.points));
     point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value, data.points)));
     const standby = data.vm?.standby_host && !me.scoped && h("p", null, data.vm.is_failed_over ? t("restore.failedOver") : t("restore.hasStandby", { host: data.vm.standby_host }), " ", h("a", { href: "#/standbys" }, t("standbys")));
-    return [title, experimentalNotice(data.vm?.kind), standby, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
+    return [title, standby, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
 });
 

@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { check, choice, lines, number, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, experimentalNotice, failure, folded, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
+import { action, badge, empty, failure, folded, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -146,7 +146,6 @@ export const standbys = definePage({
     ];
     return [
       pageTitle(t("standbys"), may("admin") && change(t("standby.add"), () => editPolicy(null, policies.map((one) => one.group)), "primary")),
-      experimentalNotice("standby"),
       all.map((one) => one.problem && problem({ level: "bad", what: `${one.name}: ${one.problem}`, next: one.remedy, actions: [] })),
       all.length > 0 ? table(columns, all, { label: t("standbys"), key: (one) => one.vm }) : empty(t("standby.none"), t("standby.noneText")),
       uncovered.length > 0 && [h("h2", null, t("standby.uncovered")), h("ul", { class: "rows" }, uncovered.map((one) => h("li", null, h("span", null, h("strong", null, one.name), `: ${one.reason}`))))],

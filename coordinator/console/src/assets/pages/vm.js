@@ -7,7 +7,7 @@ import { h } from "../dom.js";
 import { filter } from "../filters.js";
 import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
-import { action, backUp, badge, card, condition, diskName, empty, experimentalNotice, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
+import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
 import { failOver } from "../remedies.js";
 import { definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
@@ -56,7 +56,6 @@ export const vm = definePage({
     const present = found && !["gone", "off"].includes(found.condition);
     return [
       pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), replays && may("restore-operator") && action(t("restore"), () => recoverDatabase(found), { kind: "primary" }), !replays && offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
-      experimentalNotice(found?.kind),
       found?.unusual_change && changeNotice(found),
       found?.unassessed_point_id && !found.unusual_change && uncheckedNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
