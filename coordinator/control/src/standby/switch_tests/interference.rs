@@ -18,11 +18,15 @@ impl Sites {
 
     fn backed_up() -> Self {
         let mut sites = Self::new(1);
-        let id = sites.leader.w.backup(&key(1)).expect("created");
-        let job = sites.state().jobs.get(id).expect("there").clone();
-        sites.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
+        sites.back_up_original();
         sites.report(1, StandbyPhase::Ready);
         sites
+    }
+
+    fn back_up_original(&mut self) {
+        let id = self.leader.w.backup(&key(1)).expect("created");
+        let job = self.state().jobs.get(id).expect("there").clone();
+        self.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
     }
 
     fn obstacle(&self, kind: Kind) -> String {
@@ -220,9 +224,7 @@ fn an_unplanned_failover_names_a_newer_point_than_its_standby_has() {
     assert!(!sites.plan_text(Kind::UnplannedFailover).contains("newer recovery point"));
 
     sites.leader.w.now += 1_000;
-    let id = sites.leader.w.backup(&key(1)).expect("created");
-    let job = sites.state().jobs.get(id).expect("there").clone();
-    sites.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
+    sites.back_up_original();
 
     let newer = sites.state().latest(&key(1)).expect("backed up").id;
     assert_says(&sites.plan_text(Kind::UnplannedFailover), &format!("--point {newer}"));
@@ -235,9 +237,7 @@ fn a_failback_warns_of_a_backup_that_was_taken_before_a_host_reported_its_own_fa
     let mut sites = Sites::backed_up();
     let mut report = sites.standby(1).report.clone();
     sites.leader.w.now += 1_000;
-    let id = sites.leader.w.backup(&key(1)).expect("created");
-    let job = sites.state().jobs.get(id).expect("there").clone();
-    sites.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
+    sites.back_up_original();
     sites.set_power(&key(1), 1, "off");
 
     sites.leader.w.now += 1_000;
