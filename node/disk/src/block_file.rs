@@ -246,6 +246,23 @@ mod tests {
     }
 
     #[test]
+    fn writes_past_the_cache_spare_another_file_that_has_taken_the_name() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = BlockFile::create_new(&dir.path().join("file")).expect("created");
+        let moved_path = dir.path().join("moved");
+        std::fs::rename(file.path(), &moved_path).expect("renamed");
+        std::fs::write(file.path(), "another file").expect("written");
+
+        file.bypass_cache();
+        let memory = vec![7; LONG_WRITE + 4096];
+        let bytes = &memory[memory.as_ptr().align_offset(4096)..][..LONG_WRITE];
+        file.write_all_at(0, bytes).expect("written");
+
+        assert!(std::fs::read(file.path()).expect("read") == b"another file");
+        assert!(std::fs::read(moved_path).expect("read") == bytes);
+    }
+
+    #[test]
     fn all_handles_work_at_once_and_one_failure_fails_the_batch() {
         let together = std::sync::Barrier::new(3);
         let work = |(): &(), succeeds: &bool| {

@@ -4,8 +4,6 @@
 //! The field names are part of the manifest format (docs/internals/formats/records.md).
 
 mod checkpoints;
-#[cfg(windows)]
-mod file_index;
 mod images;
 
 use outrider_disk::RangeSet;

@@ -76,7 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-disk", &[]),
     ("outrider-files", &["outrider-proto", "outrider-repository", "outrider-disk"]),
     ("outrider-postgres", &["outrider-proto"]),
-    ("outrider-wmi", &[]),
+    ("outrider-wmi", &["outrider-disk"]),
     (
         "outrider-hypervisor",
         &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto"],

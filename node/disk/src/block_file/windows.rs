@@ -3,14 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::os::windows::fs::FileExt;
-use std::os::windows::io::{AsRawHandle, HandleOrInvalid, OwnedHandle};
 
-use windows_sys::Win32::Storage::FileSystem::{
-    FILE_FLAG_NO_BUFFERING, FILE_GENERIC_WRITE, FILE_SHARE_DELETE, FILE_SHARE_READ,
-    FILE_SHARE_WRITE, ReOpenFile,
-};
+use windows_sys::Win32::Storage::FileSystem::{FILE_FLAG_NO_BUFFERING, FILE_GENERIC_WRITE};
 
-use crate::RangeSet;
+use crate::{RangeSet, windows_handles};
 
 pub(super) fn read_exact_at(file: &File, mut offset: u64, mut buf: &mut [u8]) -> io::Result<()> {
     while !buf.is_empty() {
@@ -42,17 +38,9 @@ pub(super) fn write_all_at(file: &File, mut offset: u64, mut bytes: &[u8]) -> io
     Ok(())
 }
 
-/// Opens the same file for writes that bypass the cache, whatever its path names by now.
-#[expect(unsafe_code, reason = "a call of the Windows API")]
+/// Opens the same file for writes that bypass the cache, and never another that has taken its name.
 pub(super) fn reopen_uncached(file: &File) -> Option<File> {
-    let share = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
-    // SAFETY: `file` keeps its handle open during the call, and nothing else owns the new handle.
-    let handle = unsafe {
-        let new =
-            ReOpenFile(file.as_raw_handle(), FILE_GENERIC_WRITE, share, FILE_FLAG_NO_BUFFERING);
-        HandleOrInvalid::from_raw_handle(new)
-    };
-    OwnedHandle::try_from(handle).ok().map(File::from)
+    windows_handles::reopen(file, FILE_GENERIC_WRITE, FILE_FLAG_NO_BUFFERING).ok()
 }
 
 /// Always `None` on Windows: raw images and fixed VHDs are read in full.

@@ -64,7 +64,7 @@ impl ImageFile {
         #[cfg(unix)]
         let inode = metadata.as_ref().map(std::os::unix::fs::MetadataExt::ino);
         #[cfg(windows)]
-        let inode = metadata.and_then(|_| super::file_index::file_index(path));
+        let inode = metadata.and_then(|_| file_index(path));
         Self {
             path: path.display().to_string(),
             inode: inode.unwrap_or(0),
@@ -87,6 +87,16 @@ impl ImageFile {
             (inode, _) => inode != Some(false) && self.path == other.path,
         }
     }
+}
+
+/// The number by which a Windows file system knows the file, if it has one. Blocks.
+#[cfg(windows)]
+fn file_index(path: &Path) -> Option<u64> {
+    use std::os::windows::fs::OpenOptionsExt;
+
+    // A handle without access rights does not conflict with that of a running VM.
+    let file = std::fs::OpenOptions::new().access_mode(0).open(path).ok()?;
+    outrider_disk::windows_handles::file_index(&file)
 }
 
 impl ImageHistory {

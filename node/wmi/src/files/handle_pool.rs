@@ -14,7 +14,7 @@ const MAX_HANDLES: usize = 16;
 
 /// A handle that serves one request at a time.
 pub(crate) trait SerialHandle: HostFile + Sized {
-    /// Opens another handle of the same file, also if its name now belongs to another file.
+    /// Opens another handle of the same file. It fails rather than open a file that has taken the name.
     fn reopen(&self) -> io::Result<Self>;
 }
 

@@ -8,18 +8,18 @@ use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
-use std::os::windows::io::{AsRawHandle, FromRawHandle};
 use std::path::Path;
 use std::sync::{Arc, Once};
 
+use outrider_disk::windows_handles::reopen;
 use windows::Win32::Foundation::{
     ERROR_CLUSTER_CSV_IO_PAUSE_TIMEOUT, ERROR_INVALID_PARAMETER, ERROR_LOCK_VIOLATION,
     ERROR_NETNAME_DELETED, ERROR_SEM_TIMEOUT, ERROR_SHARING_PAUSED, ERROR_SHARING_VIOLATION,
-    ERROR_TIMEOUT, ERROR_UNEXP_NET_ERR, GENERIC_READ, HANDLE,
+    ERROR_TIMEOUT, ERROR_UNEXP_NET_ERR, GENERIC_READ,
 };
 use windows::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_NO_BUFFERING, FILE_FLAGS_AND_ATTRIBUTES,
-    FILE_SHARE_DELETE, FILE_SHARE_MODE, FILE_SHARE_READ, FILE_SHARE_WRITE, ReOpenFile,
+    FILE_SHARE_DELETE, FILE_SHARE_MODE, FILE_SHARE_READ, FILE_SHARE_WRITE,
 };
 
 use super::handle_pool::{HandlePool, SerialHandle};
@@ -93,18 +93,6 @@ fn open(path: &Path, flags: u32) -> io::Result<File> {
     OpenOptions::new().read(true).share_mode(FULL_SHARING.0).custom_flags(flags).open(path)
 }
 
-/// Unlike a duplicate of the handle, the new one does not share its queue of requests.
-#[expect(unsafe_code, reason = "the standard library has no ReOpenFile")]
-fn reopen(file: &File, flags: FILE_FLAGS_AND_ATTRIBUTES) -> io::Result<File> {
-    let original = HANDLE(file.as_raw_handle());
-
-    // SAFETY: `file` keeps the original handle open during the call.
-    let handle = unsafe { ReOpenFile(original, GENERIC_READ.0, FULL_SHARING, flags) }?;
-
-    // SAFETY: the handle is new, and nothing else owns it.
-    Ok(unsafe { File::from_raw_handle(handle.0) })
-}
-
 /// Maps sharing violations and temporary storage failures to the error kinds that callers check.
 fn named(error: io::Error) -> io::Error {
     let busy = [ERROR_SHARING_VIOLATION, ERROR_LOCK_VIOLATION].map(|code| code.0.cast_signed());
@@ -142,7 +130,7 @@ impl HostFile for Cached {
 
 impl SerialHandle for Cached {
     fn reopen(&self) -> io::Result<Self> {
-        reopen(&self.0, FILE_FLAG_BACKUP_SEMANTICS).map(Self)
+        reopen(&self.0, GENERIC_READ.0, FILE_FLAG_BACKUP_SEMANTICS.0).map(Self)
     }
 }
 
@@ -160,7 +148,7 @@ impl HostFile for Uncached {
 
 impl SerialHandle for Uncached {
     fn reopen(&self) -> io::Result<Self> {
-        reopen(&self.0, UNCACHED).map(Self)
+        reopen(&self.0, GENERIC_READ.0, UNCACHED.0).map(Self)
     }
 }
 
@@ -212,12 +200,15 @@ mod tests {
         let path = dir.path().join("disk.vhdx");
         std::fs::write(&path, [1; 4096]).expect("written");
         let first = Uncached(open(&path, UNCACHED.0).expect("opened"));
+        first.reopen().expect("a file that keeps its name gets further handles");
 
         std::fs::rename(&path, path.with_extension("moved")).expect("renamed");
         std::fs::write(&path, [2; 4096]).expect("written");
 
+        // Where the system goes by the name, readers must share the first handle.
+        let handle = first.reopen().unwrap_or(first);
         let mut byte = [0];
-        first.reopen().expect("reopened").read_at(&mut byte, 0).expect("read");
+        handle.read_at(&mut byte, 0).expect("read");
         assert_eq!(byte, [1]);
     }
 
