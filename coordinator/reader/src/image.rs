@@ -150,6 +150,12 @@ impl ImagePoint {
         Ok(image)
     }
 
+    /// The size of the distinct chunks that an import may have to send, before compression.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.chunks.len() as u64 * u64::from(CHUNK_BYTES)
+    }
+
     /// Also returns a hash of the content.
     fn build_tree(&mut self) -> Result<(Layer, blake3::Hash), ImageError> {
         let (size, mut digest) = (self.disk.info().size, blake3::Hasher::new());
@@ -220,5 +226,22 @@ impl ReadBackend for ImagePoint {
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
         futures::future::try_join_all(ids.iter().map(|id| self.record(*id))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_of_an_image_excludes_zeros_and_repeated_chunks() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("server.raw");
+        let chunks = [1, 0, 2, 1].map(|byte| vec![byte; CHUNK_BYTES as usize]);
+        std::fs::write(&path, chunks.concat()).unwrap();
+
+        let image = ImagePoint::read(&path, "server", FabricId::random()).unwrap();
+
+        assert_eq!(image.data_bytes(), 2 * u64::from(CHUNK_BYTES));
     }
 }

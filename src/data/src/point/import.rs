@@ -210,7 +210,7 @@ async fn import_image(
     let fabric = operator.identity().peer().fabric.parse()?;
     let image = tokio::task::block_in_place(|| ImagePoint::read(file, name, fabric))?;
     let catalogue = Coordinators { operator, locks: BTreeMap::new() };
-    let progress = ImportProgress::new(1, image.point.disks.iter().map(|it| it.size_bytes).sum());
+    let progress = ImportProgress::new(1, image.data_bytes());
     let mut importer = Importer::new(&image, &catalogue, operator.identity());
     let ImportedPoint { point_id, new } =
         with_progress(&mut importer, &image.point, Some(&image.keys), &progress).await?;
