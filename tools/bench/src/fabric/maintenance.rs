@@ -56,6 +56,8 @@ impl BenchFabric {
     /// Runs `outrider` as the operator.
     pub(crate) async fn command(&self, arguments: &[&str]) -> Result<WorkCost, CommandError> {
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
+        // It would name the operator's own fabric.
+        command.env_remove("OUTRIDER_CONFIG");
         command.args(arguments).arg("--coordinators").arg(self.configs.coordinators.join(","));
         let meter = self.meter();
         let output = command
