@@ -230,6 +230,10 @@ async fn steps(
         let open = match adoptable(context, vm, &known, &journal).await? {
             Some(open) => open,
             None => {
+                if cleanup::wait_for_bitmaps(context, vm.guid).await? {
+                    continue;
+                }
+
                 let bound = known.binding.as_ref();
                 let reusable = reuse_after_loss::find(context, vm.guid, &journal).await?;
                 let spare = reusable.as_ref().map(reuse_after_loss::ReusableData::point);

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::checkpoint::{is_own, may_have_saved, update_duty};
 use super::merge::{self, FailedMerge};
+use super::precheck;
 use crate::job::{JobContext, JobError, JobOutcome};
 
 /// A cleanup job: removes only what open cleanup tasks name.
@@ -33,6 +34,10 @@ pub(crate) async fn run(
     work: &rpc::CleanupWork,
 ) -> JobOutcome {
     tracing::info!(why = work.why, "cleaning up");
+    if let Err(error) = wait_for_bitmaps(context, vm.guid).await {
+        return JobOutcome::failed(error, false);
+    }
+
     context.phase("cleaning up");
     let ask = rpc::AskRequest {
         job_id: context.lease.job().to_string(),
@@ -51,6 +56,35 @@ pub(crate) async fn run(
         }
         Err(e) => JobOutcome::failed(e, false),
     }
+}
+
+/// Waits for the end of a migration, during which no dirty bitmap can be removed. Returns whether it has
+/// waited. The VM may then be on another host.
+pub(super) async fn wait_for_bitmaps(context: &JobContext, vm: VmGuid) -> Result<bool, JobError> {
+    if context.source.feature(Hypervisor::dirty_bitmaps).is_none() {
+        return Ok(false);
+    }
+    let deadline = Instant::now() + context.times.busy_patience;
+    let mut backoff =
+        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut has_waited = false;
+
+    // If the query fails, the caller's next one reports why.
+    while let Ok(state) = context.source.cached().vm(vm).await
+        && let Some(obstacle) = precheck::migration(&state)
+    {
+        context.lease.check()?;
+        let pause = backoff.next_wait();
+        if Instant::now() + pause >= deadline {
+            return Err(JobError::Precheck(obstacle));
+        }
+
+        context.phase("waiting for the VM");
+        context.lease.report_wait(&obstacle.message);
+        tokio::time::sleep(pause).await;
+        has_waited = true;
+    }
+    Ok(has_waited)
 }
 
 /// What happens to a *recorded* cleanup task when no checkpoint of it is found.

@@ -179,7 +179,8 @@ fn host(state: &VmState) -> Option<Obstacle> {
     None
 }
 
-fn movement(state: &VmState) -> Option<Obstacle> {
+/// The obstacle of a VM that is between two hosts.
+pub(super) fn migration(state: &VmState) -> Option<Obstacle> {
     let vm = &state.vm.name;
     if !state.vm.realized {
         return waits(
@@ -195,6 +196,15 @@ fn movement(state: &VmState) -> Option<Obstacle> {
             format!("VM {vm:?} is being migrated; the run continues at its new host"),
         );
     }
+    None
+}
+
+fn movement(state: &VmState) -> Option<Obstacle> {
+    if let Some(obstacle) = migration(state) {
+        return Some(obstacle);
+    }
+
+    let vm = &state.vm.name;
     if state.operation == VmOperation::MovingStorage {
         return waits(
             error_code::VM_BUSY,

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::{Format, Installation, NewVm, Shape};
-use outrider_tests::Plan;
 use outrider_tests::fabric::MIB;
 use outrider_tests::qemu::QemuFabric;
+use outrider_tests::{Plan, eventually};
 use serde_json::json;
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
@@ -38,6 +38,16 @@ fn assert_in_proportion(point: &rpc::Point, written: u64) {
     let stats = point.stats.expect("figures");
     println!("{written} bytes written by the guest: {stats:?}");
     assert!(stats.sent_bytes <= 2 * written + 2 * MIB, "{written} written by the guest: {stats:?}");
+}
+
+/// Waits until a job is in this phase. It must not end before.
+async fn reaches_phase(fabric: &QemuFabric, job_id: &str, phase: &str) {
+    eventually(phase, async || {
+        let job = fabric.operator.job(job_id).await.map_err(|error| error.to_string())?;
+        assert_eq!(job.ended_unix_ms, 0, "it was to last: {job:?}");
+        if job.phase == phase { Ok(()) } else { Err(format!("{job:?}")) }
+    })
+    .await;
 }
 
 /// Whether the file systems were frozen for the point.
@@ -149,6 +159,47 @@ async fn a_migration_that_fails_in_a_backup_leaves_the_job_where_the_vm_is() {
     guest.write(2, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest("stayer", BackupKind::Incremental).await;
     assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    fabric.assert_restores_exactly(&next, &truth, "beta").await;
+}
+
+/// The second migration finds the bitmap of the first lost checkpoint, which QEMU holds until it ends.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_waits_for_a_long_second_migration_whose_bitmaps_follow_the_vm() {
+    let mut fabric = fabric!(SLOW);
+    fabric.vm("slow", "alpha", Shape::Blockdev).await;
+    let guest = &mut fabric.cluster.vm("slow").expect("it runs").guest;
+    guest.write(1, 28 * MIB).await.expect("it writes");
+    guest.stop().await.expect("it stops");
+    let truth = fabric.truth("slow").await;
+
+    let job_id = fabric.in_the_middle("slow", BackupKind::Full).await.job_id;
+    let first = fabric.cluster.begin_migration("slow", "beta").await.expect("it begins");
+    reaches_phase(&fabric, &job_id, "waiting for the VM").await;
+    fabric.cluster.fail(first).await.expect("it returns");
+    reaches_phase(&fabric, &job_id, "running").await;
+
+    let second = fabric.cluster.begin_migration("slow", "beta").await.expect("it begins");
+    reaches_phase(&fabric, &job_id, "waiting for the VM").await;
+    fabric.cluster.postcopy_bitmaps(&second).await.expect("accepted");
+    fabric.cluster.complete(second).await.expect("it moves");
+
+    let job = fabric.operator.done(&job_id).await;
+    assert_eq!(job.host, "beta", "{job:?}");
+    let point = fabric.operator.point("slow", &job.point_id).await;
+    fabric.assert_restores_exactly(&point, &truth, "alpha").await;
+    fabric.assert_clean("slow").await;
+
+    // A write before such a migration is in the next incremental.
+    let guest = &mut fabric.cluster.vm("slow").expect("it runs").guest;
+    let written = guest.write(2, MIB).await.expect("it writes");
+    let back = fabric.cluster.begin_migration("slow", "alpha").await.expect("it begins");
+    fabric.cluster.postcopy_bitmaps(&back).await.expect("accepted");
+    fabric.cluster.complete(back).await.expect("it moves");
+    fabric.known("slow", "alpha").await;
+
+    let (next, truth) = fabric.backed_up_at_rest("slow", BackupKind::Incremental).await;
+    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_in_proportion(&next, written);
     fabric.assert_restores_exactly(&next, &truth, "beta").await;
 }
 

@@ -140,6 +140,15 @@ impl Cluster {
         Ok(MigrationResult { took: took.max(waited), downtime, ended })
     }
 
+    /// Lets the VM switch over before its dirty bitmaps are sent, as the manual advises for large disks.
+    ///
+    /// # Errors
+    /// Errors of QEMU.
+    pub async fn postcopy_bitmaps(&mut self, migration: &Migration) -> Result<(), Error> {
+        let source = self.vm(&migration.name)?;
+        source.qmp.execute("migrate-start-postcopy", json!({})).await.map(drop)
+    }
+
     /// Removes the rate limit of a migration whose data does not arrive. Returns the status that
     /// QEMU reports.
     ///

@@ -223,8 +223,12 @@ impl Checkpoints {
                     continue;
                 }
                 match Self::remove_from(machine, &disk, &bitmap.name).await {
-                    // A migration holds bitmaps only until it ends.
-                    Err(QemuError::Qmp(e)) if e.is_refusal() && !machine.is_migrating() => {
+                    Err(QemuError::Qmp(e)) if e.is_refusal() => {
+                        // A migration holds bitmaps only until it ends. Its event may not have arrived.
+                        machine.query_migration().await;
+                        if machine.is_migrating() {
+                            return Err(Self::busy(machine, "a migration holds its dirty bitmaps"));
+                        }
                         kept = Some(HypervisorError::BitmapKept {
                             bitmap: bitmap.name.clone(),
                             image: disk.image.clone(),
