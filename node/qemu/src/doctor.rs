@@ -21,6 +21,8 @@ use crate::restore::process::started_with;
 const AREA: &str = "VMs";
 /// Minimum free space in bytes for data that guests overwrite during a backup.
 const MIN_SCRATCH_BYTES: u64 = 1 << 30;
+/// The size of a VM's disks above which their dirty bitmaps can keep a migration from converging.
+const MAX_PRECOPY_DISK_BYTES: u64 = 128 << 30;
 /// Timeout for closing a monitor.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Programs that restores need.
@@ -213,7 +215,17 @@ async fn verdict_of(machine: &Machine) -> Result<Finding, QemuError> {
             "backups are crash-consistent, because there is no socket NAME.qga of a guest agent beside the monitor".to_owned(),
         );
     }
-    if kept.iter().any(|disk| !disk.persistent) && !machine.migrates_bitmaps().await? {
+
+    let migrates_bitmaps = machine.migrates_bitmaps().await?;
+    let disk_bytes: u64 = kept.iter().map(|disk| disk.size).sum();
+    if migrates_bitmaps && disk_bytes > MAX_PRECOPY_DISK_BYTES {
+        remarks.push(
+            "with the capability dirty-bitmaps, the bitmaps of disks this large can keep a live migration from ending; \
+             send migrate-start-postcopy after migrate"
+                .to_owned(),
+        );
+    }
+    if !migrates_bitmaps && kept.iter().any(|disk| !disk.persistent) {
         remarks.push(
             "after each migration it is read in full, because a disk keeps no bitmaps and the migration capability dirty-bitmaps is off"
                 .to_owned(),
