@@ -92,6 +92,8 @@ async fn the_qualification_measures_its_volume_through_the_files_of_the_host() {
     let rates = outcomes.iter().find(|outcome| outcome.id == "volume-rates").expect("listed");
     assert_eq!((rates.verdict, rates.detail.matches("MiB/s").count()), (Verdict::Holds, 4));
     let reads = world.lab.bytes_read(None, Some("alpha")).await.expect("an answer");
-    assert!(reads.iter().any(|file| file.path.ends_with("rates.vhdx") && file.bytes > 8 * MIB));
+    let sample = reads.iter().find(|file| file.path.ends_with("rates.vhdx")).expect("read");
+    // One half in order, and half of the other half in chunks. Headers come on top.
+    assert!((6 * MIB..8 * MIB).contains(&sample.bytes), "{sample:?}");
     assert!(!folder.exists());
 }

@@ -29,32 +29,39 @@ impl Qualification {
     pub(super) async fn volume_rates(&self) -> Answer {
         let files = Arc::clone(&self.hyperv.files);
         let folder = self.folder.clone();
-        let size = self.sample_bytes.next_multiple_of(LONG_REQUEST_BYTES as u64);
+        let size = self.sample_bytes.next_multiple_of(2 * LONG_REQUEST_BYTES as u64);
         self.local(move || measure(&files, &folder, size)).await
     }
 }
 
 /// Leaves its disk to the cleanup of the folder. Blocks.
 fn measure(files: &Arc<dyn HostFiles>, folder: &Path, size: u64) -> Answer {
-    if size > free_space(folder).map_err(Failure::error)? / FREE_SPACE_DIVISOR {
-        return Err(Failure::not_tested("the volume has too little free space; use another --dir"));
+    let needed_bytes = size * FREE_SPACE_DIVISOR;
+    if free_space(folder).map_err(Failure::error)? < needed_bytes {
+        let needed_mib = needed_bytes >> 20;
+        return Err(Failure::not_tested(&format!(
+            "the volume has less than {needed_mib} MiB of free space; use another --dir"
+        )));
     }
 
     let path = folder.join("rates.vhdx");
     let all = Vec::from_iter((0..size).step_by(LONG_REQUEST_BYTES));
     let writing = write(&path, size, &all)?;
 
+    // No byte is read twice, because the host's cache would serve it.
+    let scattered_end = size / 2;
+    let second_half = &all[all.len() / 2..];
     // Backwards and with gaps, so that reading ahead does not help.
     let scattered = |first_chunk: usize| {
         let first = (first_chunk * CHUNK_BYTES) as u64;
-        let mut offsets = Vec::from_iter((first..size).step_by(4 * CHUNK_BYTES));
+        let mut offsets = Vec::from_iter((first..scattered_end).step_by(4 * CHUNK_BYTES));
         offsets.reverse();
         offsets
     };
     let disk = open_chain(files, &path)?;
     let alone = read(&*disk, &scattered(0), CHUNK_BYTES, 1)?;
     let together = read(&*disk, &scattered(2), CHUNK_BYTES, READERS)?;
-    let reading = read(&*disk, &all, LONG_REQUEST_BYTES, READERS)?;
+    let reading = read(&*disk, second_half, LONG_REQUEST_BYTES, READERS)?;
 
     Ok(format!(
         "writes {writing:.0} MiB/s; reads {reading:.0} MiB/s; reads scattered chunks at \
