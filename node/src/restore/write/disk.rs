@@ -412,12 +412,18 @@ mod tests {
         let from = *seen.borrow();
         assert!((1..5).contains(&from), "{from}");
 
+        let before = reader.stats.snapshot();
         let file = crashed.clone();
         let begin = move || Ok((Box::new(DiskWriter::open(&file)?) as Box<dyn NewDisk>, from));
         let written =
             write_rest(&reader, &disk, None, CHUNK, &crashed, begin, WriteOptions::default()).await;
         let rest = disk.size - from * 128 * u64::from(CHUNK);
         assert_eq!(written.expect("written"), rest, "only what was not durable");
+
+        let after = reader.stats.snapshot();
+        assert_eq!(after.read_bytes - before.read_bytes, rest, "the rate is that of this attempt");
+        assert_eq!(after.adopted_pages, from);
+
         let restored = open_disk(&crashed).expect("opens");
         let mut found = vec![0; bytes.len()];
         restored.read_at(0, &mut found).expect("reads");

@@ -183,7 +183,9 @@ impl LeafCursor {
             && let Some((leaf, pages)) = self.next().await?
         {
             if leaf < from {
-                JobCounters::add(&reader.stats.read_bytes, self.bytes_of(leaf));
+                // As bytes read, they would inflate the rate from which the time left is estimated.
+                JobCounters::add(&reader.stats.adopted_pages, 1);
+                JobCounters::add(&reader.stats.adopted_bytes, self.bytes_of(leaf));
             } else {
                 leaves.push((leaf, pages));
             }
