@@ -86,7 +86,9 @@ impl RetentionContext {
             reasons.push(deleted.why.clone());
         }
         if !state.may_remove(&point.id, self.now) {
-            reasons.push("it is still locked or being read, and removed afterwards".to_owned());
+            let reason = "it is still locked or being read, and removed afterwards; a command that \
+                has opened it counts as its reader for `[retention] read_time`";
+            reasons.push(reason.to_owned());
         }
         rpc::KeptPoint {
             state: "deleted".to_owned(),
