@@ -2,18 +2,30 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use outrider_client::{JobProgress, has_ended};
 use outrider_proto::rpc;
 use outrider_terminal::output::{bytes, now, plain};
 
-/// Progress bars on a terminal; otherwise one line per change of state. Nothing with `--json`.
+use super::details;
+
+/// How often a job that stays in one state gets another line.
+const LINE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Progress bars on a terminal; otherwise a line for each change of state, and each minute of reading.
+/// Nothing with `--json`.
 pub(super) struct Progress {
     bars: Option<MultiProgress>,
     lines: bool,
-    jobs: HashMap<String, (ProgressBar, ShownLines)>,
+    jobs: HashMap<String, WatchedJob>,
+}
+
+struct WatchedJob {
+    bar: ProgressBar,
+    shown: ShownLines,
+    last_line: Instant,
 }
 
 /// The lines of a job since it last had no reason to wait. Its parallel requests may wait for
@@ -45,21 +57,22 @@ impl Progress {
         let stats = job.stats.unwrap_or_default();
         let phase = if job.phase.is_empty() || has_ended(job) { &job.state } else { &job.phase };
         let name = plain(if job.target_name.is_empty() { &job.vm_name } else { &job.target_name });
-        let (bar, shown) = self.jobs.entry(job.job_id.clone()).or_insert_with(|| {
-            let bar = ProgressBar::new(0);
-            let style = ProgressStyle::with_template(
-                "{prefix:.bold} [{bar:24}] {bytes}/{total_bytes} {bytes_per_sec} {msg}",
-            );
-            bar.set_style(
-                style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "),
-            );
-            let bar = match &self.bars {
-                Some(bars) => bars.add(bar),
-                None => ProgressBar::hidden(),
-            };
-            bar.set_prefix(name.to_string());
-            (bar, ShownLines::default())
-        });
+        let WatchedJob { bar, shown, last_line } =
+            self.jobs.entry(job.job_id.clone()).or_insert_with(|| {
+                let bar = ProgressBar::new(0);
+                let style = ProgressStyle::with_template(
+                    "{prefix:.bold} [{bar:24}] {bytes}/{total_bytes} {bytes_per_sec} {msg}",
+                );
+                bar.set_style(
+                    style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "),
+                );
+                let bar = match &self.bars {
+                    Some(bars) => bars.add(bar),
+                    None => ProgressBar::hidden(),
+                };
+                bar.set_prefix(name.to_string());
+                WatchedJob { bar, shown: ShownLines::default(), last_line: Instant::now() }
+            });
         let mut message = match job.host.as_str() {
             "" => phase.clone(),
             host => format!("{phase} on {host}"),
@@ -88,7 +101,12 @@ impl Progress {
             if self.lines {
                 let sent = bytes(stats.sent_bytes);
                 eprintln!("{name}: {message} (read {}, sent {sent})", bytes(stats.read_bytes));
+                *last_line = Instant::now();
             }
+        }
+        if self.lines && progress.is_some() && !is_waiting && last_line.elapsed() >= LINE_INTERVAL {
+            eprintln!("{name}: {message} ({})", details::progress(job, now()));
+            *last_line = Instant::now();
         }
         if has_ended(job) {
             bar.finish();
@@ -96,8 +114,8 @@ impl Progress {
     }
 
     pub(super) fn finish(self) {
-        for (bar, _) in self.jobs.into_values() {
-            bar.finish();
+        for job in self.jobs.into_values() {
+            job.bar.finish();
         }
     }
 }
