@@ -63,6 +63,7 @@ struct JobReporter {
     job_id: String,
     up: mpsc::Sender<rpc::StorageUp>,
     done_bytes: AtomicU64,
+    total_bytes: AtomicU64,
 }
 
 impl TargetWorker {
@@ -122,6 +123,7 @@ impl TargetJobs {
                     job_id: job_id.clone(),
                     up: self.up.clone(),
                     done_bytes: 0.into(),
+                    total_bytes: 0.into(),
                 };
                 self.running
                     .insert(job_id, self.tasks.spawn(Arc::clone(worker).run(*job, reporter)));
@@ -141,6 +143,11 @@ impl JobReporter {
         self.done_bytes.store(done_bytes, Ordering::Relaxed);
     }
 
+    /// For a job that knows how much it has to transfer.
+    fn expect(&self, total_bytes: u64) {
+        self.total_bytes.store(total_bytes, Ordering::Relaxed);
+    }
+
     async fn copies(&self, copies: &[rpc::StoredCopy]) {
         for page in copies.chunks(COPIES_PER_REPORT) {
             self.send(rpc::TargetJobReport { copies: page.to_vec(), ..Default::default() }).await;
@@ -154,8 +161,12 @@ impl JobReporter {
     }
 
     async fn send(&self, report: rpc::TargetJobReport) {
-        let (job_id, done_bytes) = (self.job_id.clone(), self.done_bytes.load(Ordering::Relaxed));
-        let report = rpc::TargetJobReport { job_id, done_bytes, ..report };
+        let report = rpc::TargetJobReport {
+            job_id: self.job_id.clone(),
+            done_bytes: self.done_bytes.load(Ordering::Relaxed),
+            total_bytes: self.total_bytes.load(Ordering::Relaxed),
+            ..report
+        };
         // If the stream has ended, the job is about to be dropped.
         let _ = self
             .up

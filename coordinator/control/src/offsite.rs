@@ -132,6 +132,8 @@ struct RunningJob {
     /// Whether it began after the operators' last request, and so meets it.
     meets_request: bool,
     done_bytes: u64,
+    /// 0 if the job does not know it.
+    total_bytes: u64,
     reported: Vec<rpc::StoredCopy>,
     /// Of a pull: how many of them were proposed.
     recorded: usize,
@@ -214,6 +216,7 @@ impl OffsiteController {
         let mut own = self.workers.values_mut().filter(|worker| worker.session == *session);
         if let Some(job) = own.find_map(|worker| worker.jobs.get_mut(&id)) {
             job.done_bytes = job.done_bytes.max(report.done_bytes);
+            job.total_bytes = report.total_bytes;
             job.reported.extend(report.copies);
             job.notes.extend(report.notes);
             job.outcome = report.outcome.or(job.outcome.take());

@@ -36,6 +36,14 @@ pub struct JobProgress {
     pub space_claims: Vec<SpaceClaim>,
 }
 
+/// Progress of a running job of storage nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StorageJobProgress {
+    pub done_bytes: u64,
+    /// 0 if it is not known.
+    pub total_bytes: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
     pub(crate) jobs: BTreeMap<JobId, JobProgress>,

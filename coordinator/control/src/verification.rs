@@ -13,6 +13,7 @@ use outrider_state::{Change, State, levels};
 
 use crate::action::{Action, Scan};
 use crate::context::Context;
+use crate::progress::StorageJobProgress;
 use crate::sessions::{PerSession, SessionController, StorageSession};
 use crate::time::Now;
 
@@ -45,6 +46,7 @@ struct Verification {
     last_polled: Duration,
     /// Its entry in the job log, until it has ended.
     job: Option<StorageJob>,
+    progress: StorageJobProgress,
 }
 
 /// What was last sent to a storage node.
@@ -134,6 +136,11 @@ impl VerificationController {
             .collect()
     }
 
+    /// As of the last [`Self::observe_jobs`].
+    pub(crate) fn progress(&self) -> impl Iterator<Item = (JobId, StorageJobProgress)> {
+        self.verifications.iter().filter_map(|one| Some((one.job.as_ref()?.id, one.progress)))
+    }
+
     pub(crate) fn knows(&self, id: &str) -> bool {
         self.verifications.iter().any(|known| known.order.id == id)
     }
@@ -167,6 +174,7 @@ impl VerificationController {
                 node: node.to_owned(),
                 last_polled,
                 job,
+                progress: StorageJobProgress::default(),
             });
             if self.verifications.len() > MAX_VERIFICATIONS {
                 self.verifications.remove(0);
@@ -185,6 +193,7 @@ impl Verification {
     ) -> Option<StorageJob> {
         let point = self.job.as_ref()?.point.map(|id| id.to_string());
         let nodes = progress_on(&self.node, &self.order.id, sessions, is_settled, cx.state);
+        self.progress = combined_progress(&nodes);
         if nodes.iter().any(|node| ["waiting", "reading", "mending"].contains(&node.state.as_str()))
         {
             return self.job.clone();
@@ -221,8 +230,24 @@ impl Verification {
                 format!("damaged replicas found: {}", read().map(|it| it.damaged).sum::<u64>()),
             )
         };
-        let job = StorageJob { bytes: read().map(|it| it.bytes).sum(), ..self.job.take()? };
+        let job = StorageJob { bytes: self.progress.done_bytes, ..self.job.take()? };
         Some(job.ended(end, message, cx.now.unix_ms))
+    }
+}
+
+/// The total is known only when each node that still reads knows its own.
+fn combined_progress(nodes: &[rpc::NodeVerify]) -> StorageJobProgress {
+    let reads = || nodes.iter().filter_map(|node| node.progress.as_ref());
+    let total_of = |read: &rpc::VerifyProgress| match (read.ended, read.total_bytes) {
+        (true, _) => Some(read.bytes),
+        (false, 0) => None,
+        (false, total_bytes) => Some(total_bytes),
+    };
+    let total_bytes: Option<u64> = reads().map(total_of).sum();
+
+    StorageJobProgress {
+        done_bytes: reads().map(|read| read.bytes).sum(),
+        total_bytes: total_bytes.unwrap_or(0),
     }
 }
 
@@ -342,5 +367,24 @@ fn progress(
         state: state.to_owned(),
         progress: progress.cloned(),
         lost: damage.map_or(0, |damage| damage.lost),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(bytes: u64, total_bytes: u64, ended: bool) -> rpc::NodeVerify {
+        let progress = rpc::VerifyProgress { bytes, total_bytes, ended, ..Default::default() };
+        rpc::NodeVerify { progress: Some(progress), ..Default::default() }
+    }
+
+    #[test]
+    fn a_verification_has_a_total_only_if_each_reading_node_knows_its_own() {
+        let known = combined_progress(&[node(10, 40, false), node(5, 0, true)]);
+        assert_eq!(known, StorageJobProgress { done_bytes: 15, total_bytes: 45 });
+
+        let unknown = combined_progress(&[node(10, 40, false), node(5, 0, false)]);
+        assert_eq!(unknown, StorageJobProgress { done_bytes: 15, total_bytes: 0 });
     }
 }

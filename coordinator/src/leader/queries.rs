@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::progress::{JobProgress, Timeline};
+use outrider_control::progress::{JobProgress, StorageJobProgress, Timeline};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
@@ -28,8 +28,7 @@ const TERM_START_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct JobOutlook {
     pub live: LeaderFacts,
     pub progress: BTreeMap<JobId, JobProgress>,
-    /// Of the running jobs on off-site targets.
-    pub transferred_bytes: BTreeMap<JobId, u64>,
+    pub storage_progress: BTreeMap<JobId, StorageJobProgress>,
     pub limits: JobLimits,
     pub now_ms: u64,
 }
@@ -65,12 +64,12 @@ impl Leader {
     /// What only the leader knows of jobs. Like all of these, it must not be called while the state is
     /// being read.
     pub fn outlook(&self) -> JobOutlook {
-        let (live, progress, transferred_bytes) =
-            self.ask(|c, cx| (c.live(cx), c.progress().clone(), c.transferred_bytes(cx)));
+        let (live, progress, storage_progress) =
+            self.ask(|c, cx| (c.live(cx), c.progress().clone(), c.storage_progress()));
         JobOutlook {
             live,
             progress,
-            transferred_bytes,
+            storage_progress,
             limits: self.settings.limits,
             now_ms: self.now().unix_ms,
         }

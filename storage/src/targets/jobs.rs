@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use outrider_offsite::{
     CopyProgress, KnownCopies, OffsiteError, PointSource, Repository, StoredPoint, Survey,
-    TargetConfig,
+    TargetConfig, VerifyProgress,
 };
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
@@ -71,7 +71,11 @@ impl TargetWorker {
             Work::Maintain(work) => self.maintain(access, &work, reporter).await,
             Work::Verify(work) => {
                 let (repository, percent) = (self.open(access).await?, work.percent.min(100) as u8);
-                let report = repository.verify(percent, Backoff::any_seed()).await?;
+                let progress = |progress: VerifyProgress| {
+                    reporter.expect(progress.total_bytes);
+                    reporter.progress(progress.done_bytes);
+                };
+                let report = repository.verify(percent, Backoff::any_seed(), &progress).await?;
                 report_survey(&repository, access, report.survey, done, reporter).await
             }
             Work::Retrieve(work) => Ok(TargetJobOutcome {

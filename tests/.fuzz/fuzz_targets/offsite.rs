@@ -45,7 +45,7 @@ async fn create(folder: &Path) -> Repository {
 
 /// Whether the point can be read.
 async fn read(repository: &Repository) -> bool {
-    repository.verify(100, 0).await.ok();
+    repository.verify(100, 0, &drop).await.ok();
     repository.write_stream(&[point()], &mut tokio::io::sink()).await.ok();
     let Some(stored) = repository.points().await.ok().and_then(|mut list| list.points.pop()) else {
         return false;

@@ -514,3 +514,24 @@ async fn a_maintenance_fails_while_the_only_copy_of_a_point_lacks_a_pack() {
     std::fs::rename(&shelter, &pack).expect("shown");
     done(&fabric, &maintain);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_verification_shows_how_much_it_has_to_read() {
+    let fabric = Fabric::start(Plan::default()).await;
+    backed_up(&fabric, 8 * MIB).await;
+    target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+
+    target(&fabric, "edit nas --bandwidth-limit 64KiB", &[]);
+    target(&fabric, "verify nas --percent 100", &[]);
+
+    eventually("the verification has a total", async || {
+        let listed = done(&fabric, &["job", "list", "--kind", "verification"]);
+        match listed["jobs"][0]["total_bytes"].as_u64() {
+            Some(MIB..) => Ok(()),
+            _ => Err(listed.to_string()),
+        }
+    })
+    .await;
+}

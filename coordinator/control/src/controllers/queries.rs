@@ -17,7 +17,7 @@ use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::layout::repair;
 use crate::offsite::TargetActivity;
-use crate::progress::{JobProgress, Timeline};
+use crate::progress::{JobProgress, StorageJobProgress, Timeline};
 use crate::protection::flaws;
 use crate::schedule::LeaderFacts;
 use crate::{admission, alarm_rules};
@@ -107,9 +107,9 @@ impl Controllers {
         own.unwrap_or_else(|| Timeline::of(cx.state.job_log.steps(job)))
     }
 
-    /// What the running jobs on off-site targets have transferred, bytes.
-    pub fn transferred_bytes(&self, cx: &Context<'_>) -> BTreeMap<JobId, u64> {
-        self.offsite.storage_jobs(cx).into_iter().map(|job| (job.id, job.bytes)).collect()
+    /// The progress of the running verifications and jobs on off-site targets.
+    pub fn storage_progress(&self) -> BTreeMap<JobId, StorageJobProgress> {
+        self.offsite.progress().chain(self.verification.progress()).collect()
     }
 
     /// Whether neither another clock nor a recovery point contradicts this leader's date.

@@ -12,6 +12,7 @@ use outrider_state::offsite::Target;
 
 use super::{JobKind, OffsiteController, RunningJob};
 use crate::context::Context;
+use crate::progress::StorageJobProgress;
 use crate::time::millis;
 
 impl OffsiteController {
@@ -28,6 +29,13 @@ impl OffsiteController {
             );
         }
         jobs
+    }
+
+    pub(crate) fn progress(&self) -> impl Iterator<Item = (JobId, StorageJobProgress)> {
+        let jobs = self.workers.values().flat_map(|worker| &worker.jobs);
+        jobs.map(|(id, job)| {
+            (*id, StorageJobProgress { done_bytes: job.done_bytes, total_bytes: job.total_bytes })
+        })
     }
 }
 

@@ -416,6 +416,7 @@ impl Planner<'_> {
                 _ => true,
             },
             done_bytes: 0,
+            total_bytes: 0,
             reported: Vec::new(),
             recorded: 0,
             notes: Vec::new(),

@@ -125,6 +125,7 @@ impl Scene {
             notes: Vec::new(),
             job_id: job.id.clone(),
             done_bytes: 0,
+            total_bytes: 0,
             copies,
             outcome: Some(outcome),
         };

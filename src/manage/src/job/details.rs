@@ -94,7 +94,7 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
 }
 
 /// How much of a running job is done, and the time left at the rate of its attempt.
-fn progress(job: &rpc::Job, now_ms: u64) -> String {
+pub(super) fn progress(job: &rpc::Job, now_ms: u64) -> String {
     let Some(progress) = JobProgress::of(job, now_ms) else { return String::new() };
     let done = format!("{} of {}", bytes(progress.done_bytes), bytes(progress.total_bytes));
     match progress.time_left {

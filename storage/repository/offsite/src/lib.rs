@@ -66,6 +66,6 @@ pub use repository::Repository;
 pub use sightings::{DeletionObstacle, KnownCopies};
 pub use stream::StreamReport;
 pub use survey::Survey;
-pub use verify::VerifyReport;
+pub use verify::{VerifyProgress, VerifyReport};
 
 use outrider_process::runtime::blocking::{joined, run as blocking};

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::TryFutureExt;
 
 use crate::damage::DamageMarks;
 use crate::format::{Digest, ObjectKind};
@@ -22,13 +25,27 @@ pub struct VerifyReport {
     pub unlocked_packs: u64,
 }
 
+/// How much of the chosen packs a verification has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VerifyProgress {
+    /// Size of the packs that are checked.
+    pub done_bytes: u64,
+    /// Size of all chosen packs.
+    pub total_bytes: u64,
+}
+
 impl Repository {
     /// Reads all roots, all suspect packs, and `percent` of the others, rounded up.
     /// `seed` chooses them. Packs that no root names count too, because the next copy may use them.
     ///
     /// # Errors
     /// [`OffsiteError`], if the target does not answer. Damage is not an error.
-    pub async fn verify(&self, percent: u8, seed: u64) -> Result<VerifyReport, OffsiteError> {
+    pub async fn verify(
+        &self,
+        percent: u8,
+        seed: u64,
+        progress: &(dyn Fn(VerifyProgress) + Sync),
+    ) -> Result<VerifyReport, OffsiteError> {
         let marks = self.load_marks().await?;
         let mut omitted_points = self.cache.facts().sightings.points();
         let mut omitted_packs: BTreeSet<_> = self.cache.facts().stamps.keys().copied().collect();
@@ -57,7 +74,18 @@ impl Repository {
         sample.extend(suspects);
         let packs_read = sample.len() as u64;
         let bytes_read = sample.iter().map(|pack| pack.original().size).sum();
-        let unlocked = in_parallel(width, sample, |pack| self.verify_pack(pack, &marks)).await;
+
+        let checked_bytes = AtomicU64::new(0);
+        let count = |bytes: u64| {
+            let done_bytes = checked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+            progress(VerifyProgress { done_bytes, total_bytes: bytes_read });
+        };
+        count(0);
+        let verify_counted = |pack: Arc<StoredObject>| {
+            let size = pack.original().size;
+            self.verify_pack(pack, &marks).inspect_ok(move |_| count(size))
+        };
+        let unlocked = in_parallel(width, sample, verify_counted).await;
         self.cache.save_facts().await;
         let unlocked_packs = unlocked?.into_iter().map(u64::from).sum();
 

@@ -65,6 +65,7 @@ fn a_failed_maintenance_still_reports_lost_locks_and_unreadable_objects() {
         notes: Vec::new(),
         job_id: job.id,
         done_bytes: 0,
+        total_bytes: 0,
         copies: vec![rpc::StoredCopy { point: Some(sealed), ..Default::default() }],
         outcome: Some(rpc::TargetJobOutcome { findings: Some(findings), ..failure(false) }),
     };

@@ -110,8 +110,9 @@ pub(crate) fn find(state: &State, outlook: &JobOutlook, id: JobId) -> Option<rpc
 }
 
 fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> rpc::Job {
-    let running = outlook.transferred_bytes.get(&job.id).filter(|_| job.end.is_none());
-    let (bytes, mut stats) = (running.copied().unwrap_or(job.bytes), rpc::JobStats::default());
+    let progress = outlook.storage_progress.get(&job.id).filter(|_| job.end.is_none());
+    let bytes = progress.map_or(job.bytes, |progress| progress.done_bytes);
+    let mut stats = rpc::JobStats::default();
     *if job.kind == StorageJobKind::Copy { &mut stats.sent_bytes } else { &mut stats.read_bytes } =
         bytes;
     let (state, ended_unix_ms) =
@@ -138,6 +139,7 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> rpc::Job {
         host: job.node.clone(),
         attempts: vec![attempt],
         stats: Some(stats),
+        total_bytes: progress.map_or(0, |progress| progress.total_bytes),
         created_unix_ms: job.started_ms,
         ended_unix_ms,
         data_safe: matches!(job.end, Some((JobEnd::Completed, _))),

@@ -85,7 +85,7 @@ pub(crate) async fn a_verification_ends_around_an_unreadable_pack(case: Case) {
             if fails { Reply::error(500, "InternalError") } else { with_rot(request, rotten).await }
         }
     });
-    let survey = open(&config).await.verify(100, 0).await.unwrap().survey;
+    let survey = open(&config).await.verify(100, 0, &drop).await.unwrap().survey;
     assert_eq!((survey.damaged_points, survey.damaged_objects.len()), (vec![point.id()], 2));
     assert!(matches!(&survey.unreadable_objects[..], [only] if failing.ends_with(only)));
     assert!(point.copy(&open(&config).await).await.progress.known_records > 0);
@@ -102,7 +102,7 @@ pub(crate) async fn an_outage_of_reads_is_not_damage(case: Case) {
     for (status, code) in [(500, "InternalError"), (403, "AccessDenied")] {
         let is_read = |it: &Request| reads(it, "/packs/") || reads(it, "/points/");
         case.proxy.intercept(move |it| is_read(it).then(|| Reply::error(status, code)));
-        let error = repository.verify(100, 0).await.unwrap_err();
+        let error = repository.verify(100, 0, &drop).await.unwrap_err();
         assert!(error.to_string().contains(code), "{error}");
     }
     case.proxy.behave();
@@ -144,7 +144,7 @@ pub(crate) async fn damage_in_a_full_target_is_known_through_the_caller(case: Ca
         let pack = pack.clone();
         async move { if let Some(reply) = refusal { reply } else { with_rot(request, pack).await } }
     });
-    let survey = open(&config).await.verify(100, 0).await.unwrap().survey;
+    let survey = open(&config).await.verify(100, 0, &drop).await.unwrap().survey;
     has_space.store(true, Ordering::Relaxed);
     let repository = open(&config).await;
     repository.suspect(&survey.damaged_objects);
@@ -157,11 +157,11 @@ pub(crate) async fn a_locked_mark_is_revoked(case: Case) {
     let pack = copy(&case, &point, &open(&config).await).await.remove(0).0;
     case.proxy.handle(move |request| with_rot(request, pack.clone()));
     assert_eq!(
-        open(&config).await.verify(100, 0).await.unwrap().survey.damaged_points,
+        open(&config).await.verify(100, 0, &drop).await.unwrap().survey.damaged_points,
         [point.id()]
     );
     case.proxy.intercept(|it| it.is("POST", "delete").then(|| Reply::error(403, "AccessDenied")));
-    open(&config).await.verify(1, 0).await.unwrap();
+    open(&config).await.verify(1, 0, &drop).await.unwrap();
     assert_eq!(open(&config).await.survey().await.unwrap().damaged_points, []);
 }
 

@@ -42,7 +42,7 @@ async fn copy_expire_and_restore(config: &TargetConfig) {
         ),
         (vec![old.id()], 0, 0)
     );
-    assert_eq!(repository.verify(100, 0).await.unwrap().survey.damaged_points, []);
+    assert_eq!(repository.verify(100, 0, &drop).await.unwrap().survey.damaged_points, []);
     assert_eq!(point_ids(config).await, [new.id()]);
     new.assert_restores(config).await;
 }

@@ -146,13 +146,13 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         let (dir, config) = folder().await;
         let (repository, point) = (open(&config).await, TestPoint::range(0..95));
         let packs = point.copy(&repository).await.point.packs;
-        assert_eq!(repository.verify(20, 1).await.unwrap().packs_read, packs.div_ceil(5));
-        assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, []);
+        assert_eq!(repository.verify(20, 1, &drop).await.unwrap().packs_read, packs.div_ceil(5));
+        assert_eq!(repository.verify(100, 1, &drop).await.unwrap().survey.damaged_points, []);
         damage(dir.path());
         // A reader does without the index of a pack, and without the list of a root.
         assert_eq!(point.restore(&config).await.is_ok(), matches!(case, 1 | 4), "{case}");
         assert_eq!(
-            repository.verify(100, 1).await.unwrap().survey.damaged_points,
+            repository.verify(100, 1, &drop).await.unwrap().survey.damaged_points,
             [point.id()],
             "{case}"
         );
@@ -172,7 +172,11 @@ async fn verification_finds_damage_and_another_copy_repairs_it() {
         assert!(reader_sees_it_complete().await, "{case}");
         point.assert_restores(&config).await;
         let repository = open(&config).await;
-        assert_eq!(repository.verify(100, 1).await.unwrap().survey.damaged_points, [], "{case}");
+        assert_eq!(
+            repository.verify(100, 1, &drop).await.unwrap().survey.damaged_points,
+            [],
+            "{case}"
+        );
         assert_eq!(repository.maintain(&[], None).await.unwrap().incomplete, []);
         assert_eq!(files(dir.path(), "points").len(), 1);
         point.assert_restores(&config).await;
@@ -341,4 +345,21 @@ async fn no_pack_is_deleted_while_the_lease_of_a_copy_is_unreadable() {
     std::fs::remove_file(lease).unwrap();
     repository.maintain(&[point.id()], None).await.unwrap();
     assert!(files(dir.path(), "packs").is_empty());
+}
+
+#[tokio::test]
+async fn a_verification_reports_its_progress_after_each_pack() {
+    let (_dir, config) = folder().await;
+    let repository = open(&config).await;
+    let packs = TestPoint::range(0..95).copy(&repository).await.point.packs;
+
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let record = move |progress| sender.send(progress).unwrap();
+    let bytes_read = repository.verify(100, 0, &record).await.unwrap().bytes_read;
+
+    let steps: Vec<_> = receiver.try_iter().collect();
+    assert_eq!(steps.len() as u64, packs + 1);
+    assert!(steps.iter().all(|step| step.total_bytes == bytes_read), "{steps:?}");
+    assert!(steps.is_sorted_by_key(|step| step.done_bytes), "{steps:?}");
+    assert_eq!(steps.last().unwrap().done_bytes, bytes_read);
 }

@@ -47,7 +47,7 @@ pub(crate) async fn a_stolen_key_destroys_nothing(case: Case) {
     point.assert_restores(&case.config()).await;
     let repository = open(&config).await;
     assert_eq!(repository.points().await.unwrap().tampered_objects, 1);
-    assert_eq!(repository.verify(100, 0).await.unwrap().survey.damaged_points, []);
+    assert_eq!(repository.verify(100, 0, &drop).await.unwrap().survey.damaged_points, []);
     let report = repository.maintain(&[point.id()], None).await.unwrap();
     assert_eq!((report.still_locked, report.deleted_objects), (vec![point.id()], 0));
     assert_eq!(repository.survey().await.unwrap().tampered_objects, stored.packs + 1);
@@ -127,7 +127,7 @@ pub(crate) async fn packs_are_locked_before_their_root_and_renewed_once_a_genera
     assert_eq!(open(&later).await.maintain(&[], None).await.unwrap().renewed_objects, 0);
     let listed = open(&later).await.points().await.unwrap().points;
     assert!(listed.iter().all(|point| point.immutable_until_unix_ms == until));
-    assert_eq!(open(&later).await.verify(100, 0).await.unwrap().unlocked_packs, 0);
+    assert_eq!(open(&later).await.verify(100, 0, &drop).await.unwrap().unlocked_packs, 0);
 
     let reader_sees = async || {
         let conditions = open(&case.config()).await.conditions(&[&second.source]).await.unwrap();
@@ -144,7 +144,7 @@ pub(crate) async fn packs_are_locked_before_their_root_and_renewed_once_a_genera
     // Without the cache, and with a shorter period: longer locks are left as they are.
     open(&locked(case.config(), HOUR)).await.maintain(&[], None).await.unwrap();
     case.proxy.intercept(|it| it.is("GET", "retention").then(|| Reply::new(200, "<Retention/>")));
-    let report = open(&later).await.verify(100, 0).await.unwrap();
+    let report = open(&later).await.verify(100, 0, &drop).await.unwrap();
     assert_eq!(report.unlocked_packs, report.packs_read);
 }
 

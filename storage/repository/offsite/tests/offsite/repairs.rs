@@ -15,7 +15,7 @@ async fn without_cache(config: &TargetConfig) -> Repository {
 }
 
 async fn verify(config: &TargetConfig) -> Vec<PointId> {
-    without_cache(config).await.verify(100, 0).await.unwrap().survey.damaged_points
+    without_cache(config).await.verify(100, 0, &drop).await.unwrap().survey.damaged_points
 }
 
 #[tokio::test]

@@ -172,7 +172,7 @@ async fn a_pack_that_has_failed_a_read_keeps_its_grace_period() {
     let pack = files(dir.path(), "packs").remove(0);
     let content = std::fs::read(&pack).unwrap();
     flip_byte(&pack, |_| 150);
-    without_cache(&config).await.verify(100, 0).await.unwrap();
+    without_cache(&config).await.verify(100, 0, &drop).await.unwrap();
     std::fs::write(&pack, content).unwrap();
 
     let hidden = HiddenPath::root_of(dir.path(), &point);
@@ -276,7 +276,7 @@ pub(crate) async fn an_empty_listing_of_roots_deletes_nothing(case: Case) {
             let is_short = request.is("GET", folder) && is_first.swap(false, Ordering::Relaxed);
             is_short.then(|| empty_listing(request))
         });
-        let verified = repository.verify(100, 0).await;
+        let verified = repository.verify(100, 0, &drop).await;
         assert!(matches!(verified, Err(OffsiteError::ShortListing { .. })), "{verified:?}");
     }
     case.proxy.behave();

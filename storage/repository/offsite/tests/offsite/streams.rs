@@ -94,7 +94,7 @@ async fn a_corrupt_pack_does_not_end_a_stream_and_is_replaced_from_one() {
     let ((dir, from), (_to, to)) = (folder().await, folder().await);
     let (points, stream, sound) = written(&from).await;
     flip_byte(&files(dir.path(), "packs")[0], |_| 150);
-    open(&from).await.verify(100, 0).await.unwrap();
+    open(&from).await.verify(100, 0, &drop).await.unwrap();
     let mut second = Vec::new();
     let report = open(&from).await.write_stream(&sound.points, &mut second).await.unwrap();
     assert_eq!((report.points.len(), report.damaged.len()), (1, 1));
@@ -102,7 +102,7 @@ async fn a_corrupt_pack_does_not_end_a_stream_and_is_replaced_from_one() {
     assert_eq!(lost_records(&points[0], &to).await + lost_records(&points[1], &to).await, 1);
 
     assert_eq!(read(&stream, &from).await, sound);
-    assert_eq!(open(&from).await.verify(100, 0).await.unwrap().survey.damaged_points, []);
+    assert_eq!(open(&from).await.verify(100, 0, &drop).await.unwrap().survey.damaged_points, []);
 }
 
 #[tokio::test]
