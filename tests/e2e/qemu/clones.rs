@@ -110,3 +110,20 @@ async fn a_copy_with_the_monitor_path_of_the_original_is_shown() {
     drop(copy);
     running(&fabric, &[("shop", "alpha", true)]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_copy_that_is_off_is_listed_at_once_and_starts() {
+    let Some(installation) = Installation::for_test() else { return };
+    let fabric = QemuFabric::start(Plan::default(), &installation, "").await;
+    let _original = start(&fabric, "shop", UUID, "alpha", "shop");
+    running(&fabric, &[("shop", "alpha", true)]).await;
+    back_up(&fabric, "shop").await;
+
+    let arguments = ["restore", "--vm", "shop", "--name", "copy", "--wait"];
+    let restored = tokio::task::block_in_place(|| fabric.operator.cli(&arguments));
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    assert!(!restored.stderr.contains("has not reported it"), "{restored:?}");
+
+    cli(&fabric, &["vm", "start", "copy", "--json"]);
+    running(&fabric, &[("copy", "alpha", false), ("shop", "alpha", true)]).await;
+}

@@ -1,7 +1,7 @@
 //! Removes VMs from the list at an operator's request: VMs that are gone and have no open cleanup
 //! tasks.
 
-use outrider_proto::ids::{GroupId, VmIncarnation, VmKey};
+use outrider_proto::ids::{GroupId, JobId, VmIncarnation, VmKey};
 use outrider_proto::shell::quote;
 
 use super::vms::Vm;
@@ -166,6 +166,19 @@ impl State {
             self.retire(key, now);
         }
         !self.vms.contains_key(key)
+    }
+
+    /// Takes the VM of an ended restore off the list, if it counts as off and was discarded.
+    pub(crate) fn drop_if_discarded_by(&mut self, id: JobId, now: u64) {
+        let is_restore = |job: &&Job| matches!(job.work, Work::Restore(_));
+        let Some(job) = self.jobs.get(id).filter(is_restore) else { return };
+
+        let mut stopped_vms = self.vms.iter().filter(|(_, vm)| self.is_off(vm));
+        let discarded =
+            stopped_vms.find(|(key, vm)| job.makes_vm(key, vm) && self.is_discarded(key, vm));
+        if let Some(key) = discarded.map(|(key, _)| key.clone()) {
+            self.drop_if_unmissed(&key, now);
+        }
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when

@@ -177,9 +177,13 @@ pub fn is_placed(vm: &VmKey) -> bool {
 impl State {
     /// Whether a VM that no host reports may just be off. Some hypervisors list only running VMs.
     pub fn is_off(&self, vm: &Vm) -> bool {
+        vm.gone_since_ms.is_some() && self.is_unlisted_when_off(vm)
+    }
+
+    /// Whether the VM's host lists only running VMs.
+    pub(crate) fn is_unlisted_when_off(&self, vm: &Vm) -> bool {
         let host = vm.host.as_ref().and_then(|host| self.hosts.get(host));
-        vm.gone_since_ms.is_some()
-            && host.is_some_and(|host| !host.capabilities().lists_stopped_vms)
+        host.is_some_and(|host| !host.capabilities().lists_stopped_vms)
     }
 
     /// The primary VMs with this GUID in other realms. Searches once per realm instead of once per VM,

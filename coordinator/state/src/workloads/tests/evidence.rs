@@ -322,6 +322,29 @@ fn a_history_passes_from_a_silent_host_which_stays_in_the_fabric() {
 }
 
 #[test]
+fn a_restored_vm_that_qemu_does_not_run_stays_listed_unless_its_restore_fails() {
+    for succeeds in [true, false] {
+        let mut site = Site::new(levels::LEVEL);
+        site.world.state.hosts.get_mut("hv1").expect("attached").hypervisor = "qemu".into();
+        let copy = Restore::copy(site.points[2], ChunkId([3; 32]), "hv1".into(), "copy".into());
+        let (job, epoch) = site.begin(copy);
+
+        site.add(&key(2), "copy");
+        site.world.apply(Change::VmGone { vm: key(2) });
+        assert!(site.world.state.vms.contains_key(&key(2)), "the restore still runs");
+
+        let report = AttemptReport {
+            data_safe: succeeds,
+            host_clean: true,
+            restored_vm: succeeds.then(|| key(2)),
+            ..AttemptReport::default()
+        };
+        site.world.apply(Change::Finish { job, epoch, report: report.into(), retry_at_ms: None });
+        assert_eq!(site.world.state.vms.contains_key(&key(2)), succeeds);
+    }
+}
+
+#[test]
 fn a_discarded_instant_recovery_leaves_the_list_and_a_deleted_vm_does_not() {
     let mut site = Site::new(levels::LEVEL);
     let copy = Restore::copy(site.points[2], ChunkId([3; 32]), "hv1".into(), "web-now".into());
