@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{FutureExt, future};
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
 use outrider_proto::ids::ChunkId;
@@ -108,12 +109,13 @@ pub(crate) async fn write_rest(
     let writing =
         writer::start(output, path.to_owned(), receiver, options.marks, reader.pool.buffers.get());
 
-    let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, parent)
-        .over(options.existing)
-        .until(options.pause);
+    let all_leaves = || LeafCursor::new(reader, disk.size, chunk_size, layer.root, parent);
+    let leaves = all_leaves().over(options.existing).until(options.pause);
     let fetcher = PartFetcher::new(reader, options.old);
+    let fetching = fetcher.fetch_all(leaves, first_leaf, &sender);
+    let counting = count_earlier_work(reader, all_leaves(), first_leaf).boxed();
     let fetched = tokio::select! {
-        fetched = fetcher.fetch_all(leaves, first_leaf, &sender) => fetched,
+        fetched = future::try_join(fetching, counting) => fetched.map(drop),
         () = sender.closed() => Ok(()),
     };
     drop(sender);
@@ -129,6 +131,19 @@ pub(crate) async fn write_rest(
     Ok(written_bytes)
 }
 
+/// Counts the data below `first_leaf` as done. As bytes read, it would inflate the rate from which the
+/// time left is estimated.
+async fn count_earlier_work(
+    reader: &RestoreReader,
+    leaves: LeafCursor,
+    first_leaf: u64,
+) -> Result<(), RestoreError> {
+    let written_bytes = leaves.before(first_leaf).total_progress(reader).await?;
+    JobCounters::add(&reader.stats.adopted_pages, first_leaf);
+    JobCounters::add(&reader.stats.adopted_bytes, written_bytes);
+    Ok(())
+}
+
 /// Runs `work`, and finds out meanwhile how much of these disks there is to read, each with the tree of its
 /// parent.
 pub(crate) async fn counted<T>(
@@ -138,7 +153,8 @@ pub(crate) async fn counted<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let counting = async {
-        JobCounters::set(&reader.stats.changed_bytes, data_bytes(reader, &disks, chunk_size).await);
+        let data_bytes = allocated_bytes(reader, &disks, chunk_size, 1).await;
+        JobCounters::set(&reader.stats.changed_bytes, data_bytes);
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
@@ -147,7 +163,7 @@ pub(crate) async fn counted<T>(
     }
 }
 
-/// How much of these disks there is to read, each with the tree of its parent.
+/// An upper bound of the data in these disks, each with the tree of its parent.
 pub(crate) async fn data_bytes(
     reader: &RestoreReader,
     disks: &[(DiskManifest, Option<ChunkId>)],
@@ -359,6 +375,31 @@ mod tests {
         let mut restored = vec![0; bytes.len()];
         open_disk(&path).expect("a disk").read_at(0, &mut restored).expect("read");
         assert!(restored == bytes);
+    }
+
+    #[tokio::test]
+    async fn the_progress_of_a_sparse_disk_counts_its_data_and_not_its_holes() {
+        const LEAVES: usize = 12;
+        const EARLIER_LEAVES: u64 = 9;
+        let chunk_bytes = u64::from(CHUNK);
+        let leaf_bytes = outrider_proto::page::FANOUT * CHUNK as usize;
+        let mut bytes = vec![0; LEAVES * leaf_bytes];
+        for (seed, leaf) in (1..).zip(bytes.chunks_mut(leaf_bytes)) {
+            leaf[..CHUNK as usize].copy_from_slice(&noise(seed, CHUNK as usize));
+        }
+        let (_store, reader, disk) = backed_up(&bytes).await;
+
+        let (sender, _writes) = std::sync::mpsc::sync_channel(LEAVES);
+        let begin = || Ok((Box::new(CountingDisk(sender)) as Box<dyn NewDisk>, EARLIER_LEAVES));
+        let options = WriteOptions { is_borrowed: true, ..WriteOptions::default() };
+        let writing = write_rest(&reader, &disk, None, CHUNK, Path::new(""), begin, options);
+        counted(&reader, vec![(disk.clone(), None)], CHUNK, writing).await.expect("written");
+
+        let stats = reader.stats.snapshot();
+        let unwritten_bytes = (LEAVES as u64 - EARLIER_LEAVES) * chunk_bytes;
+        assert_eq!(stats.changed_bytes, LEAVES as u64 * chunk_bytes);
+        assert_eq!(stats.read_bytes, unwritten_bytes);
+        assert_eq!(reader.stats.total_bytes(), unwritten_bytes);
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use outrider_proto::seal::{Sealer, is_zero};
 use outrider_proto::tree::open_page;
 
 use super::Pause;
-use crate::pipeline::{DiskPlan, JobCounters, PipelineError, TreeReader};
+use crate::pipeline::{DiskPlan, PipelineError, TreeReader};
 use crate::restore::RestoreReader;
 use crate::restore::write::old_disk::ChunkRequest;
 
@@ -27,7 +27,7 @@ pub(super) struct DiskPart {
     pub(super) chunks: Vec<ChunkRequest>,
     /// Offsets and lengths of holes where the parent has data.
     pub(super) zeros: Vec<(u64, u64)>,
-    /// Bytes of the disk that count as done with this part.
+    /// Bytes of data that count as done with this part. They include those that an existing disk has.
     pub(super) progress: u64,
     /// With this part, all leaf pages below this number are written.
     pub(super) leaves_done: u64,
@@ -109,6 +109,8 @@ pub(super) struct LeafCursor {
     existing: Option<ExistingDisk>,
     pause: Arc<Pause>,
     next: u64,
+    /// The first leaf page that is left out.
+    end: u64,
 }
 
 impl LeafCursor {
@@ -129,7 +131,13 @@ impl LeafCursor {
         // Without a parent, every chunk that is not a hole differs.
         let below = tree(below.unwrap_or(ChunkId::HOLE));
         let tree = tree(root);
-        Self { plan, tree, below, existing: None, pause: Arc::default(), next: 0 }
+        let end = plan.leaf_count();
+        Self { plan, tree, below, existing: None, pause: Arc::default(), next: 0, end }
+    }
+
+    /// Covers only the leaf pages below this number.
+    pub(super) fn before(self, leaf: u64) -> Self {
+        Self { end: self.end.min(leaf), ..self }
     }
 
     /// Ends early if that is requested.
@@ -146,7 +154,7 @@ impl LeafCursor {
     pub(super) async fn next(
         &mut self,
     ) -> Result<Option<(u64, (ChunkId, ChunkId))>, PipelineError> {
-        while self.next < self.plan.leaf_count() {
+        while self.next < self.end {
             let leaf = self.next;
             let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
             self.next += 1;
@@ -168,13 +176,25 @@ impl LeafCursor {
         last + len as u64 - start
     }
 
+    /// The sum of [`DiskPart::progress`] over all parts. It reads every leaf page.
+    pub(super) async fn total_progress(
+        mut self,
+        reader: &RestoreReader,
+    ) -> Result<u64, PipelineError> {
+        let mut total_bytes = 0;
+        while let parts @ [_, ..] = &self.next_window(reader, 0).await?[..] {
+            total_bytes += parts.iter().map(|part| part.progress).sum::<u64>();
+        }
+        Ok(total_bytes)
+    }
+
     /// The parts of the next few leaves, none at the end of the disk. Leaves below `from` are skipped.
     pub(super) async fn next_window(
         &mut self,
         reader: &RestoreReader,
         from: u64,
     ) -> Result<Vec<DiskPart>, PipelineError> {
-        if self.next < self.plan.leaf_count() && self.pause.stops_at(self.next.max(from)) {
+        if self.next < self.end && self.pause.stops_at(self.next.max(from)) {
             return Ok(Vec::new());
         }
 
@@ -182,11 +202,7 @@ impl LeafCursor {
         while leaves.len() < LEAVES_PER_WINDOW
             && let Some((leaf, pages)) = self.next().await?
         {
-            if leaf < from {
-                // As bytes read, they would inflate the rate from which the time left is estimated.
-                JobCounters::add(&reader.stats.adopted_pages, 1);
-                JobCounters::add(&reader.stats.adopted_bytes, self.bytes_of(leaf));
-            } else {
+            if leaf >= from {
                 leaves.push((leaf, pages));
             }
         }
@@ -255,7 +271,10 @@ impl LeafCursor {
                 }
                 part.chunks.push(ChunkRequest { stored, offset, len });
             }
-            part.progress += len as u64;
+
+            if !id.is_hole() && (id != parent || self.existing.is_some()) {
+                part.progress += len as u64;
+            }
         }
 
         parts.push(DiskPart { leaves_done: leaf + 1, ..part });
@@ -291,6 +310,6 @@ mod tests {
         assert_eq!(parts.iter().map(places).collect::<Vec<_>>(), [&[1, 4, 5, 6][..], &[7, 8]]);
         assert_eq!(parts[0].zeros, [(130 * CHUNK, CHUNK)]);
         assert_eq!([parts[0].leaves_done, parts[1].leaves_done], [1, 2]);
-        assert_eq!(parts[0].progress + parts[1].progress, leaves.bytes_of(1));
+        assert_eq!([parts[0].progress, parts[1].progress], [4 * CHUNK, 2 * CHUNK - 512]);
     }
 }
