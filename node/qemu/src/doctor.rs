@@ -218,19 +218,9 @@ async fn verdict_of(machine: &Machine) -> Result<Finding, QemuError> {
 
     let migrates_bitmaps = machine.migrates_bitmaps().await?;
     let disk_bytes: u64 = kept.iter().map(|disk| disk.size).sum();
-    if migrates_bitmaps && disk_bytes > MAX_PRECOPY_DISK_BYTES {
-        remarks.push(
-            "with the capability dirty-bitmaps, the bitmaps of disks this large can keep a live migration from ending; \
-             send migrate-start-postcopy after migrate"
-                .to_owned(),
-        );
-    }
-    if !migrates_bitmaps && kept.iter().any(|disk| !disk.persistent) {
-        remarks.push(
-            "after each migration it is read in full, because a disk keeps no bitmaps and the migration capability dirty-bitmaps is off"
-                .to_owned(),
-        );
-    }
+    let are_persistent = kept.iter().all(|disk| disk.persistent);
+    remarks.extend(migration_remarks(migrates_bitmaps, are_persistent, disk_bytes));
+
     let counted = format!("QEMU {version}, {} disks can be backed up", kept.len());
     if remarks.is_empty() {
         return Ok(found(Verdict::Good, counted));
@@ -238,9 +228,41 @@ async fn verdict_of(machine: &Machine) -> Result<Finding, QemuError> {
     Ok(found(Verdict::Differs, format!("{counted}; {}", remarks.join("; "))))
 }
 
+/// What a live migration does to a VM's change tracking, and its bitmaps to the migration.
+fn migration_remarks(migrates_bitmaps: bool, are_persistent: bool, disk_bytes: u64) -> Vec<String> {
+    let mut remarks = Vec::new();
+
+    let needs_capability = !migrates_bitmaps && !are_persistent;
+    if needs_capability {
+        let remark = "after each migration it is read in full, because a disk keeps no bitmaps \
+            and the migration capability dirty-bitmaps is off";
+        remarks.push(remark.to_owned());
+    }
+
+    if (migrates_bitmaps || needs_capability) && disk_bytes > MAX_PRECOPY_DISK_BYTES {
+        let remark = "with the capability dirty-bitmaps, the bitmaps of disks this large can \
+            keep a live migration from ending; send migrate-start-postcopy after migrate";
+        remarks.push(remark.to_owned());
+    }
+    remarks
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_disks_get_the_advice_on_postcopy_if_their_bitmaps_migrate_or_should() {
+        let advises_postcopy = |migrates_bitmaps, are_persistent, disk_bytes| {
+            let remarks = migration_remarks(migrates_bitmaps, are_persistent, disk_bytes);
+            remarks.iter().any(|remark| remark.contains("migrate-start-postcopy"))
+        };
+
+        assert!(advises_postcopy(true, true, 2 << 40));
+        assert!(advises_postcopy(false, false, 2 << 40));
+        assert!(!advises_postcopy(false, true, 2 << 40));
+        assert!(!advises_postcopy(true, false, 64 << 30));
+    }
 
     fn process(line: &str) -> QemuProcess {
         QemuProcess { pid: 7, arguments: line.split(' ').map(str::to_owned).collect() }
