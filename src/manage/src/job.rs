@@ -44,7 +44,7 @@ pub(super) enum Command {
     },
     /// Print jobs as CSV, newest first
     Export(super::history::JobsArgs),
-    /// Follow jobs until they end; without ids all jobs, until Ctrl-C
+    /// Follow jobs until they end; without ids all jobs that run on hosts, until Ctrl-C
     Watch {
         /// Job ids
         jobs: Vec<String>,

@@ -103,12 +103,18 @@ pub(super) fn progress(job: &rpc::Job, now_ms: u64) -> String {
     }
 }
 
+/// The name that begins a job's lines. Only a verification of the fabric's storage has none.
+pub(super) fn label(name: &str) -> String {
+    if name.is_empty() { "storage".to_owned() } else { output::plain(name).to_string() }
+}
+
 /// The result of a successful job, with its warnings.
 pub(super) fn result(job: &rpc::Job) -> Vec<String> {
     let creates_vm =
         matches!(job.job_type(), rpc::JobType::Restore | rpc::JobType::InstantRecovery)
             && !job.target_name.is_empty();
-    let name = output::plain(if creates_vm { &job.target_name } else { &job.vm_name });
+    let name = if creates_vm || job.vm_name.is_empty() { &job.target_name } else { &job.vm_name };
+    let name = label(name);
     let mut lines = match (job.kind.as_str(), job.point_id.is_empty()) {
         ("backup", false) => vec![format!("{name}: recovery point {}", point(job))],
         _ => vec![format!("{name}: {} {}", job.kind, job.state)],

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use outrider_client::{JobProgress, has_ended};
 use outrider_proto::rpc;
-use outrider_terminal::output::{bytes, now, plain};
+use outrider_terminal::output::{bytes, now};
 
 use super::details;
 
@@ -56,7 +56,8 @@ impl Progress {
     pub(super) fn update(&mut self, job: &rpc::Job) {
         let stats = job.stats.unwrap_or_default();
         let phase = if job.phase.is_empty() || has_ended(job) { &job.state } else { &job.phase };
-        let name = plain(if job.target_name.is_empty() { &job.vm_name } else { &job.target_name });
+        let name = if job.target_name.is_empty() { &job.vm_name } else { &job.target_name };
+        let name = details::label(name);
         let WatchedJob { bar, shown, last_line } =
             self.jobs.entry(job.job_id.clone()).or_insert_with(|| {
                 let bar = ProgressBar::new(0);
@@ -70,7 +71,7 @@ impl Progress {
                     Some(bars) => bars.add(bar),
                     None => ProgressBar::hidden(),
                 };
-                bar.set_prefix(name.to_string());
+                bar.set_prefix(name.clone());
                 WatchedJob { bar, shown: ShownLines::default(), last_line: Instant::now() }
             });
         let mut message = match job.host.as_str() {
