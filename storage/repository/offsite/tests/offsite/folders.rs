@@ -353,8 +353,8 @@ async fn a_verification_reports_its_progress_after_each_pack() {
     let repository = open(&config).await;
     let packs = TestPoint::range(0..95).copy(&repository).await.point.packs;
 
-    let (sender, receiver) = std::sync::mpsc::channel();
-    let record = move |progress| sender.send(progress).unwrap();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1000);
+    let record = move |progress| sender.try_send(progress).unwrap();
     let bytes_read = repository.verify(100, 0, &record).await.unwrap().bytes_read;
 
     let steps: Vec<_> = receiver.try_iter().collect();
