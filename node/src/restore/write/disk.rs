@@ -138,7 +138,7 @@ async fn count_earlier_work(
     leaves: LeafCursor,
     first_leaf: u64,
 ) -> Result<(), RestoreError> {
-    let written_bytes = leaves.before(first_leaf).total_progress(reader).await?;
+    let written_bytes = leaves.counting().before(first_leaf).total_progress(reader).await?;
     JobCounters::add(&reader.stats.adopted_pages, first_leaf);
     JobCounters::add(&reader.stats.adopted_bytes, written_bytes);
     Ok(())
@@ -193,7 +193,8 @@ pub(crate) async fn allocated_bytes(
 
     for (disk, parent) in disks {
         let Some(layer) = disk.layers.last() else { continue };
-        let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *parent);
+        let mut leaves =
+            LeafCursor::new(reader, disk.size, chunk_size, layer.root, *parent).counting();
         let mut units = AllocatedUnits { unit_bytes, end: 0, total_bytes: 0 };
 
         // Writing meets the same error, and reports it.

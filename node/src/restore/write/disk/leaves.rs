@@ -15,6 +15,9 @@ use crate::restore::write::old_disk::ChunkRequest;
 
 /// Leaf pages that are fetched with one request.
 const LEAVES_PER_WINDOW: usize = 8;
+/// The same for a count of the data. Under a bandwidth limit each request waits for its turn among those
+/// for chunks, so a count needs few requests to end long before the restore.
+const LEAVES_PER_COUNT: usize = 128;
 /// Maximum size of a part that has several chunks, bytes.
 const MAX_PART_BYTES: usize = 4 << 20;
 /// Maximum number of chunks in a part.
@@ -111,6 +114,7 @@ pub(super) struct LeafCursor {
     next: u64,
     /// The first leaf page that is left out.
     end: u64,
+    leaves_per_window: usize,
 }
 
 impl LeafCursor {
@@ -132,7 +136,21 @@ impl LeafCursor {
         let below = tree(below.unwrap_or(ChunkId::HOLE));
         let tree = tree(root);
         let end = plan.leaf_count();
-        Self { plan, tree, below, existing: None, pause: Arc::default(), next: 0, end }
+        Self {
+            plan,
+            tree,
+            below,
+            existing: None,
+            pause: Arc::default(),
+            next: 0,
+            end,
+            leaves_per_window: LEAVES_PER_WINDOW,
+        }
+    }
+
+    /// For a caller that fetches no chunks.
+    pub(super) fn counting(self) -> Self {
+        Self { leaves_per_window: LEAVES_PER_COUNT, ..self }
     }
 
     /// Covers only the leaf pages below this number.
@@ -199,7 +217,7 @@ impl LeafCursor {
         }
 
         let mut leaves = Vec::new();
-        while leaves.len() < LEAVES_PER_WINDOW
+        while leaves.len() < self.leaves_per_window
             && let Some((leaf, pages)) = self.next().await?
         {
             if leaf >= from {
