@@ -27,16 +27,21 @@ fn disk(size: u64) -> DiskSource {
     DiskSource::Empty { size, block_size: 1 << 20 }
 }
 
+/// The content of a restore's `outrider-restore.json`.
+fn progress_file(fabric: &Fabric, job: &rpc::Job) -> Option<serde_json::Value> {
+    let files = files_of_restores(fabric).into_iter();
+    let files = files.filter(|file| file.ends_with("outrider-restore.json"));
+    let mut all = files.filter_map(|file| -> Option<serde_json::Value> {
+        serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+    });
+    all.find(|progress| progress["job"] == job.job_id)
+}
+
 /// Starts a restore on `alpha`, which goes down while it writes the second disk. `beta` completes it.
 async fn interrupted(fabric: &mut Fabric, request: rpc::RestoreRequest) {
     let job = fabric.operator.restore(request).await.expect("starts");
     eventually("the first disk is complete", async || {
-        let files = files_of_restores(fabric).into_iter();
-        let files = files.filter(|file| file.ends_with("outrider-restore.json"));
-        let mut all = files.filter_map(|file| -> Option<serde_json::Value> {
-            serde_json::from_slice(&std::fs::read(file).ok()?).ok()
-        });
-        let progress = all.find(|progress| progress["job"] == job.job_id).ok_or("not begun")?;
+        let progress = progress_file(fabric, &job).ok_or("not begun")?;
         progress["disks"].get(0).map(drop).ok_or_else(|| progress.to_string())
     })
     .await;
@@ -85,6 +90,37 @@ async fn another_host_finishes_a_copy_but_not_one_whose_vm_may_exist() {
     assert_eq!(made.host, "alpha", "{made:?}");
     fabric.assert_disks_are(&made, &small).await;
     assert_eq!((disk_files(&fabric), planned(&fabric).await), (6, vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_continues_inside_its_disk_after_an_orderly_restart_of_the_agent() {
+    // Each piece lies in a leaf page of its own, and takes two seconds to restore.
+    const PIECES: u64 = 64;
+    const PIECE_DISTANCE: u64 = 32 * MIB;
+    let mut fabric = Fabric::start(Plan::default()).await;
+    fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
+    fabric.agent("alpha").ready().await;
+    fabric.vm_with(VM, "alpha", vec![disk(MIB / 4), disk(PIECES * PIECE_DISTANCE)]).await;
+    for piece in 0..PIECES {
+        let write = GuestWrite::at(VM, 1, piece * PIECE_DISTANCE, MIB / 4, piece + 1);
+        let write = GuestWrite { incompressible: true, ..write };
+        fabric.lab.guest_write(write).await.expect("written");
+    }
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+
+    let job = fabric.operator.restore(copy_to(&point, "alpha", "copy")).await.expect("starts");
+    eventually("a part of the disk is durable", async || {
+        let progress = progress_file(&fabric, &job).ok_or("not begun")?;
+        progress["unfinished"]["leaf"].as_u64().map(drop).ok_or_else(|| progress.to_string())
+    })
+    .await;
+    assert!(fabric.agent("alpha").stop().await.success());
+    fabric.restart_agent_with("alpha", "").await;
+
+    let job = fabric.operator.done(&job.job_id).await;
+    let read_bytes = job.stats.expect("reported").read_bytes;
+    assert!((1..PIECES * MIB / 4).contains(&read_bytes), "only the rest is read: {job:?}");
+    fabric.assert_disks_are(&fabric.seen("copy").await, &point).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
