@@ -180,6 +180,14 @@ async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start
     assert_eq!(failed_over(), 0);
     assert!(content(&fabric.seen("web").await) != before, "it keeps what its standby wrote");
 
+    // A planned failover of a group skips a VM that its host has last reported as off.
+    for name in ["web", "db"] {
+        eventually("the original is reported as running", async || {
+            let vm = fabric.operator.vm(name).await.map_err(|error| error.to_string())?;
+            if vm.state == "running" { Ok(()) } else { Err(format!("{vm:?}")) }
+        })
+        .await;
+    }
     run(fabric, failover);
     let plan = run(fabric, "standby undo --group gold --dry-run").to_string();
     assert!(!plan.contains("to get the original's earlier data"), "{plan}");
