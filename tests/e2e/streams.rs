@@ -111,6 +111,13 @@ async fn join(
     let mut agent =
         Process::start("node", label, fabric.dir(), &config.replace("HOME", text(home)));
     agent.ready().await;
+
+    eventually("the coordinators list the guest", async || {
+        let hosts = fabric.operator.hosts().await.map_err(|error| error.to_string())?;
+        let is_listed = hosts.iter().any(|listed| listed.name == host);
+        if is_listed { Ok(()) } else { Err(format!("{hosts:?}")) }
+    })
+    .await;
     agent
 }
 
