@@ -7,7 +7,7 @@ mod switches;
 mod way_back;
 mod workload;
 
-use outrider_lab::{GuestWrite, HostSetup, NicSetup, VmSetup, VmState};
+use outrider_lab::{GuestWrite, HostSetup, MigrationKind, NicSetup, VmSetup, VmState};
 use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
@@ -141,6 +141,15 @@ fn refuses(fabric: &Fabric, line: &str, why: &str) {
             && [&outcome.stdout, &outcome.stderr].iter().any(|it| it.contains(why)),
         "{line}: {outcome:?}"
     );
+}
+
+/// Migrates `web` to `beta`. The cluster refuses while a cleanup after a switch still works on the VM.
+async fn move_original(fabric: &Fabric, kind: MigrationKind) {
+    eventually("the original has moved", async || {
+        let migration = fabric.lab.migrate("web", "beta", kind).await;
+        migration.map(drop).map_err(|error| error.to_string())
+    })
+    .await;
 }
 
 async fn until(fabric: &Fabric, vm: &str, key: &str, value: &str) -> Value {

@@ -6,7 +6,7 @@ use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
-use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
+use super::{RUNNING, Sites, content, holds, host_is_lost, move_original, reaches, refuses, run};
 use crate::docs::reader::Reader;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +25,7 @@ async fn a_failback_follows_its_vm_to_another_node_even_if_the_standbys_own_is_l
         let point = fabric.operator.backed_up("web", BackupKind::Incremental).await;
         holds(&fabric, "web", &point).await;
         run(&fabric, "standby failover --vm web --planned");
-        fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it moves");
+        move_original(&fabric, MigrationKind::Live).await;
         fabric.operator.placed_on("web", "beta").await;
         fabric.lab.guest_write(GuestWrite::scattered("web", MIB, seed)).await.expect("written");
         let standby = fabric.seen("web").await;

@@ -8,7 +8,7 @@ use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 
-use super::{NicSetup, Sites, VmSetup, content, holds, reaches, refuses, run};
+use super::{NicSetup, Sites, VmSetup, content, holds, move_original, reaches, refuses, run};
 use crate::coordinator::partial_recovery::copied_since;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,7 +285,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
     assert_eq!(sites.standby().await.tpm_starts, 1);
     let start_action = sites.standby().await.start_action;
     // This node lacks the keys.
-    fabric.lab.migrate("web", "beta", MigrationKind::Quick).await.expect("it moves");
+    move_original(fabric, MigrationKind::Quick).await;
     eventually("the original is placed", async || {
         let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
         let is_there = hosts.iter().any(|it| it.name == "beta" && it.vms == 1);

@@ -12,7 +12,7 @@ use outrider_tests::{Fabric, eventually};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{RUNNING, Sites, content, holds, host_is_lost, reaches, refuses, run};
+use super::{RUNNING, Sites, content, holds, host_is_lost, move_original, reaches, refuses, run};
 
 pub(super) const NO_START: u64 = 2;
 
@@ -268,7 +268,7 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     holds(fabric, "web", &fabric.operator.backed_up("web", BackupKind::Incremental).await).await;
     assert_eq!(fabric.operator.points("web").await.len(), 5);
 
-    fabric.lab.migrate("web", "beta", MigrationKind::Live).await.expect("it returns");
+    move_original(fabric, MigrationKind::Live).await;
     fabric.alarm("split-brain").await;
     eventually("the lost original no longer starts with its host", async || {
         let action = fabric.seen("web").await.start_action;
