@@ -6,11 +6,9 @@ use outrider_hypervisor::{
     CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, Hypervisor, HypervisorError, PowerState,
     ReferencePoint, Remnants, RetryHint, VmDisk, VmState, is_outrider_name,
 };
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc;
-use tokio::time::Instant;
 
 use crate::backup::consistency::{
     CheckpointStrategy, ConsistencyPlan, ConsistencyPolicy, PreparationMethod,
@@ -18,7 +16,7 @@ use crate::backup::consistency::{
 use crate::backup::pre_copy::{self, PreCopiedTrees};
 use crate::backup::precheck::{PrecheckContext, SpaceRequirement};
 use crate::backup::{BackupAttempt, consistency, merge, precheck};
-use crate::job::{JobContext, JobError};
+use crate::job::{BusyWait, JobContext, JobError};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
 const MAX_CONFLICTS: u32 = 5;
@@ -95,9 +93,7 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         offline: work.allow_offline,
     };
     let mut rounds = 0;
-    let started = Instant::now();
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
     let (mut state, mut warnings, plan, duty, (checkpoint, way)) = loop {
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
@@ -146,10 +142,9 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
             tracing::info!(reason = %e, "checkpoint postponed");
             rounds += 1;
         } else if let Some(collision) = collision(&state, e) {
-            let pause = backoff.next_wait();
-            if started.elapsed() + pause >= context.times.busy_patience {
+            let Some(pause) = wait.next_pause(context.times.busy_patience) else {
                 return Err(JobError::Precheck(collision));
-            }
+            };
             tracing::info!(reason = collision.message, ?pause, "checkpoint postponed");
             context.lease.report_wait(&collision.message);
             tokio::time::sleep(pause).await;
@@ -271,17 +266,14 @@ pub(super) async fn wait_for_vm(
     context: &JobContext,
     vm: VmGuid,
 ) -> Result<Option<VmState>, JobError> {
-    let started = Instant::now();
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
     loop {
         context.lease.check()?;
         match context.source.cached().vm(vm).await {
             Err(e) if e.is_absent() => {
-                let pause = backoff.next_wait();
-                if started.elapsed() + pause >= context.times.vm_wait {
+                let Some(pause) = wait.next_pause(context.times.vm_wait) else {
                     return Err(e.into());
-                }
+                };
                 context.lease.report_wait(&e.to_string());
                 tokio::time::sleep(pause).await;
             }
@@ -299,9 +291,7 @@ async fn wait_for_prechecks(
     late: bool,
 ) -> Result<(VmState, Vec<String>), JobError> {
     let vm = key.guid;
-    let started = Instant::now();
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
     loop {
         context.lease.check()?;
         let (failure, timeout) = match context.source.vm(vm).await {
@@ -324,7 +314,7 @@ async fn wait_for_prechecks(
                     context.source.destroy_checkpoint(&context.lease, vm, one).await?;
                     continue;
                 }
-                let redirected_waited = started.elapsed() >= context.times.redirected_patience;
+                let redirected_waited = wait.elapsed() >= context.times.redirected_patience;
                 let situation = PrecheckContext {
                     foreign: &foreign,
                     require_all_disks,
@@ -343,10 +333,9 @@ async fn wait_for_prechecks(
             Err(e) if e.is_absent() => (e.into(), context.times.vm_wait),
             Err(e) => return Err(e.into()),
         };
-        let pause = backoff.next_wait();
-        if started.elapsed() + pause >= timeout {
+        let Some(pause) = wait.next_pause(timeout) else {
             return Err(failure);
-        }
+        };
         tracing::info!(reason = %failure, ?pause, "checkpoint postponed");
         context.phase("waiting for the VM");
         context.lease.report_wait(&failure.to_string());

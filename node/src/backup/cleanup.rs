@@ -16,15 +16,13 @@
 //! `left_by_conversion`.
 
 use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, PowerState, ReferencePoint};
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
-use tokio::time::Instant;
 
 use super::checkpoint::{is_own, may_have_saved, update_duty};
 use super::merge::{self, FailedMerge};
 use super::precheck;
-use crate::job::{JobContext, JobError, JobOutcome};
+use crate::job::{BusyWait, JobContext, JobError, JobOutcome};
 
 /// A cleanup job: removes only what open cleanup tasks name.
 pub(crate) async fn run(
@@ -64,9 +62,7 @@ pub(super) async fn wait_for_bitmaps(context: &JobContext, vm: VmGuid) -> Result
     if context.source.feature(Hypervisor::dirty_bitmaps).is_none() {
         return Ok(false);
     }
-    let deadline = Instant::now() + context.times.busy_patience;
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
     let mut has_waited = false;
 
     // If the query fails, the caller's next one reports why.
@@ -74,10 +70,9 @@ pub(super) async fn wait_for_bitmaps(context: &JobContext, vm: VmGuid) -> Result
         && let Some(obstacle) = precheck::migration(&state)
     {
         context.lease.check()?;
-        let pause = backoff.next_wait();
-        if Instant::now() + pause >= deadline {
+        let Some(pause) = wait.next_pause(context.times.busy_patience) else {
             return Err(JobError::Precheck(obstacle));
-        }
+        };
 
         context.phase("waiting for the VM");
         context.lease.report_wait(&obstacle.message);
@@ -250,18 +245,15 @@ fn may_stay_open(duty: &rpc::Duty) -> bool {
 /// Waits while the hypervisor is busy with the VM: it may be making the checkpoint of an attempt
 /// that has ended, and the cleanup task of that checkpoint must not end before.
 async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
-    let until = Instant::now() + context.times.merge_wait;
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
     while context.source.cached().vm(vm).await?.busy {
         context.lease.check()?;
-        let pause = backoff.next_wait();
-        if Instant::now() + pause >= until {
+        let Some(pause) = wait.next_pause(context.times.merge_wait) else {
             return Err(JobError::Hypervisor(HypervisorError::Timeout {
                 doing: format!("finish what the hypervisor does with VM {vm}"),
                 waited: context.times.merge_wait,
             }));
-        }
+        };
         context.lease.report_wait(
             "the hypervisor is busy with the VM, and may be making the checkpoint of a job that was cancelled",
         );

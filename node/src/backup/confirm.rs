@@ -8,16 +8,14 @@ use std::path::PathBuf;
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::Checkpoint;
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::answer::Answer;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::journal::FileStamp;
 use outrider_proto::manifest::ExcludedDisk;
-use tokio::time::Instant;
 
 use super::capture::open_disks;
 use super::checkpoint::wait_for_vm;
-use crate::job::{JobContext, JobError, is_missing};
+use crate::job::{BusyWait, JobContext, JobError, is_missing};
 
 /// A checkpoint as the job found it when it began to read.
 pub(super) struct ReadCheckpoint {
@@ -43,9 +41,7 @@ pub(super) async fn until_proven(
     excluded: &[ExcludedDisk],
 ) -> Result<(), JobError> {
     let name = read.checkpoint.name.clone();
-    let deadline = Instant::now() + context.times.busy_patience;
-    let mut backoff =
-        Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(&context.times);
 
     loop {
         context.lease.check()?;
@@ -60,10 +56,9 @@ pub(super) async fn until_proven(
         };
 
         let unconfirmed = JobError::CheckpointUnconfirmed { name: name.clone(), reason };
-        let pause = backoff.next_wait();
-        if Instant::now() + pause >= deadline {
+        let Some(pause) = wait.next_pause(context.times.busy_patience) else {
             return Err(unconfirmed);
-        }
+        };
         context.phase("confirming the checkpoint");
         context.lease.report_wait(&unconfirmed.to_string());
         tokio::time::sleep(pause).await;

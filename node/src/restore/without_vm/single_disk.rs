@@ -6,14 +6,12 @@ use std::sync::Arc;
 
 use outrider_hypervisor::{DiskAttachment, HypervisorError};
 use outrider_process::io::fs::sync_dir;
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model::{parse, parse_optional};
 use outrider_proto::rpc::{DiskWork, JobLease};
-use tokio::time::Instant;
 
-use crate::job::{JobError, JobOutcome};
+use crate::job::{BusyWait, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::check::inputs::unshared_folder_warning;
 use crate::restore::space::sizes::{DiskSource, Precision};
@@ -184,18 +182,17 @@ async fn write(
 async fn until_idle(context: &RestoreContext, vm: VmGuid) -> Result<(), JobError> {
     let hypervisor = &context.hypervisor;
     let times = &context.times;
-    let started = Instant::now();
-    let mut backoff = Backoff::new(times.busy_first, times.busy_ceiling, Backoff::any_seed());
+    let mut wait = BusyWait::start(times);
     while hypervisor.vm(vm).await?.busy || !hypervisor.checkpoints(vm).await?.is_empty() {
-        if started.elapsed() >= times.busy_patience {
+        let Some(pause) = wait.next_pause(times.busy_patience) else {
             return Err(HypervisorError::Unsupported {
                 doing: format!("attach a disk to VM {vm}, which stays busy or is being backed up"),
                 remedy: "attach the disk when that has ended",
             }
             .into());
-        }
+        };
         context.lease.report_wait("the VM that gets the disk is busy or is being backed up");
-        tokio::time::sleep(backoff.next_wait()).await;
+        tokio::time::sleep(pause).await;
         context.lease.check()?;
     }
     Ok(())
