@@ -92,10 +92,12 @@ async fn another_host_finishes_a_copy_but_not_one_whose_vm_may_exist() {
     assert_eq!((disk_files(&fabric), planned(&fabric).await), (6, vec![]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_continues_inside_its_disk_after_an_orderly_restart_of_the_agent() {
+/// Number of pieces of data in the disk of [`partly_restored`].
+const PIECES: u64 = 64;
+
+/// A slow restore on `alpha` that has made a part of its second disk durable.
+async fn partly_restored() -> (Fabric, rpc::Point, rpc::Job) {
     // Each piece lies in a leaf page of its own, and takes two seconds to restore.
-    const PIECES: u64 = 64;
     const PIECE_DISTANCE: u64 = 32 * MIB;
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
@@ -114,6 +116,25 @@ async fn a_restore_continues_inside_its_disk_after_an_orderly_restart_of_the_age
         progress["unfinished"]["leaf"].as_u64().map(drop).ok_or_else(|| progress.to_string())
     })
     .await;
+    (fabric, point, job)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_restore_also_removes_a_disk_that_it_could_have_continued() {
+    let (fabric, _, job) = partly_restored().await;
+    assert_eq!(disk_files(&fabric), 4);
+
+    fabric.operator.cancel(&job.job_id).await.expect("cancelled");
+
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.state == "cancelled" && job.host_clean, "{job:?}");
+    assert_eq!((disk_files(&fabric), progress_file(&fabric, &job)), (2, None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_continues_inside_its_disk_after_an_orderly_restart_of_the_agent() {
+    let (mut fabric, point, job) = partly_restored().await;
+
     assert!(fabric.agent("alpha").stop().await.success());
     fabric.restart_agent_with("alpha", "").await;
 

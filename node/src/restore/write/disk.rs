@@ -68,7 +68,8 @@ pub(crate) struct WriteOptions {
 pub(crate) struct DurabilityMarks {
     /// Shortest time between two reports. Each waits for the disk.
     pub(crate) every: Duration,
-    /// All leaf pages below this number are durable.
+    /// All leaf pages below this number are durable. Once it is above zero, the file also stays if the
+    /// writing is dropped, as it is when the agent shuts down.
     pub(crate) durable: watch::Sender<u64>,
 }
 
@@ -104,7 +105,11 @@ pub(crate) async fn write_rest(
     };
 
     let (output, first_leaf) = reader.pool.run(begin).await??;
-    let partial_file = (!options.is_borrowed).then(|| PartialFileGuard::new(path));
+    let mut partial_file = (!options.is_borrowed).then(|| PartialFileGuard::new(path));
+    if let Some((guard, marks)) = partial_file.as_mut().zip(options.marks.as_ref()) {
+        guard.durable_leaves = Some(marks.durable.subscribe());
+    }
+
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing =
         writer::start(output, path.to_owned(), receiver, options.marks, reader.pool.buffers.get());
@@ -120,8 +125,14 @@ pub(crate) async fn write_rest(
     };
     drop(sender);
 
+    let written = writing.await;
+    if let Some(guard) = &mut partial_file {
+        // Nothing continues a disk that has failed.
+        guard.durable_leaves = None;
+    }
+
     // A failed write also ends the fetching side, so its error comes first.
-    let written_bytes = writing.await.map_err(|_| PoolError)??;
+    let written_bytes = written.map_err(|_| PoolError)??;
     fetched?;
     let written_bytes = written_bytes.ok_or(PoolError)?;
 
@@ -153,14 +164,30 @@ pub(crate) async fn counted<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let counting = async {
-        let data_bytes = allocated_bytes(reader, &disks, chunk_size, 1).await;
-        JobCounters::set(&reader.stats.changed_bytes, data_bytes);
+        // Writing meets the same error, and reports it.
+        if let Ok(total_bytes) = total_progress(reader, &disks, chunk_size).await {
+            JobCounters::set(&reader.stats.changed_bytes, total_bytes);
+        }
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
         done = work => done,
         never = counting => match never {},
     }
+}
+
+async fn total_progress(
+    reader: &RestoreReader,
+    disks: &[(DiskManifest, Option<ChunkId>)],
+    chunk_size: u32,
+) -> Result<u64, RestoreError> {
+    let mut total_bytes = 0;
+    for (disk, parent) in disks {
+        let Some(layer) = disk.layers.last() else { continue };
+        let leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *parent);
+        total_bytes += leaves.counting().total_progress(reader).await?;
+    }
+    Ok(total_bytes)
 }
 
 /// An upper bound of the data in these disks, each with the tree of its parent.
@@ -226,15 +253,17 @@ impl AllocatedUnits {
     }
 }
 
-/// Removes the file on drop, unless it is complete.
+/// Removes the file on drop, unless it is complete or a later attempt can continue it.
 pub(crate) struct PartialFileGuard {
     path: PathBuf,
     is_complete: bool,
+    /// See [`DurabilityMarks::durable`].
+    durable_leaves: Option<watch::Receiver<u64>>,
 }
 
 impl PartialFileGuard {
     pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), is_complete: false }
+        Self { path: path.to_owned(), is_complete: false, durable_leaves: None }
     }
 
     pub(crate) fn keep(mut self) {
@@ -244,7 +273,8 @@ impl PartialFileGuard {
 
 impl Drop for PartialFileGuard {
     fn drop(&mut self) {
-        if !self.is_complete {
+        let is_resumable = self.durable_leaves.as_ref().is_some_and(|leaves| *leaves.borrow() > 0);
+        if !self.is_complete && !is_resumable {
             remove_file(&self.path);
         }
     }

@@ -11,7 +11,7 @@ use outrider_hypervisor::{Hypervisor, NewDisk, VmDisk};
 use outrider_proto::manifest::DiskManifest;
 use tokio::sync::watch;
 
-use super::disk::{self, DurabilityMarks, PartialFileGuard, WriteOptions};
+use super::disk::{self, DurabilityMarks, WriteOptions};
 use super::disk_files::{DiskFile, parent_root};
 use super::machine::MachinePoint;
 use super::old_disk::OldDisk;
@@ -158,7 +158,6 @@ impl VmRestore<'_> {
             marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }),
             old: old_disk,
             pause: self.pause.clone(),
-            is_borrowed: true,
             ..WriteOptions::default()
         };
         let parent = parent_root(&self.files, file);
@@ -166,25 +165,13 @@ impl VmRestore<'_> {
         let mut writing =
             disk::write_rest(reader, &file.disk, parent, chunk_size, path, open, options).boxed();
 
-        // An agent that shuts down drops this future. Once a part of the file is durable, the file
-        // must outlast that.
-        let mut worthless_file = (first_leaf == 0).then(|| PartialFileGuard::new(path));
-        let mut keep_file = || worthless_file.take().into_iter().for_each(PartialFileGuard::keep);
-
         loop {
             tokio::select! {
-                written_bytes = &mut writing => {
-                    keep_file();
-                    if written_bytes.is_err() {
-                        remove_file(path);
-                    }
-                    return Ok(written_bytes?);
-                }
+                written_bytes = &mut writing => return Ok(written_bytes?),
                 Ok(()) = durable_leaves.changed() => {
                     let leaf = *durable_leaves.borrow_and_update();
                     self.progress.unfinished = Some(PartialDisk::by_this_process(&file.name, leaf));
                     self.save_progress().await?;
-                    keep_file();
                 }
             }
         }
