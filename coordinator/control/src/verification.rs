@@ -235,7 +235,7 @@ impl Verification {
     }
 }
 
-/// The total is known only when each node that still reads knows its own.
+/// The total is known only when each node has begun, and each that still reads knows its own.
 fn combined_progress(nodes: &[rpc::NodeVerify]) -> StorageJobProgress {
     let reads = || nodes.iter().filter_map(|node| node.progress.as_ref());
     let total_of = |read: &rpc::VerifyProgress| match (read.ended, read.total_bytes) {
@@ -243,11 +243,12 @@ fn combined_progress(nodes: &[rpc::NodeVerify]) -> StorageJobProgress {
         (false, 0) => None,
         (false, total_bytes) => Some(total_bytes),
     };
+    let have_all_begun = nodes.iter().all(|node| node.state != "waiting");
     let total_bytes: Option<u64> = reads().map(total_of).sum();
 
     StorageJobProgress {
         done_bytes: reads().map(|read| read.bytes).sum(),
-        total_bytes: total_bytes.unwrap_or(0),
+        total_bytes: total_bytes.filter(|_| have_all_begun).unwrap_or(0),
     }
 }
 
@@ -386,5 +387,11 @@ mod tests {
 
         let unknown = combined_progress(&[node(10, 40, false), node(5, 0, false)]);
         assert_eq!(unknown, StorageJobProgress { done_bytes: 15, total_bytes: 0 });
+
+        for (state, total_bytes) in [("waiting", 0), ("offline", 40)] {
+            let silent_node = rpc::NodeVerify { state: state.to_owned(), ..Default::default() };
+            let progress = combined_progress(&[node(10, 40, false), silent_node]);
+            assert_eq!(progress, StorageJobProgress { done_bytes: 10, total_bytes }, "{state}");
+        }
     }
 }
