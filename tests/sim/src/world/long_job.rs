@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use outrider_client::{JobProgress, has_ended};
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::page::FANOUT;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::{rpc, ticket};
 use tokio::time::{Instant, sleep};
@@ -13,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use super::World;
 use super::clocks::millis;
 use super::rpc::method;
-use super::vms::{HOSTS, LARGE_BLOCKS};
+use super::vms::{HOSTS, LARGE_BLOCKS, LONG_RESTORE_RATE};
 use crate::runtime;
-use crate::storage::backup::INCOMPRESSIBLE;
+use crate::storage::backup::{CHUNKS_PER_LEAF, INCOMPRESSIBLE};
 use crate::story::{Command, Shape};
 
 const SHAPE: &str = r#"{"seed": 1, "coordinators": 1, "nodes": 1, "replicas": 1, "min_durable": 1,
@@ -33,6 +34,8 @@ const LAST_HOUR: u64 = 100;
 const OUTAGE_TIME: Duration = Duration::from_secs(90 * 60);
 /// A read takes about an hour here, and an attempt needs several to know its rate.
 const WARM_UP_TIME: Duration = Duration::from_secs(7 * 3600);
+/// At the rate of the restore, even its manifest takes long.
+const MANIFEST_TIME: Duration = HOUR;
 /// An idle fabric sleeps so long at once.
 const IDLE_STEP: Duration = Duration::from_secs(300);
 
@@ -143,7 +146,7 @@ impl World {
             ["lost: its backup window closed", "moved", "moved", "done"]
         );
         check_result(&job, &job.attempts[1..]);
-        check_progress(&samples, job.ended_unix_ms);
+        check_progress(&samples, job.ended_unix_ms, Duration::ZERO);
         assert!(has_collected, "no garbage was collected beside the unfinished backup");
         job
     }
@@ -153,8 +156,7 @@ impl World {
         self.vms.instances.lock()[place].disk.fill(1);
         let point = backup.point_id.parse().expect("a point");
         self.operate_on_point(point, Command::Restore { point: 0 }).await.expect("accepted");
-        // At this rate, even the manifest takes long.
-        pass(HOUR).await;
+        pass(MANIFEST_TIME).await;
 
         let mut samples = Vec::new();
         for hour in 1..=LAST_HOUR {
@@ -169,7 +171,7 @@ impl World {
         assert_eq!(attempt_ends(&job), ["done"]);
         assert_eq!(Some(self.vms.get(place).disk), self.claims.disk_of(point));
         check_result(&job, &job.attempts);
-        check_progress(&samples, job.ended_unix_ms);
+        check_progress(&samples, job.ended_unix_ms, MANIFEST_TIME + count_time());
     }
 
     /// `None` if the job has ended.
@@ -227,6 +229,13 @@ fn large_disk() -> Vec<u64> {
     INCOMPRESSIBLE.take(LARGE_BLOCKS).collect()
 }
 
+/// How long the leaf pages from which a restore counts its data take up its bandwidth limit. That is 3% of
+/// the restore here, because each page lists only two chunks among its holes.
+fn count_time() -> Duration {
+    let page_bytes = LARGE_BLOCKS / CHUNKS_PER_LEAF * FANOUT * size_of::<ChunkId>();
+    Duration::from_secs(page_bytes as u64 / LONG_RESTORE_RATE)
+}
+
 async fn pass(time: Duration) {
     let end = Instant::now() + time;
     while Instant::now() < end {
@@ -249,7 +258,8 @@ fn check_result(job: &rpc::Job, attempts: &[rpc::Attempt]) {
     }
 }
 
-fn check_progress(samples: &[ProgressSample], ended_ms: u64) {
+/// An attempt reads no data during `setup_time`. The time left may be too high by that share of its age.
+fn check_progress(samples: &[ProgressSample], ended_ms: u64, setup_time: Duration) {
     let total_bytes = samples[0].progress.total_bytes;
     assert!(samples.is_sorted_by_key(|sample| sample.progress.done_bytes), "{samples:?}");
     assert!(samples.iter().all(|sample| sample.progress.total_bytes == total_bytes));
@@ -264,6 +274,9 @@ fn check_progress(samples: &[ProgressSample], ended_ms: u64) {
         let true_ms = end_ms - sample.at_ms;
         let shown_ms = millis(sample.progress.time_left.expect("an estimate"));
         let tolerance_ms = true_ms / 5 + millis(HOUR);
-        assert!(shown_ms.abs_diff(true_ms) < tolerance_ms, "{sample:?}, truly {true_ms} ms");
+        let reading_ms = sample.attempt_age_ms - millis(setup_time);
+        let highest_ms = true_ms * sample.attempt_age_ms / reading_ms + tolerance_ms;
+        let is_close = shown_ms + tolerance_ms > true_ms && shown_ms < highest_ms;
+        assert!(is_close, "{sample:?}, truly {true_ms} ms");
     }
 }

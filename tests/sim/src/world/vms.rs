@@ -29,6 +29,8 @@ const BLOCKS: usize = 5;
 const HDD_BLOCKS: usize = 16;
 /// A disk with so many blocks stands for one of many terabytes: reads and merges take hours.
 pub(super) const LARGE_BLOCKS: usize = 240;
+/// Bytes a second at which a large disk takes days. No operator can set so low a limit.
+pub(super) const LONG_RESTORE_RATE: u64 = 60;
 
 pub(super) struct Vms {
     pub(super) is_clustered: bool,

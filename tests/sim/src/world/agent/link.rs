@@ -18,12 +18,11 @@ use tonic::{Code, Status};
 
 use super::Agent;
 use crate::world::rpc::{Method, method};
+use crate::world::vms::LONG_RESTORE_RATE;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call looks for a leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes a second at which a tiny disk takes days. No operator can set so low a limit.
-const LONG_RESTORE_RATE: u64 = 60;
 
 type LocalTask = Box<dyn FnOnce(Rc<Agent>) -> LocalBoxFuture<'static, ()> + Send>;
 
