@@ -21,10 +21,11 @@ use crate::Qemu;
 use crate::monitor::wire::Command;
 
 /// A boot sector that writes a zero-terminated text to the first serial port, and halts.
+/// It turns interrupts off, because the firmware's timer also writes to that port, and would split the text.
 fn says(text: &str) -> Vec<u8> {
     let mut code = vec![
-        0x31, 0xc0, 0x8e, 0xd8, 0xfc, // xor ax,ax; mov ds,ax; cld
-        0xbe, 0x16, 0x7c, // mov si,text
+        0xfa, 0x31, 0xc0, 0x8e, 0xd8, 0xfc, // cli; xor ax,ax; mov ds,ax; cld
+        0xbe, 0x17, 0x7c, // mov si,text
         0xac, 0x84, 0xc0, 0x74, 0x06, // lodsb; test al,al; jz end
         0xba, 0xf8, 0x03, 0xee, 0xeb, 0xf5, // mov dx,3f8h; out dx,al; jmp lodsb
         0xf4, 0xeb, 0xfd, // end: hlt; jmp end
