@@ -35,8 +35,17 @@ fn unpack(version: &str, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fabric_of_3a40f23_keeps_its_points_and_all_that_operators_decided() {
+    assert_opens("0.1.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_b3332a0d_keeps_its_points_and_all_that_operators_decided() {
+    assert_opens("0.5.0").await;
+}
+
+async fn assert_opens(version: &str) {
     let dir = tempfile::tempdir().expect("a folder");
-    unpack("0.1.0", dir.path());
+    unpack(version, dir.path());
     let expected = std::fs::read(dir.path().join("expected.json")).expect("the expected answers");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");
     let kek = load_kek(&dir.path().join("kek")).expect("a key");
@@ -54,7 +63,7 @@ async fn a_fabric_of_3a40f23_keeps_its_points_and_all_that_operators_decided() {
     fabric.storage[0].kill();
     std::fs::remove_dir_all(fabric.storage_dir(0)).expect("removed");
     let again = fabric.dir().join("again");
-    unpack("0.1.0", &again);
+    unpack(version, &again);
     std::fs::rename(again.join("storage-s1"), fabric.storage_dir(0)).expect("moved");
     fabric.storage[0].restart();
     let kit = fabric.recovery_kit().await;
