@@ -213,10 +213,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-lab",
         ],
     ),
+    ("outrider-footprint", &[]),
     ("outrider-mutate", &[]),
     (
         "outrider-sim",
         &[
+            "outrider-footprint",
             "outrider-postgres",
             "outrider-offsite",
             "outrider-repository",

@@ -1,0 +1,181 @@
+//! Finds the VMs that each restore is about, and applies the rules to them and to all others.
+
+mod disks;
+mod files;
+mod roles;
+#[cfg(test)]
+mod tests;
+mod vms;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use crate::ViolationKind::{NoVm, OtherVmChanged, PlanNotFollowed};
+use crate::{Ending, Intent, Properties, Restore, Violation, Vm, World};
+
+/// Returns each difference between two worlds that the plans of `restores` do not explain.
+///
+/// `orphans` are the files and folders that `outrider host orphans` lists afterwards. A folder
+/// stands for its content.
+#[must_use]
+pub fn check(
+    before: &World,
+    after: &World,
+    restores: &[Restore],
+    orphans: &[PathBuf],
+) -> Vec<Violation> {
+    let mut others =
+        OtherVms { before: before.vms.iter().collect(), after: after.vms.iter().collect() };
+    let outcomes: Vec<Outcome> =
+        restores.iter().map(|restore| others.take_outcome(restore, before, after)).collect();
+
+    let mut violations = Vec::new();
+    for outcome in &outcomes {
+        violations.extend(outcome.check_existence());
+        violations.extend(vms::check(outcome));
+        violations.extend(disks::check(outcome));
+    }
+    violations.extend(roles::check(before, after, &outcomes));
+    violations.extend(files::check(before, after, &outcomes, orphans));
+    violations.extend(others.check(before, after));
+
+    violations.sort();
+    violations.dedup();
+    violations
+}
+
+/// The VMs of one restore.
+struct Outcome<'a> {
+    restore: &'a Restore,
+    /// The VM that was to be replaced, before the restore.
+    old: Option<&'a Vm>,
+    /// That VM afterwards, if it still exists.
+    surviving: Option<&'a Vm>,
+    restored: Option<&'a Vm>,
+}
+
+impl<'a> Outcome<'a> {
+    /// The VM whose place the restored one takes, as it was last recorded.
+    fn predecessor(&self) -> Option<&'a Vm> {
+        match self.restore.plan.intent {
+            Intent::Replace(_) | Intent::Recover => self.old.or(Some(&self.restore.point)),
+            Intent::Copy => None,
+        }
+    }
+
+    fn is_completed(&self) -> bool {
+        self.restore.ending == Ending::Completed
+    }
+
+    fn check_existence(&self) -> Option<Violation> {
+        let Restore { plan, ending, .. } = self.restore;
+        let name = &plan.name;
+
+        match (self.surviving, self.restored) {
+            (None, None) if self.old.is_some() || self.is_completed() => {
+                Some(NoVm.with(format!("{name} does not exist, and its job is {ending:?}")))
+            }
+            (Some(_), None) if self.is_completed() => {
+                Some(PlanNotFollowed.with(format!("{name} was not replaced")))
+            }
+            (Some(_), Some(_)) => {
+                Some(PlanNotFollowed.with(format!("both the old and the new {name} exist")))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The VMs that no restore has claimed.
+struct OtherVms<'a> {
+    before: Vec<&'a Vm>,
+    after: Vec<&'a Vm>,
+}
+
+impl<'a> OtherVms<'a> {
+    fn take_outcome(&mut self, restore: &'a Restore, before: &World, after: &World) -> Outcome<'a> {
+        let plan = &restore.plan;
+        let old = match &plan.intent {
+            Intent::Replace(guid) => take(&mut self.before, &plan.host, |vm| vm.guid == *guid),
+            Intent::Recover | Intent::Copy => None,
+        };
+
+        // Under the same GUID and paths, only the files of its disks tell the new VM from the old.
+        let has_new_disk = |vm: &Vm| {
+            let mut paths = vm.disks.values().map(|disk| &disk.path);
+            paths.any(|path| {
+                let identity = after.files.identity(path);
+                identity.is_some() && identity != before.files.identity(path)
+            })
+        };
+        let is_restored = |vm: &Vm| {
+            let is_other_vm = self.before.iter().any(|other| {
+                other.guid == vm.guid && (other.host == vm.host || plan.guid.is_none())
+            });
+            let is_old_vm = old.is_some_and(|old| {
+                let is_replaced = plan.guid.is_some() && restore.ending == Ending::Completed;
+                old.guid == vm.guid && !is_replaced && !has_new_disk(vm)
+            });
+            let is_planned = vm.name == plan.name || Some(&vm.guid) == plan.guid.as_ref();
+            is_planned && !is_other_vm && !is_old_vm
+        };
+        let restored = take(&mut self.after, &plan.host, is_restored);
+
+        let surviving = old.and_then(|old| {
+            let is_other_definition = |vm: &Vm| {
+                self.before.iter().any(|other| other.guid == vm.guid && other.host == vm.host)
+            };
+            take(&mut self.after, &old.host, |vm| vm.guid == old.guid && !is_other_definition(vm))
+        });
+        Outcome { restore, old, surviving, restored }
+    }
+
+    fn check(mut self, before: &World, after: &World) -> Vec<Violation> {
+        let mut details = Vec::new();
+
+        for old in self.before {
+            let name = &old.name;
+            let Some(new) = take(&mut self.after, &old.host, |vm| vm.guid == old.guid) else {
+                details.push(format!("{name} on {} is gone", old.host));
+                continue;
+            };
+
+            for (_, change) in differences(&vms::describe(old), &vms::describe(new)) {
+                details.push(format!("{name}: {change}"));
+            }
+            for path in old.paths() {
+                if before.files.identity(path).is_some() && after.files.identity(path).is_none() {
+                    details.push(format!("{name} has lost {}", path.display()));
+                }
+            }
+        }
+
+        for new in self.after {
+            details.push(format!("{} has appeared on {}", new.name, new.host));
+        }
+        details.into_iter().map(|detail| OtherVmChanged.with(detail)).collect()
+    }
+}
+
+/// Removes a VM that matches, preferably the one on `host`.
+fn take<'a>(vms: &mut Vec<&'a Vm>, host: &str, matches: impl Fn(&Vm) -> bool) -> Option<&'a Vm> {
+    let on_host = vms.iter().position(|vm| matches(vm) && vm.host == host);
+    let index = on_host.or_else(|| vms.iter().position(|vm| matches(vm)))?;
+    Some(vms.remove(index))
+}
+
+/// The subject and a description of each property that differs.
+fn differences(expected: &Properties, found: &Properties) -> Vec<(String, String)> {
+    let keys: BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
+    let show = |value: Option<&String>| value.map_or("absent", String::as_str).to_owned();
+
+    let changed_keys = keys.into_iter().filter(|key| expected.get(*key) != found.get(*key));
+    changed_keys
+        .map(|key| {
+            let subject = key.split_once('/').map_or(key.as_str(), |(subject, _)| subject);
+            let change =
+                format!("{key} is {}, not {}", show(found.get(key)), show(expected.get(key)));
+            (subject.to_owned(), change)
+        })
+        .collect()
+}
