@@ -1,7 +1,7 @@
 # One image for coordinators and storage nodes: the one binary. The chart also uses the base image's `sh` and `cp`.
 #
-#   docker build --build-arg OUTRIDER_COMMIT="$(git rev-parse --short HEAD)" -t outrider:0.5.0 .
-#   docker run --rm outrider:0.5.0 --help
+#   docker build --build-arg OUTRIDER_COMMIT="$(git rev-parse --short HEAD)" -t outrider:0.6.0 .
+#   docker run --rm outrider:0.6.0 --help
 
 FROM rust:1.95-slim-bookworm AS build
 # The C parts of ring and zstd; nothing else is compiled from C, nothing from C++.
