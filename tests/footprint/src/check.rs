@@ -8,22 +8,13 @@ mod tests;
 mod vms;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
 use crate::ViolationKind::{NoVm, OtherVmChanged, PlanNotFollowed};
 use crate::{Ending, Intent, Properties, Restore, Violation, Vm, World};
 
 /// Returns each difference between two worlds that the plans of `restores` do not explain.
-///
-/// `orphans` are the files and folders that `outrider host orphans` lists afterwards. A folder
-/// stands for its content.
 #[must_use]
-pub fn check(
-    before: &World,
-    after: &World,
-    restores: &[Restore],
-    orphans: &[PathBuf],
-) -> Vec<Violation> {
+pub fn check(before: &World, after: &World, restores: &[Restore]) -> Vec<Violation> {
     let mut others =
         OtherVms { before: before.vms.iter().collect(), after: after.vms.iter().collect() };
     let outcomes: Vec<Outcome> =
@@ -36,7 +27,7 @@ pub fn check(
         violations.extend(disks::check(outcome));
     }
     violations.extend(roles::check(before, after, &outcomes));
-    violations.extend(files::check(before, after, &outcomes, orphans));
+    violations.extend(files::check(before, after, &outcomes));
     violations.extend(others.check(before, after));
 
     violations.sort();

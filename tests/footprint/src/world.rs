@@ -18,6 +18,8 @@ pub struct World {
     pub roles: BTreeMap<String, Role>,
     /// The content of all volumes.
     pub files: Tree,
+    /// The files and folders that `outrider host orphans` lists. A folder stands for its content.
+    pub orphans: Vec<PathBuf>,
 }
 
 /// A VM, as its hypervisor and the fabric know it.

@@ -11,13 +11,8 @@ use crate::{Entry, FileAction, Tree, Violation, Vm, World};
 
 const IMAGE_EXTENSIONS: [&str; 7] = ["vhd", "vhdx", "avhd", "avhdx", "qcow2", "raw", "img"];
 
-pub(super) fn check(
-    before: &World,
-    after: &World,
-    outcomes: &[Outcome],
-    orphans: &[PathBuf],
-) -> Vec<Violation> {
-    let explained = ExplainedPaths::new(before, after, outcomes, orphans);
+pub(super) fn check(before: &World, after: &World, outcomes: &[Outcome]) -> Vec<Violation> {
+    let explained = ExplainedPaths::new(before, after, outcomes);
     let mut violations = Vec::new();
 
     for (path, old) in &before.files.0 {
@@ -54,12 +49,23 @@ struct ExplainedPaths {
 }
 
 impl ExplainedPaths {
-    fn new(before: &World, after: &World, outcomes: &[Outcome], orphans: &[PathBuf]) -> Self {
+    fn new(before: &World, after: &World, outcomes: &[Outcome]) -> Self {
         let resolve = |path: &PathBuf| before.files.resolve(path);
-        let mut paths = Self { orphans: orphans.iter().map(resolve).collect(), ..Self::default() };
+        let mut paths =
+            Self { orphans: after.orphans.iter().map(resolve).collect(), ..Self::default() };
 
         let running_vms = before.vms.iter().chain(&after.vms).filter(|vm| vm.is_running);
         paths.writable.extend(running_vms.flat_map(Vm::paths).map(resolve));
+
+        let former_orphans: Vec<PathBuf> = before.orphans.iter().map(resolve).collect();
+        let is_former_orphan =
+            |path: &&PathBuf| former_orphans.iter().any(|orphan| path.starts_with(orphan));
+        let used_files: BTreeSet<PathBuf> =
+            before.vms.iter().flat_map(Vm::paths).map(resolve).collect();
+        let kept_files = before.files.0.keys().filter(is_former_orphan);
+        if !outcomes.is_empty() {
+            paths.removable.extend(kept_files.filter(|path| !used_files.contains(*path)).cloned());
+        }
 
         for outcome in outcomes {
             let plan = &outcome.restore.plan;

@@ -1,4 +1,4 @@
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::ViolationKind::{
     self, CannotStart, DiskAttached, DiskConverted, DiskDetached, DiskMoved, FileChanged,
@@ -19,7 +19,6 @@ struct Case {
     before: World,
     after: World,
     restore: Restore,
-    orphans: Vec<PathBuf>,
 }
 
 impl Case {
@@ -57,6 +56,7 @@ impl Case {
             vms: vec![web.clone(), db],
             roles: [("web".into(), Role { vms: ["1".into()].into(), ..Role::default() })].into(),
             files: Tree(entries.map(|(path, entry)| (path.into(), entry)).into()),
+            orphans: Vec::new(),
         };
 
         let plan = Plan {
@@ -70,7 +70,7 @@ impl Case {
             ..Plan::default()
         };
         let restore = Restore { point: web, plan, ending: Ending::Failed };
-        Self { after: before.clone(), before, restore, orphans: Vec::new() }
+        Self { after: before.clone(), before, restore }
     }
 
     fn web(&mut self) -> &mut Vm {
@@ -91,7 +91,7 @@ impl Case {
 
     fn kinds(&self) -> Vec<ViolationKind> {
         let restores = std::slice::from_ref(&self.restore);
-        let violations = check(&self.before, &self.after, restores, &self.orphans);
+        let violations = check(&self.before, &self.after, restores);
         violations.iter().map(|violation| violation.kind).collect()
     }
 }
@@ -165,7 +165,7 @@ fn what_a_failed_job_leaves_must_be_listed() {
     case.put("/v/new/web.vmcx", file(10));
     assert_eq!(case.kinds(), [UnlistedOrphan]);
 
-    case.orphans.push("/v/new".into());
+    case.after.orphans.push("/v/new".into());
     assert_eq!(case.kinds(), []);
 }
 
