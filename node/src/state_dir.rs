@@ -122,7 +122,7 @@ fn move_entry(from: &Path, to: &Path) -> Result<(), FsError> {
         fs::set_permissions(to, found.permissions()).map_err(FsError::io("protect", to))?;
         move_folder(from, to, |_| true)?;
         // It stays if something in it has stayed.
-        let _ = fs::remove_dir(from);
+        let _ = outrider_process::io::fs::remove_empty_folder(from);
     } else if found.is_file() {
         let content = fs::read(from).map_err(FsError::io("read", from))?;
         match fs::read(to) {

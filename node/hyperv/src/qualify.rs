@@ -216,7 +216,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn remove_folder(folder: &Path) -> Answer {
-    match std::fs::remove_dir_all(folder) {
+    match outrider_process::io::fs::remove_tree(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(Failure::error(format!("{}: {error}", folder.display())))
         }

@@ -193,16 +193,20 @@ pub(crate) fn remove_file(path: &Path) -> Result<StepOutcome, InstallError> {
 
 /// Removes a folder of Outrider with all its contents.
 pub(crate) fn remove_folder(path: &Path) -> Result<StepOutcome, InstallError> {
-    match retry_while_in_use(|| fs::remove_dir_all(path)) {
-        Ok(()) => Ok(StepOutcome::Changed),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StepOutcome::Unchanged),
-        Err(error) => Err(InstallError::file("remove", path)(error)),
+    if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        return Ok(StepOutcome::Unchanged);
     }
+
+    retry_while_in_use(|| outrider_process::io::fs::remove_tree(path))
+        .map_err(InstallError::file("remove", path))?;
+    Ok(StepOutcome::Changed)
 }
 
 /// Removes a folder if it is empty.
 pub(crate) fn remove_if_empty(path: &Path) -> StepOutcome {
-    if fs::remove_dir(path).is_ok() { StepOutcome::Changed } else { StepOutcome::Unchanged }
+    let is_removed = path.exists() && outrider_process::io::fs::remove_empty_folder(path).is_ok();
+
+    if is_removed { StepOutcome::Changed } else { StepOutcome::Unchanged }
 }
 
 fn same_file(a: &Path, b: &Path) -> bool {

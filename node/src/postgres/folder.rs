@@ -376,10 +376,11 @@ impl DataFolder {
 impl Drop for DataFolder {
     fn drop(&mut self) {
         for path in &self.created {
-            let _ = std::fs::remove_dir_all(path).or_else(|_| std::fs::remove_file(path));
+            let _ =
+                outrider_process::io::fs::remove_tree(path).or_else(|_| std::fs::remove_file(path));
         }
         if self.is_new && !self.created.is_empty() {
-            let _ = std::fs::remove_dir(&self.path);
+            let _ = outrider_process::io::fs::remove_empty_folder(&self.path);
         }
     }
 }

@@ -75,7 +75,10 @@ fn test_folder(context: &JobContext, parent_folder: Option<&Path>) -> PathBuf {
 
 /// Returns whether the folder is gone.
 async fn remove_folder(folder: &Path) -> bool {
-    tokio::fs::remove_dir_all(folder).await.is_ok() || !folder.exists()
+    let folder = folder.to_owned();
+    let remove = move || outrider_process::io::fs::remove_tree(&folder).is_ok();
+
+    outrider_process::runtime::blocking::spawn(remove).await.unwrap_or(false)
 }
 
 async fn recover(

@@ -84,7 +84,12 @@ impl HyperV {
         }
         if let Err(error) = unless_lease_lost(self.resume_merges(lease, vm).await)? {
             tracing::warn!(%vm, %error, "the VM's merges may be paused until it is restarted");
-        } else if let Err(error) = tokio::fs::remove_dir_all(&exports).await {
+            return Ok(());
+        }
+
+        let folder = exports.clone();
+        let remove = move || outrider_process::io::fs::remove_tree(&folder);
+        if let Ok(Err(error)) = outrider_process::runtime::blocking::spawn(remove).await {
             tracing::warn!(folder = %exports.display(), %error, "an exported definition stays behind");
         }
         Ok(())

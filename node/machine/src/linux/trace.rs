@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use outrider_disk::RangeSet;
+use outrider_process::io::fs::remove_empty_folder;
 use parking_lot::Mutex;
 use rustix::fs::{Dev, Mode, OFlags, major, makedev, minor};
 use uuid::Uuid;
@@ -199,13 +200,13 @@ impl TraceInstance {
             let opened = File::open(&folder);
             run("umount", &["-n", "-l", &target]).map(|_| opened)
         });
-        let _ = fs::remove_dir(&folder);
+        let _ = remove_empty_folder(&folder);
         let mount = mount.map_err(io::Error::other)??;
         let all = PathBuf::from(format!("/proc/self/fd/{}/instances", mount.as_raw_fd()));
         // Those of killed agents. The kernel refuses to remove one that is being read.
         for old in fs::read_dir(&all)?.flatten() {
             if old.file_name().to_string_lossy().starts_with(INSTANCE_PREFIX) {
-                let _ = fs::remove_dir(old.path());
+                let _ = remove_empty_folder(&old.path());
             }
         }
         let path = all.join(name);
@@ -231,7 +232,7 @@ impl TraceInstance {
 
 impl Drop for TraceInstance {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.path) {
+        if let Err(error) = remove_empty_folder(&self.path) {
             tracing::warn!(%error, "cannot remove the block trace; the next backup will");
         }
     }

@@ -315,7 +315,7 @@ mod tempfile_folder {
     impl Drop for Folder {
         fn drop(&mut self) {
             // The folder contains only a socket.
-            let _ = std::fs::remove_dir_all(&self.0);
+            let _ = outrider_process::io::fs::remove_tree(&self.0);
         }
     }
 }

@@ -5,10 +5,13 @@
 
 #[cfg(windows)]
 mod acl;
+mod folders;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+
+pub use self::folders::{is_plain_folder, remove_empty_folder, remove_tree};
 
 /// A failed file operation on a path.
 #[derive(Debug, thiserror::Error)]
