@@ -2,14 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_disk::{DiskChain, DiskError, Layer, RangeSet, ReadDisk, ReadLayer};
+use outrider_disk::{DiskChain, DiskError, DiskInfo, Layer, RangeSet, ReadDisk, ReadLayer};
 use outrider_proto::journal::FileStamp;
 use uuid::Uuid;
 
+use crate::paths::is_checkpoint_file;
+
 /// A disk of a checkpoint, open for reading.
 pub trait FrozenSource: ReadDisk {
-    /// The files that make up the disk, leaf first. The last one names the disk.
+    /// The files that make up the disk, leaf first.
     fn files(&self) -> Vec<PathBuf>;
+
+    /// The file that the administrator knows as the disk, with its kind and block size. The files of
+    /// checkpoints above it have others.
+    fn own_file(&self) -> Option<(PathBuf, DiskInfo)> {
+        Some((self.files().pop()?, self.info().clone()))
+    }
 
     /// Whether only its allocated ranges can be read. The others are not zeros, but what its
     /// [pre-copy](crate::pre_copy) has stored.
@@ -38,6 +46,13 @@ pub trait FrozenSource: ReadDisk {
 impl FrozenSource for DiskChain {
     fn files(&self) -> Vec<PathBuf> {
         DiskChain::files(self)
+    }
+
+    fn own_file(&self) -> Option<(PathBuf, DiskInfo)> {
+        let own_layer = self.layers().find(|layer| !is_checkpoint_file(layer.path()));
+        let layer = own_layer.or_else(|| self.layers().last())?;
+
+        Some((layer.path().to_owned(), layer.info().clone()))
     }
 
     fn stamps(&self) -> Vec<FileStamp> {

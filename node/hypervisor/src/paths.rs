@@ -15,6 +15,14 @@ pub fn is_within(path: &Path, folder: &Path) -> bool {
     WindowsPath::new(path).is_within(&WindowsPath::new(folder))
 }
 
+/// Whether Hyper-V has made this disk file for a checkpoint.
+#[must_use]
+pub fn is_checkpoint_file(file: &Path) -> bool {
+    let extension = file.extension().unwrap_or_default();
+
+    extension.eq_ignore_ascii_case("avhdx") || extension.eq_ignore_ascii_case("avhd")
+}
+
 /// The server of a UNC path.
 #[must_use]
 pub fn server_of(path: &str) -> Option<&str> {

@@ -168,6 +168,11 @@ impl SourceDisk {
         self.disk().files()
     }
 
+    /// See [`FrozenSource::own_file`].
+    pub(crate) fn own_file(&self) -> Option<(PathBuf, DiskInfo)> {
+        self.disk().own_file()
+    }
+
     fn disk(&self) -> Arc<dyn FrozenSource> {
         self.disk.read().clone()
     }

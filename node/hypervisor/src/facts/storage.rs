@@ -20,9 +20,7 @@ pub struct StorageVolume {
 /// Bytes that the file of a disk takes on its volume; the size of the disk if that is unknown. Blocks.
 pub fn allocated_bytes(file: &std::path::Path, size: u64) -> u64 {
     // The file of a VM with checkpoints holds only what has changed since the last one.
-    let is_part =
-        |e: &std::ffi::OsStr| e.eq_ignore_ascii_case("avhdx") || e.eq_ignore_ascii_case("avhd");
-    if size > 0 && file.extension().is_some_and(is_part) {
+    if size > 0 && crate::paths::is_checkpoint_file(file) {
         return size;
     }
     let Some(found) = std::fs::metadata(file).ok().filter(std::fs::Metadata::is_file) else {

@@ -39,15 +39,15 @@ pub(in crate::backup) async fn open_disks(
         let (sources, path) = (context.sources.clone(), disk.path.clone());
         let source = context.pool.read(0, move || sources.open(&path)).await?.0?;
         let info = source.info().clone();
-        // The base file names the disk; the frozen leaf may be a file of a user checkpoint.
-        let base = source.files().last().cloned().unwrap_or_else(|| disk.path.clone());
+        let (own_file, own_info) =
+            source.own_file().unwrap_or_else(|| (disk.path.clone(), info.clone()));
         disks.push(SourceFacts {
             facts: DiskFacts { disk: DiskId(info.disk_id), size: info.size, slot: disk.slot },
-            file_name: file_name(&base),
+            file_name: file_name(&own_file),
             logical_sector: info.logical_sector,
             physical_sector: info.physical_sector,
-            block_size: info.block_size,
-            fixed: info.kind == DiskKind::Fixed,
+            block_size: own_info.block_size,
+            fixed: own_info.kind == DiskKind::Fixed,
             format: match info.format {
                 DiskFormat::Vhdx => ImageFormat::Vhdx,
                 DiskFormat::Vhd => ImageFormat::Vhd,
