@@ -12,8 +12,9 @@ use uuid::Uuid;
 use crate::commands::CommandError;
 use crate::config::CheckpointOnMigration;
 use crate::control::{
-    CallRecord, Command, Comparison, CreateVm, DiskSource, Fault, FileBytes, GateSpec, GuestWrite,
-    HoldSpec, HostSetup, LabState, MigrationKind, TruthRecord, VmSetup, VmState, WaitFor,
+    CallRecord, ClusterConfiguration, Command, Comparison, CreateVm, DiskSource, Fault, FileBytes,
+    GateSpec, GuestWrite, HoldSpec, HostSetup, LabState, MigrationKind, RoleResource, TruthRecord,
+    VmSetup, VmState, WaitFor,
 };
 use crate::shape::{HostShape, NetworkShape, VmShape};
 
@@ -66,6 +67,11 @@ impl LabControl {
     /// The state of the whole cluster.
     pub async fn state(&self) -> Result<LabState, ControlError> {
         self.ask(Command::State).await
+    }
+
+    /// Every setting of every VM and role.
+    pub async fn configuration(&self) -> Result<ClusterConfiguration, ControlError> {
+        self.ask(Command::Configuration).await
     }
 
     /// One VM by name or GUID.
@@ -156,6 +162,11 @@ impl LabControl {
     /// Sets whether the guest's VSS integration answers.
     pub async fn set_vss(&self, vm: &str, ok: bool) -> Result<(), ControlError> {
         self.ask(Command::SetVss { vm: vm.into(), ok }).await
+    }
+
+    /// Puts a further resource into the role of a VM.
+    pub async fn add_to_role(&self, vm: &str, resource: RoleResource) -> Result<(), ControlError> {
+        self.ask(Command::AddToRole { vm: vm.into(), resource }).await
     }
 
     /// Changes the properties that WMI reports for a VM.

@@ -1,5 +1,6 @@
 //! Executes the commands of the control client.
 
+mod configuration;
 mod view;
 mod vms;
 
@@ -16,7 +17,7 @@ use crate::error::LabError;
 use crate::gate::Gate;
 use crate::host;
 use crate::model::Power;
-use crate::vm::{checkpoint, guest, hardware, import, migrate, truth};
+use crate::vm::{checkpoint, definition, guest, hardware, import, migrate, truth};
 
 /// A refusal in a reply.
 #[derive(Debug, Serialize, serde::Deserialize)]
@@ -71,6 +72,7 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
     let id_of = |vm: &str| cluster.read(|s| s.find_vm(vm).map(|vm| vm.id));
     match command {
         Command::State => json(cluster.read(view::describe)),
+        Command::Configuration => json(cluster.read(configuration::describe)),
         Command::CreateVm(new) => {
             let id = on_disks(cluster, move |c| vms::create_vm(c, &new)).await?;
             json(cluster.read(|s| s.vm(id).map(view::describe_vm(s)))?)
@@ -117,6 +119,10 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
             let id = id_of(&vm)?;
             json(cluster.change(|s| hardware::set_up_vm(s, id, &setup))?)
         }
+        Command::AddToRole { vm, resource } => {
+            let id = id_of(&vm)?;
+            json(cluster.change(|s| hardware::add_to_role(s, id, resource))?)
+        }
         Command::SetUpHost { host, setup } => {
             json(cluster.change(|s| hardware::set_up_host(s, &host, &setup))?)
         }
@@ -129,7 +135,11 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabEr
             json(cluster.change(|s| {
                 let vm = s.vm_mut(id)?;
                 vm.version = shape.version.clone().unwrap_or_else(|| vm.version.clone());
+                let has_new_notes = shape.notes.is_some();
                 vm.shape.change(*shape);
+                if has_new_notes {
+                    definition::write_vm_files(vm)?;
+                }
                 s.announce_vm(id);
                 s.announce_group(id, None);
                 Ok::<_, LabError>(())

@@ -8,10 +8,14 @@ use uuid::Uuid;
 use crate::config::CheckpointOnMigration;
 use crate::shape::{HostShape, NetworkShape, Relation, VmShape};
 
+mod configuration;
 mod faults;
 mod quirks;
 mod state;
 
+pub use configuration::{
+    ClusterConfiguration, DiskConfiguration, RoleConfiguration, RoleResource, VmConfiguration,
+};
 pub use faults::{Fault, FaultKind, GateSpec, HoldSpec, WaitFor, When};
 pub use quirks::Quirk;
 pub use state::{
@@ -257,6 +261,7 @@ impl GuestWrite {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     State,
+    Configuration,
     CreateVm(CreateVm),
     AddDisk { vm: String, disk: DiskSource },
     RemoveDisk { vm: String, disk: usize },
@@ -270,6 +275,7 @@ pub(crate) enum Command {
     LoseVm { vm: String },
     SaveVm { vm: String },
     SetUpVm { vm: String, setup: Box<VmSetup> },
+    AddToRole { vm: String, resource: RoleResource },
     SetUpHost { host: String, setup: HostSetup },
     SetVss { vm: String, ok: bool },
     ShapeVm { vm: String, shape: Box<VmShape> },

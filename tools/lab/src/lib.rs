@@ -40,10 +40,10 @@ mod wmi;
 pub use client::{ControlError, LabControl};
 pub use config::{CheckpointOnMigration, CsvConfig, Delays, LabConfig, TruthConfig};
 pub use control::{
-    CallRecord, CheckpointState, Comparison, CreateVm, DiskSource, DiskState, Fault, FaultKind,
-    FileBytes, GateSpec, GroupSetup, GuestWrite, HoldSpec, HostSetup, HostState, LabState,
-    MigrationKind, NicSetup, Quirk, ReferencePointState, TruthRecord, VmSetup, VmState, WaitFor,
-    When,
+    CallRecord, CheckpointState, ClusterConfiguration, Comparison, CreateVm, DiskConfiguration,
+    DiskSource, DiskState, Fault, FaultKind, FileBytes, GateSpec, GroupSetup, GuestWrite, HoldSpec,
+    HostSetup, HostState, LabState, MigrationKind, NicSetup, Quirk, ReferencePointState,
+    RoleConfiguration, RoleResource, TruthRecord, VmConfiguration, VmSetup, VmState, WaitFor, When,
 };
 pub use error::LabError;
 pub use outrider_wmi::lab::generated;

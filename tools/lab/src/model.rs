@@ -385,6 +385,17 @@ impl State {
         self.vms.values().chain(self.roles_without_vm.values()).filter(|vm| vm.owner.is_some())
     }
 
+    /// The VM that has the settings of this VM's role: itself, unless it has joined another role.
+    pub(crate) fn role_holder<'a>(&'a self, vm: &'a Vm) -> &'a Vm {
+        let joined = vm.group.joined.and_then(|id| self.roles().find(|holder| holder.id == id));
+        joined.unwrap_or(vm)
+    }
+
+    /// The VMs in the role of `holder`, including itself.
+    pub(crate) fn role_members(&self, holder: Uuid) -> impl Iterator<Item = &Vm> {
+        self.roles().filter(move |vm| vm.group.joined.unwrap_or(vm.id) == holder)
+    }
+
     pub(crate) fn vm(&self, id: Uuid) -> Result<&Vm, LabError> {
         self.vms.get(&id).ok_or_else(|| LabError::unknown("VM", id))
     }

@@ -95,6 +95,8 @@ pub(crate) struct Shape {
     pub(crate) scsi: bool,
     pub(crate) enabled_state: u16,
     pub(crate) offline_action: u32,
+    /// Takes the place of `offline_action` once.
+    pub(crate) next_offline_action: Option<u32>,
     pub(crate) group_status: u64,
     pub(crate) resource_status: u64,
     pub(crate) notes: String,
@@ -115,6 +117,7 @@ impl Default for Shape {
             scsi: true,
             enabled_state: 0,
             offline_action: 1,
+            next_offline_action: None,
             group_status: 0,
             resource_status: 0,
             notes: String::new(),

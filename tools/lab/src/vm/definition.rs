@@ -14,6 +14,9 @@ use crate::vm::hardware::Hardware;
 /// Size of the runtime state of a saved VM in bytes.
 const SAVED_MEMORY: usize = (9 << 20) + 123;
 
+/// The files of one configuration.
+const EXTENSIONS: [&str; 3] = ["vmcx", "vmrs", "vmgs"];
+
 /// The content of a definition file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Definition {
@@ -26,6 +29,9 @@ pub(super) struct Definition {
     #[serde(default)]
     pub(super) hardware: Hardware,
     pub(super) start_action: Option<u64>,
+    /// The notes of the VM, whose words are its labels.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) vm_notes: String,
     /// GUID and name of the checkpoints that it descends from, oldest first.
     #[serde(default)]
     pub(super) ancestors: Vec<(Uuid, String)>,
@@ -151,6 +157,7 @@ pub(super) fn definition_of(vm: &Vm, checkpoint: Option<Uuid>) -> Definition {
         checkpoint,
         disks,
         start_action: Some(vm.start_action),
+        vm_notes: vm.shape.notes.clone(),
         hardware: Hardware {
             saved_on: (vm.power == Power::Saved)
                 .then(|| of.saved_on.clone().unwrap_or_else(|| vm.host.clone())),
@@ -187,6 +194,15 @@ pub(crate) fn write_vm_files(vm: &Vm) -> Result<(), LabError> {
     write_set(vm, &vm.folder.join(VM_FOLDER).join(vm.guid()), None)
 }
 
+/// The configuration files of a VM and of its checkpoints.
+pub(crate) fn files(vm: &Vm) -> Vec<PathBuf> {
+    let own_stem = vm.folder.join(VM_FOLDER).join(vm.guid());
+    let checkpoint_stems =
+        vm.checkpoints.iter().map(|checkpoint| checkpoint_stem(vm, checkpoint.id));
+    let stems = checkpoint_stems.chain([own_stem]);
+    stems.flat_map(|stem| EXTENSIONS.map(|extension| stem.with_extension(extension))).collect()
+}
+
 pub(super) fn checkpoint_stem(vm: &Vm, checkpoint: Uuid) -> PathBuf {
     vm.folder.join(CHECKPOINT_FOLDER).join(guid(checkpoint))
 }
@@ -207,7 +223,7 @@ pub(crate) fn remove_vm_files(vm: &Vm) {
 }
 
 pub(super) fn remove_set(stem: &Path) {
-    for extension in ["vmcx", "vmrs", "vmgs"] {
+    for extension in EXTENSIONS {
         let path = stem.with_extension(extension);
         if let Err(e) = std::fs::remove_file(&path)
             && e.kind() != std::io::ErrorKind::NotFound

@@ -7,7 +7,7 @@ use outrider_wmi::{Object, Value};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::control::{HostSetup, VmSetup};
+use crate::control::{HostSetup, RoleResource, VmSetup};
 use crate::error::LabError;
 use crate::model::{Host, State, Vm};
 
@@ -203,6 +203,10 @@ pub(crate) struct GroupSettings {
     pub(crate) stale_folder: Option<PathBuf>,
     /// Whether the cluster itself stopped the VM, so that its being off is not a failure.
     pub(crate) offline: bool,
+    /// The names of its cluster disks.
+    pub(crate) disks: Vec<String>,
+    /// The VM in whose group this VM's resources are. That VM has the settings of the group.
+    pub(crate) joined: Option<Uuid>,
 }
 
 /// Default properties of a group that AddVirtualMachine creates.
@@ -228,6 +232,8 @@ impl Default for GroupSettings {
             group_sets: Vec::new(),
             stale_folder: None,
             offline: false,
+            disks: Vec::new(),
+            joined: None,
         }
     }
 }
@@ -437,6 +443,20 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
         s.group_sets.extend(group.group_sets.iter().cloned());
     }
     s.announce_vm(id);
+    Ok(())
+}
+
+/// Puts a further resource into the role of a VM.
+pub(crate) fn add_to_role(s: &mut State, id: Uuid, resource: RoleResource) -> Result<(), LabError> {
+    match resource {
+        RoleResource::Disk(name) => s.vm_mut(id)?.group.disks.push(name),
+        RoleResource::Vm(name) => {
+            let member = s.find_vm(&name)?.id;
+            s.vm_mut(member)?.group.joined = Some(id);
+            s.announce_group(member, None);
+        }
+    }
+    s.announce_group(id, None);
     Ok(())
 }
 

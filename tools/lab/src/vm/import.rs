@@ -75,6 +75,7 @@ pub(crate) fn import(
         vm.generation = definition.generation;
         vm.start_action = definition.start_action.unwrap_or(vm.start_action);
         vm.version.clone_from(&definition.version);
+        vm.shape.notes.clone_from(&definition.vm_notes);
         vm.disks = disks;
         vm.power = if definition.hardware.saved_on.is_some() { Power::Saved } else { Power::Off };
         vm.hardware = definition.hardware.clone();

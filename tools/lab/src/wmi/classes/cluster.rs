@@ -11,6 +11,9 @@ use crate::wmi::wql::path_of;
 
 /// For [`derived`]: the resources of a VM and of its configuration.
 const RESOURCE_SALTS: [u128; 2] = [2, 3];
+/// For [`derived`]: the first cluster disk of its role.
+const FIRST_DISK_SALT: u128 = 4;
+const RESOURCE_ONLINE: u32 = 2;
 /// The states of a role whose VM is gone.
 const GROUP_FAILED: u32 = 2;
 const RESOURCE_FAILED: u32 = 4;
@@ -58,9 +61,14 @@ pub(super) fn instances(state: &State, class: &str, filter: &VmFilter) -> Option
     Some(match class.to_ascii_lowercase().as_str() {
         "mscluster_cluster" => vec![cluster(state)],
         "mscluster_node" => nodes(state),
-        "mscluster_resourcegroup" => groups().map(|vm| as_read(group(state, vm), vm)).collect(),
+        "mscluster_resourcegroup" => groups()
+            .filter(|vm| vm.group.joined.is_none())
+            .map(|vm| as_read(group(state, vm), vm))
+            .collect(),
         "mscluster_resource" => groups()
-            .flat_map(|vm| resources(state, vm).map(|resource| as_read(resource, vm)))
+            .flat_map(|vm| {
+                resources(state, vm).into_iter().map(move |resource| as_read(resource, vm))
+            })
             .collect(),
         "mscluster_affinityrule" => {
             let rule = |name: &String| {
@@ -129,7 +137,7 @@ pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Obj
     let clustered = || state.roles();
     match source.class.as_str() {
         "MSCluster_ResourceGroup" if is("MSCluster_ResourceGroupToResource") => clustered()
-            .filter(|vm| source.str("Id") == Some(&derived(vm.id, 1)))
+            .filter(|vm| source.str("Id") == Some(&derived(state.role_holder(vm).id, 1)))
             .flat_map(|vm| resources(state, vm))
             .collect(),
         "MSCluster_Resource" if is("MSCluster_ResourceGroupToResource") => clustered()
@@ -139,6 +147,7 @@ pub(super) fn associated(state: &State, source: &Object, assoc: &str) -> Vec<Obj
             .map(|vm| group(state, vm))
             .collect(),
         "MSCluster_Node" if is("MSCluster_NodeToActiveGroup") => clustered()
+            .filter(|vm| vm.group.joined.is_none())
             .filter(|vm| vm.owner.as_deref().map(|it| state.node_name(it)) == source.str("Name"))
             .map(|vm| group(state, vm))
             .collect(),
@@ -185,6 +194,7 @@ pub(crate) fn group_name(state: &State, vm: &Vm) -> String {
 }
 
 fn group(state: &State, vm: &Vm) -> Object {
+    let vm = state.role_holder(vm);
     let queued = vm.migration.as_ref().is_some_and(|m| !m.planned);
     let state_number = match vm.power {
         _ if state.roles_without_vm.contains_key(&vm.id) => GROUP_FAILED,
@@ -218,8 +228,10 @@ impl WithSettings for Object {
     }
 }
 
-fn resources(state: &State, vm: &Vm) -> [Object; 2] {
-    let group = group_name(state, vm);
+/// The two resources of a VM, and the disks of its role.
+fn resources(state: &State, vm: &Vm) -> Vec<Object> {
+    let own_name = group_name(state, vm);
+    let group = vm.group.joined.map(|_| group_name(state, state.role_holder(vm)));
     let locked = vm.busy.is_some() || vm.migration.is_some();
     let state_number = match vm.power {
         _ if state.roles_without_vm.contains_key(&vm.id) => RESOURCE_FAILED,
@@ -228,18 +240,18 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
     };
     let resource = |kind: &str, salt: u128, private: Object| {
         let translated = kind.replace("Virtual Machine", "Virtueller Computer");
-        keyed("MSCluster_Resource", &format!("{translated} {group}"))
+        keyed("MSCluster_Resource", &format!("{translated} {own_name}"))
             .with("Id", derived(vm.id, salt))
             .with("Type", kind)
             .with("State", state_number)
-            .with("OwnerGroup", group.as_str())
+            .with("OwnerGroup", group.as_ref().unwrap_or(&own_name).as_str())
             .with("OwnerNode", state.owner_name(vm.owner.as_deref().unwrap_or_default()))
             .with("StatusInformation", vm.shape.resource_status | u64::from(locked))
             .with("PrivateProperties", Value::Object(Box::new(private)))
     };
     let folder = vm.group.stale_folder.as_ref().unwrap_or(&vm.folder);
     let private = || Object::new("MSCluster_Property", "").with("VmID", guid(vm.id).to_lowercase());
-    [
+    let mut resources = vec![
         resource(
             "Virtual Machine",
             RESOURCE_SALTS[0],
@@ -250,7 +262,14 @@ fn resources(state: &State, vm: &Vm) -> [Object; 2] {
             RESOURCE_SALTS[1],
             private().with("VmStoreRootPath", folder.display().to_string()),
         ),
-    ]
+    ];
+
+    for (salt, name) in (FIRST_DISK_SALT..).zip(&vm.group.disks) {
+        let mut disk = resource("Physical Disk", salt, Object::new("MSCluster_Property", ""));
+        disk.path = path_of("MSCluster_Resource", &[("Name", name)]);
+        resources.push(disk.with("Name", name.as_str()).with("State", RESOURCE_ONLINE));
+    }
+    resources
 }
 
 /// Free and total bytes of a CSV.

@@ -45,9 +45,12 @@ pub(super) async fn call(
         }
         ("MSCluster_Resource", "TakeOffline") if is_vm(target) => {
             let vm = vm_of_resource(cluster, target);
-            let wanted = cluster.read(|s| vm.and_then(|id| s.vms.get(&id)).map(offline));
+            let wanted = cluster.change(|s| vm.and_then(|id| s.vms.get_mut(&id)).map(offline));
             power(cluster, call, vm, wanted.unwrap_or(Power::Off)).await
         }
+        ("MSCluster_Resource", "ExecuteResourceControl") if is_vm(target) => Ok(Outcome::code(
+            set_next_offline_action(cluster, call, vm_of_resource(cluster, target)),
+        )),
         ("MSCluster_ResourceGroup", "GetPreferredOwners") => {
             let owners = cluster.read(|s| {
                 let vm = s.roles().find(|vm| Some(vm.id) == group);
@@ -136,17 +139,36 @@ fn vm_of_resource(cluster: &Cluster, target: &Object) -> Option<Uuid> {
 }
 
 /// The power state of a VM after its resource was taken offline.
-fn offline(vm: &Vm) -> Power {
-    match vm.shape.offline_action {
+fn offline(vm: &mut Vm) -> Power {
+    match vm.shape.next_offline_action.take().unwrap_or(vm.shape.offline_action) {
         1 if vm.power.holds_disks() => Power::Saved,
         1 => vm.power,
         _ => Power::Off,
     }
 }
 
+/// The only control code that the simulator knows.
+fn set_next_offline_action(cluster: &Cluster, call: &Call, vm: Option<Uuid>) -> u32 {
+    const CLUSCTL_RESOURCE_VM_SET_NEXT_OFFLINE_ACTION: u64 = 0x0160_0014;
+
+    let is_known =
+        call.args.u64("ControlCode") == Some(CLUSCTL_RESOURCE_VM_SET_NEXT_OFFLINE_ACTION);
+    let action = call.args.bytes("InputBuffer").try_into().ok().map(u32::from_le_bytes);
+    let Some(action) = action.filter(|_| is_known) else { return BAD_PARAMETER };
+
+    cluster.change(|s| {
+        let Some(vm) = vm.and_then(|id| s.vms.get_mut(&id)) else { return NO_GROUP };
+        vm.shape.next_offline_action = Some(action);
+        0
+    })
+}
+
 pub(super) fn vm_of_group(s: &State, target: &Object) -> Option<Uuid> {
     let is = |id: &&Uuid| classes::group_objects(s, **id).iter().any(|o| o.path == target.path);
-    s.vms.keys().chain(s.roles_without_vm.keys()).find(is).copied()
+    let id = *s.vms.keys().chain(s.roles_without_vm.keys()).find(is)?;
+
+    let is_group = target.class == "MSCluster_ResourceGroup";
+    Some(s.vms.get(&id).and_then(|vm| vm.group.joined).filter(|_| is_group).unwrap_or(id))
 }
 
 /// Makes a VM highly available. The VM is given by its GUID, or by its name if that is unique.
@@ -173,22 +195,23 @@ fn add(cluster: &Cluster, call: &Call) -> u32 {
     })
 }
 
+/// Removes a group with all its resources, including those of other VMs and its disks.
 fn destroy(cluster: &Cluster, vm: Option<Uuid>) -> u32 {
     cluster.change(|s| {
         let Some(id) = vm else { return NO_GROUP };
-        for object in classes::group_objects(s, id) {
+        let members: Vec<Uuid> = s.role_members(id).map(|member| member.id).collect();
+        let objects: Vec<Object> =
+            members.iter().flat_map(|member| classes::group_objects(s, *member)).collect();
+        for object in objects {
             s.notify(None, DELETED, object, None);
         }
-        if s.roles_without_vm.remove(&id).is_some() {
-            return 0;
-        }
-        match s.vms.get_mut(&id) {
-            Some(vm) => {
-                vm.owner = None;
-                0
+
+        for member in &members {
+            if s.roles_without_vm.remove(member).is_none() {
+                s.vms.entry(*member).and_modify(|vm| vm.owner = None);
             }
-            None => NO_GROUP,
         }
+        if members.is_empty() { NO_GROUP } else { 0 }
     })
 }
 

@@ -75,14 +75,17 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
         "Microsoft:Hyper-V:Synthetic Ethernet Port" | "Microsoft:Hyper-V:Ethernet Connection" => {
             return add_adapter(s, host, vm, part);
         }
-        "Microsoft:Hyper-V:Synthetic Disk Drive" => Device::Empty,
+        "Microsoft:Hyper-V:Synthetic Disk Drive" => Some(Device::Empty),
+        "Microsoft:Hyper-V:Physical Disk Drive" if is_local_disk(s, host, resource)? => None,
         "Microsoft:Hyper-V:Physical Disk Drive" => {
             let disks = &s.host_mut(host)?.initiator.disks;
             let found = disks.iter().find(|(n, d)| {
                 d.offline
                     && ObjectPath::parse(&initiator::drive_path(**n)) == ObjectPath::parse(resource)
             });
-            Device::OfHost(*found.ok_or_else(|| refused("no such disk is offline on the host"))?.0)
+            let (number, _) =
+                found.ok_or_else(|| refused("no such disk is offline on the host"))?;
+            Some(Device::OfHost(*number))
         }
         _ => {
             let parent = ObjectPath::parse(part.str("Parent").unwrap_or_default());
@@ -91,6 +94,15 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
             let disk = s.vm_mut(vm)?.disks.iter_mut().find(is_it);
             let (disk, path) =
                 (disk.ok_or_else(|| refused("no such empty drive"))?, host_path(resource));
+            if path.extension().is_some_and(|extension| extension == "vhds") {
+                disk.device = Some(Device::VhdSet(path));
+                return Ok(());
+            }
+            if part.bool("PersistentReservationsSupported") == Some(true) {
+                disk.device = Some(Device::Shared(path));
+                return Ok(());
+            }
+
             let info = disks::info(&path)?;
             (disk.size, disk.disk_id, disk.chain, disk.device) =
                 (info.size, info.disk_id, vec![path], None);
@@ -98,7 +110,7 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
         }
     };
     let size = match device {
-        Device::OfHost(number) => s.host_disk(host, number).map_or(0, |disk| disk.size),
+        Some(Device::OfHost(number)) => s.host_disk(host, number).map_or(0, |disk| disk.size),
         _ => 0,
     };
     let id = s.new_guid();
@@ -106,16 +118,18 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
     let location = part.str("AddressOnParent").and_then(|text| text.parse().ok());
     let location = location.filter(|wanted| disks.iter().all(|disk| disk.location != *wanted));
     let location = location.ok_or_else(|| refused("the location is in use"))?;
-    disks.push(Disk {
-        id,
-        location,
-        chain: Vec::new(),
-        device: Some(device),
-        size,
-        disk_id: Uuid::nil(),
-    });
+    disks.push(Disk { id, location, chain: Vec::new(), device, size, disk_id: Uuid::nil() });
     disks.sort_by_key(|disk| disk.location);
     Ok(())
+}
+
+/// Whether a drive is the host's own disk, which VMs have that were created with a pass-through disk.
+fn is_local_disk(s: &mut State, host: &str, resource: &str) -> Result<bool, JobError> {
+    const NUMBER: u64 = 1;
+
+    let is_iscsi_disk = s.host_mut(host)?.initiator.disks.contains_key(&NUMBER);
+    Ok(!is_iscsi_disk
+        && ObjectPath::parse(&initiator::drive_path(NUMBER)) == ObjectPath::parse(resource))
 }
 
 /// Adds a network adapter, or its connection.
