@@ -81,6 +81,8 @@ impl MadeUp {
                 restored_from: None,
                 returned_ms: None,
                 moved_back_ms: None,
+                started_ms: None,
+                kept_group: None,
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

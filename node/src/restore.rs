@@ -58,13 +58,15 @@ use outrider_proto::rpc;
 
 use self::attempt::VmRestore;
 use self::check::inputs::{self, RestoreInputs};
+use self::check::location;
 pub(crate) use self::check::preview;
 pub(crate) use self::context::{RestoreContext, hypervisor_of};
 pub use self::error::RestoreError;
 use self::files::{
-    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file, safe_name,
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, disks_in, is_gone, remove_file,
+    remove_if_empty, safe_name,
 };
-pub(crate) use self::finish::kept_folders;
+pub(crate) use self::finish::{kept_folders, left_files};
 use self::finish::{test_vm, undo};
 pub(crate) use self::progress::file::PROGRESS_FILE;
 pub(crate) use self::progress::host_record;
@@ -76,6 +78,7 @@ pub use self::without_vm::export::{TreeFile, export_disk, export_disks, export_t
 use self::without_vm::read_test;
 pub use self::without_vm::read_test::restore_into;
 pub(crate) use self::without_vm::{guest_files, single_disk};
+use self::write::disk_files::DiskNames;
 pub use self::write::machine::MachinePoint;
 use self::write::{takeover, zero_lost};
 use crate::job::{JobContext, JobError, JobOutcome};
@@ -153,6 +156,17 @@ async fn restore_point(
     mut reader: RestoreReader,
 ) -> JobOutcome {
     let mut request = request.clone();
+    if message.attempt > 1 {
+        // The VM of an instant recovery may be running from the files that an older agent has named.
+        match location::begun_by(context, &request).await {
+            Ok(Some((_, progress))) if !progress.keeps_disk_names => {
+                request.disk_names = DiskNames::Numbered;
+            }
+            Ok(_) => {}
+            Err(error) => return JobOutcome::failed(error, false),
+        }
+    }
+
     let mut lost_ranges = None;
     if request.source.zeroes_lost_data {
         context.phase("searching for lost data");
@@ -213,6 +227,7 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
         restore.resume_registered(vm).await?;
         vm
     } else {
+        restore.revert_renames().await?;
         let kept_disks = restore.find_kept_disks().await?;
 
         // The disks may take hours, so the hypervisor gets to refuse the definition before them.
@@ -232,7 +247,13 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
     if mode != RestoreMode::Test {
         host_record::vm_defined(restore.context, &restore.target.folder).await;
     }
-    restore.reattach_excluded(vm).await?;
+    register::completion::take_over_disks(
+        restore.context,
+        &restore.progress,
+        vm,
+        &mut restore.warnings,
+    )
+    .await?;
     restore.warn_of_twin(vm).await?;
 
     match mode {
@@ -241,10 +262,11 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
     }
 
     // The old files go last: if the restored VM does not boot, they are the way back.
-    restore.remove_replaced(vm).await?;
+    restore.remove_replaced().await?;
 
     // The removal of a test VM still needs the progress file.
     if mode != RestoreMode::Test {
+        finish::remove_unused_folders(&restore.target.folder, &restore.progress).await;
         host_record::end(restore.context, &restore.target.folder).await;
     }
     Ok(vm)

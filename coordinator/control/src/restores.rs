@@ -34,7 +34,7 @@ use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Restore, RestorePurpose};
+use outrider_state::jobs::{Job, JobKind, Restore, RestorePurpose};
 use outrider_state::points::Point;
 
 pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
@@ -85,6 +85,8 @@ pub struct PlannedVm {
     /// What its host should be asked about the point, to make this plan exact.
     pub question: Option<PointQuestion>,
     pub findings: Findings,
+    /// Whether its job cancels a backup of the VM.
+    pub cancels_backup: bool,
     /// The same for all VMs of the request, and for those of its repetitions.
     selection_digest: String,
 }
@@ -116,6 +118,21 @@ impl Findings {
     fn refuse(&mut self, refusal: PlanRefusal) {
         self.obstacles.push(refusal.to_string());
         self.refusal.get_or_insert(refusal);
+    }
+}
+
+impl PlannedVm {
+    /// A request for one VM gets its job in spite of obstacles, but not at the cost of a backup.
+    fn displace(&mut self, backup: &Job) {
+        if let Some(obstacle) = self.findings.obstacles.first().cloned() {
+            let vm = backup.vm_name.clone();
+            self.findings.refusal.get_or_insert(PlanRefusal::KeepsBackup { vm, obstacle });
+            return;
+        }
+
+        let stage = if backup.attempts.is_empty() { "queued" } else { "running" };
+        self.findings.warnings.push(format!("This cancels the VM's {stage} backup."));
+        self.cancels_backup = true;
     }
 }
 
@@ -196,6 +213,7 @@ impl<'a> Planner<'a> {
             needed_bytes: 0,
             question: None,
             findings: Findings::default(),
+            cancels_backup: false,
             selection_digest: self.earlier.selection_digest.clone(),
         };
 
@@ -239,6 +257,11 @@ impl<'a> Planner<'a> {
             if self.earlier.has_failed(intent) {
                 vm.question = Some(PointQuestion::Sizes);
             }
+        }
+
+        let displaced_job = state.job_displaced_by(&intent.instance, &restore);
+        if let Some(backup) = displaced_job.filter(|job| job.work.kind() == JobKind::Backup) {
+            vm.displace(backup);
         }
 
         if vm.findings.obstacles.is_empty() {

@@ -145,7 +145,8 @@ impl Leader {
         job: JobId,
     ) -> Result<Vec<rpc::RestoreFolder>, SurveyError> {
         self.tell(|controllers, _| controllers.discard_restore_files(host, job));
-        Ok(self.request_survey(host, None).await?.restore_folders)
+        let survey = self.request_survey(host, None).await?;
+        Ok([survey.restore_folders, survey.left_files].concat())
     }
 
     /// Starts a VM that is off.

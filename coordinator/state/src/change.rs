@@ -315,6 +315,10 @@ pub enum Change {
         epoch: LeaseEpoch,
         vm: VmKey,
     },
+    /// The command that has waited for these restores has succeeded.
+    ConfirmRestores {
+        jobs: Vec<JobId>,
+    },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
     /// Records whether a storage node has its data.

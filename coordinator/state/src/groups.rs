@@ -3,6 +3,7 @@
 pub mod calendar;
 pub mod change;
 mod dropouts;
+pub mod kept;
 mod patterns;
 pub mod roster;
 
@@ -186,12 +187,17 @@ pub struct NewGroup {
 }
 
 impl State {
-    /// The group of a VM: the one that lists it, otherwise the first one whose patterns match.
+    /// The group of a VM: the one that lists it, otherwise the one that a restore keeps it in,
+    /// otherwise the first one whose patterns match.
     pub fn group_of(&self, key: &VmKey) -> Option<(GroupId, &Group)> {
         if let Some(stream) = key.base_backups() {
             return self.group_of(&stream);
         }
         let vm = self.vms.get(key)?;
+        if let Some(group) = self.kept_group(vm).filter(|_| !self.is_listed(key)) {
+            return Some(group);
+        }
+
         let looks = VmProperties::of(key, vm);
         let holds = |g: &Group| g.vms.contains(key) || is_primary(key) && g.rule().takes(&looks);
         self.groups

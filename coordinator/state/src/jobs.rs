@@ -5,6 +5,7 @@
 //! clock. Until then it may hold file handles.
 
 pub mod cleanup;
+mod displacement;
 mod hooks;
 mod instant_recovery;
 pub mod log;
@@ -27,7 +28,7 @@ use queue::JobQueue;
 use register::JobRegister;
 pub use restore::{
     BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
-    RestoreOptions, RestoreOrder, RestorePurpose,
+    RestoreOptions, RestoreOrder, RestorePurpose, RunConfirmation,
 };
 use serde::{Deserialize, Serialize};
 pub use work::{JobKind, Work};
@@ -235,6 +236,13 @@ impl Job {
 
     pub fn has_ended(&self) -> bool {
         matches!(self.stage, JobStage::Ended { .. })
+    }
+
+    /// Whether the job did all that was asked of it. A command that waits for the job exits with 0
+    /// only then: a restore whose VM did not boot, or has lost data, is completed with an error code.
+    pub fn has_succeeded(&self) -> bool {
+        matches!(self.stage, JobStage::Ended { end: JobEnd::Completed, .. })
+            && self.error_code.is_empty()
     }
 
     /// Whether it takes a slot. A WAL file must not wait while the server's disk fills.

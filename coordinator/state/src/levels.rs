@@ -18,13 +18,13 @@ use crate::access::users::UserChange;
 use crate::coordinators::notifications::AlertChange;
 use crate::groups::BackupPolicy;
 use crate::groups::change::GroupChange;
-use crate::jobs::{Restore, RestoreKind, Work};
+use crate::jobs::{Restore, RestoreKind, RunConfirmation, Work};
 use crate::offsite::{CopyUpdate, TargetChange};
 use crate::points::imports::ImportChange;
 use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
@@ -142,6 +142,14 @@ pub const DAMAGE_REPORTS: u32 = 12;
 pub const RESTORE_PLANS: u32 = 12;
 /// Since this level, a restore follows the VM that it replaces.
 pub const FOLLOWING_RESTORES: u32 = 12;
+/// Since this level, a restore in place cancels the backup of its VM.
+pub const DISPLACING_RESTORES: u32 = 13;
+/// Since this level, a command that waits for many restores confirms its success.
+pub const CONFIRMED_RESTORES: u32 = 13;
+/// Since this level, a restore keeps its workload in its protection group.
+pub const KEPT_GROUPS: u32 = 13;
+/// Since this level, the state records when each VM was last started.
+pub const VM_STARTS: u32 = 13;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.
@@ -376,6 +384,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
         Change::HandOverRestore { .. } => FOLLOWING_RESTORES,
         Change::InstantVmRegistered { .. } => RESTORE_PLANS,
+        Change::ConfirmRestores { .. } => CONFIRMED_RESTORES,
     }
 }
 
@@ -387,7 +396,10 @@ fn of_restore(restore: &Restore) -> u32 {
         || restore.turn.as_ref().is_some_and(|turn| !turn.selection.is_empty())
         || !restore.options.disk_places.is_empty()
         || !restore.options.continues.is_undecided();
+    let has_confirmation =
+        restore.turn.as_ref().is_some_and(|turn| turn.confirmation != RunConfirmation::NotExpected);
     match restore.kind {
+        _ if has_confirmation => CONFIRMED_RESTORES,
         _ if is_planned => RESTORE_PLANS,
         _ if restore.options.zero_lost => ZERO_FILL,
         RestoreKind::Files(ref files) if files.in_place || files.relayed => FILES_IN_PLACE,

@@ -302,9 +302,9 @@ impl State {
             Change::SettleVm { vm } => self.settle_vm(&vm),
             Change::RoleLeft { vm } => self.role_left(&vm, now),
             Change::TrackingUnproven { vm } => self.tracking_unproven(&vm, now),
-            Change::CreateGroup(group) => self.create_group(*group),
+            Change::CreateGroup(group) => self.regrouping(|state| state.create_group(*group)),
             Change::EditGroup { group, policy } => self.edit_group(group, *policy, now),
-            Change::Group(change) => self.change_group(*change, now),
+            Change::Group(change) => self.regrouping(|state| state.change_group(*change, now)),
             Change::ExcludeDisk { vm, disk, excluded } => self.exclude_disk(vm, disk, excluded),
             Change::ConfirmGuardians { subject, confirmed } => {
                 self.confirm_guardians(subject, confirmed)
@@ -350,6 +350,7 @@ impl State {
             Change::InstantVmRegistered { job, epoch, vm } => {
                 self.register_instant_vm(job, epoch, vm)
             }
+            Change::ConfirmRestores { jobs } => self.confirm_restores(&jobs),
             Change::RaiseIncarnation { job, epoch, vm, why } => {
                 self.raise_incarnation(job, epoch, &vm, &why)
             }

@@ -194,6 +194,11 @@ pub const METHODS: &[Method] = &[
         unsure: "that a cluster counts no failure", source: "R" },
     Method { class: "MSCluster_Cluster", name: "AddVirtualMachine", arguments: "VirtualMachine: the VM's GUID; where that is refused, its name if no other VM of the host has it", answer: "none, or an error of the provider", unsure: "which of the two it wants", source: "C B O" },
     Method { class: "MSCluster_ResourceGroup", name: "DestroyGroup", arguments: "Options: 1", answer: "none, or an error of the provider", unsure: "", source: "B O" },
+    Method { class: "MSCluster_Resource", name: "ExecuteResourceControl",
+        arguments: "ControlCode: 0x01600014, the next offline action; InputBuffer: 0, turn off",
+        answer: "none, or an error of the provider",
+        unsure: "that current versions obey it: where they do not, the VM is saved and then turned off",
+        source: "R B" },
     Method { class: "MSCluster_Resource", name: "TakeOffline", arguments: "TimeOut: seconds", answer: "none, or an error that says that it is on its way (258, 997, 1460); the VM is saved when its OfflineAction is 1", unsure: "that leaving Parameters and Flags out is accepted", source: "B" },
     Method { class: "MSCluster_Resource", name: "BringOnline", arguments: "TimeOut: seconds", answer: "none; the VM runs", unsure: "", source: "B" },
     Method {

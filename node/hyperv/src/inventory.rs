@@ -92,4 +92,10 @@ impl FailoverCluster for HyperV {
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
         Ok(self.cluster.owner_of(vm).await?.map(|node| node.to_string()))
     }
+
+    async fn is_paused(&self) -> Result<bool, HypervisorError> {
+        let node = self.host_state().await?.node;
+
+        Ok(node.paused || node.draining)
+    }
 }

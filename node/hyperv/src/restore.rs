@@ -21,8 +21,8 @@ use outrider_hypervisor::cluster_role::ClusterRole;
 use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, TrialDepth, VmDisk,
-    VmFiles, VmToReplace, image_extension, new_image,
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, SharedDisk, TrialDepth,
+    VmDisk, VmFiles, VmToReplace, image_extension, new_image,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
@@ -84,6 +84,18 @@ impl RestoreTarget for HyperV {
 
     async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
         self.list_files(vm).await
+    }
+
+    async fn shared_disks(
+        &self,
+        old_vm: VmGuid,
+        _new: &NewVm,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        self.shared_disks_of(old_vm).await
+    }
+
+    async fn other_role_resources(&self, vm: VmGuid) -> Result<Vec<String>, HypervisorError> {
+        self.cluster.other_resources(vm).await
     }
 
     async fn files_in_use(

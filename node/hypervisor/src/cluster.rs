@@ -20,6 +20,11 @@ pub trait FailoverCluster: Send + Sync {
     /// The host that runs the VM with this GUID, according to the cluster; `None` when no host of
     /// the cluster does.
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError>;
+
+    /// Whether this host's node is paused or being drained, and so is to get no VMs.
+    async fn is_paused(&self) -> Result<bool, HypervisorError> {
+        Ok(false)
+    }
 }
 
 /// The answer to [`FailoverCluster::search`].

@@ -62,7 +62,7 @@ pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 pub use new_vm::{
     DefinedVm, DiskToReplace, HostFacts, NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint,
-    VmToReplace,
+    SharedDisk, VmToReplace,
 };
 pub use planned_vms::{PlannedVms, TrialDepth};
 pub use restore::RestoreTarget;

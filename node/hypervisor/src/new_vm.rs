@@ -1,20 +1,24 @@
 //! Requests and results of a restore: the VM to define, the host it has to fit, and the VM to
 //! replace.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster_role::RoleSettings;
 use crate::requirements::PointConfig;
 
-/// A VM to be defined from restored files.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// A VM to be defined from restored files. A restore records it, so the names of its fields are a format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NewVm {
     /// The configuration file that defines the VM.
     pub definition: PathBuf,
     /// The configuration files of the recovery point, for checks before they are written.
+    #[serde(skip)]
     pub config: PointConfig,
     /// The properties that the VM had at the recovery point, whichever hypervisor ran it.
     pub machine: Machine,
@@ -22,8 +26,7 @@ pub struct NewVm {
     pub disks_with_4k_sectors: Vec<String>,
     /// Folder with the files of the VM.
     pub folder: PathBuf,
-    /// The folders with those of its disks that lie on other volumes. With `from_own_files`, these
-    /// are the disk files outside `folder` themselves, because their folders may not be the VM's own.
+    /// Its other folders, and each disk file that lies in a folder which is not the VM's own.
     pub other_folders: Vec<PathBuf>,
     /// Display name.
     pub name: String,
@@ -39,6 +42,11 @@ pub struct NewVm {
     pub replaces: Option<VmGuid>,
     /// Disk files by slot.
     pub disks: Vec<(String, PathBuf)>,
+    /// For each of `disks` that was renamed, the path under which it was written.
+    pub written_as: BTreeMap<PathBuf, PathBuf>,
+    /// The disks that it takes from the VM that it replaces, instead of those that the definition has
+    /// besides `disks`. `None` if it replaces no VM.
+    pub shared_disks: Option<Vec<SharedDisk>>,
     /// Whether the VM is defined again from its own files. Disks of the definition that are not in
     /// `disks` then stay as they are.
     pub from_own_files: bool,
@@ -64,6 +72,7 @@ pub struct NewVm {
     /// Folder with the definitions of its checkpoints, if they are restored.
     pub checkpoints: Option<PathBuf>,
     /// Its checkpoints, if they are restored.
+    #[serde(skip)]
     pub restored_checkpoints: Vec<RestoredCheckpoint>,
 }
 
@@ -84,10 +93,27 @@ impl NewVm {
     pub fn owns(&self, file: &Path) -> bool {
         self.folders().any(|folder| file.starts_with(folder))
     }
+
+    /// The path under which a disk was written. Its extension shows the format, unlike that of `web.img`.
+    #[must_use]
+    pub fn written_path<'a>(&'a self, disk: &'a Path) -> &'a Path {
+        self.written_as.get(disk).map_or(disk, PathBuf::as_path)
+    }
+}
+
+/// A disk that no recovery point holds, such as a shared or a pass-through disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedDisk {
+    /// Slot that it is attached to.
+    pub slot: String,
+    /// Its file or device.
+    pub path: String,
+    /// All else that its backend needs to attach it to another VM, in a form of the backend's choice.
+    pub settings: String,
 }
 
 /// The VM that a recovery point was taken of.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalVm {
     /// Its GUID.
     pub guid: VmGuid,
@@ -113,7 +139,7 @@ pub struct RestoredCheckpoint {
 
 /// How the network adapters of a restored VM are connected. A switch without a choice here is
 /// looked up by GUID, then by name.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkMapping {
     /// Pairs of a switch of the recovery point and a switch of this host, each by name or GUID.
     pub choices: Vec<(String, String)>,

@@ -11,7 +11,8 @@ use outrider_proto::rpc::RestoreEffects;
 use crate::cluster_role::ClusterRole;
 use crate::lease::Lease;
 use crate::{
-    DefinedVm, HostInventory, HypervisorError, NewDisk, NewVm, VmDisk, VmFiles, VmToReplace,
+    DefinedVm, HostInventory, HypervisorError, NewDisk, NewVm, SharedDisk, VmDisk, VmFiles,
+    VmToReplace,
 };
 
 /// Defines, starts, stops and removes VMs.
@@ -66,6 +67,21 @@ pub trait RestoreTarget: HostInventory {
     async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
         let disks = self.vm(vm).await?.vm.disks.iter().map(Into::into).collect();
         Ok(VmFiles { disks, state: Vec::new() })
+    }
+
+    /// The disks of `old_vm` that no recovery point can hold, as far as `new` can take them over.
+    async fn shared_disks(
+        &self,
+        _old_vm: VmGuid,
+        _new: &NewVm,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// The names of the resources in a VM's cluster role that are not the VM's own, such as a second VM
+    /// or a cluster disk. [`Self::remove_vm`] would remove them with the role.
+    async fn other_role_resources(&self, _vm: VmGuid) -> Result<Vec<String>, HypervisorError> {
+        Ok(Vec::new())
     }
 
     /// Those of `files` that a VM other than `except` may use, as a disk or as a backing file.

@@ -7,6 +7,7 @@ mod networks;
 pub(crate) mod requirements;
 pub(crate) mod rewrite;
 mod secrets;
+pub(crate) mod shared_disks;
 mod tuning;
 
 use std::path::Path;

@@ -18,8 +18,8 @@ use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::BOOT_PREFIX;
 use outrider_hypervisor::{
-    BackendError, DefinedVm, DiskToReplace, HypervisorError, NewDisk, NewVm, RestoreTarget, VmDisk,
-    VmFiles, VmToReplace,
+    BackendError, DefinedVm, DiskToReplace, HypervisorError, NewDisk, NewVm, RestoreTarget,
+    SharedDisk, VmDisk, VmFiles, VmToReplace,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{DiskManifest, ImageFormat};
@@ -30,7 +30,7 @@ use outrider_qemu::image::{reader, writer};
 use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
 use crate::definition::files::{DOMAIN_XML, NVRAM, install_state, set_tpm_state_aside, tpm_files};
 use crate::definition::rewrite::{RewriteRequest, rewrite};
-use crate::definition::{DomainPlan, hyperv};
+use crate::definition::{DomainPlan, hyperv, shared_disks};
 use crate::domain::Domain;
 use crate::error::LibvirtError;
 use crate::{Host, Libvirt, blocking};
@@ -90,11 +90,13 @@ impl Host {
             let disks = new.disks.iter().map(|(_, file)| file.clone()).filter(|file| file.exists());
             let is_for_qemu = |name: &str| name == NVRAM || name.starts_with(BOOT_PREFIX);
             let definitions = definitions.map(|entry| (entry.path(), is_for_qemu(&entry.file_name().to_string_lossy())));
-            for folder in new.folders() {
+            for folder in new.folders().filter(|folder| folder.is_dir()) {
                 allow_traversal(folder)?;
             }
             for (file, is_for_qemu) in definitions.chain(disks.map(|file| (file, true))) {
-                allow_traversal(folder_of(&file))?;
+                if new.owns(folder_of(&file)) {
+                    allow_traversal(folder_of(&file))?;
+                }
                 let (user, group) = owner.filter(|_| is_for_qemu).unzip();
                 fs::set_permissions(&file, Permissions::from_mode(0o600)).map_err(LibvirtError::file("set the mode of", &file))?;
                 // A share may refuse this, and then usually maps all users to one.
@@ -198,6 +200,23 @@ impl RestoreTarget for Libvirt {
 
     async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
         Ok(self.host.list_files(vm).await?)
+    }
+
+    async fn shared_disks(
+        &self,
+        old_vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        let client = &self.host.client;
+        let mut disks = shared_disks::of_domain(&client.inactive_xml(old_vm).await?, new)?;
+
+        // A disk may be attached for this run only.
+        for disk in shared_disks::of_domain(&client.migratable_xml(old_vm).await?, new)? {
+            if disks.iter().all(|known| known.slot != disk.slot) {
+                disks.push(disk);
+            }
+        }
+        Ok(disks)
     }
 
     async fn files_in_use(

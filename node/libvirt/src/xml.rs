@@ -57,6 +57,12 @@ impl XmlEdits {
         self.replace(node, String::new());
     }
 
+    /// Adds a last child to an element that has an end tag.
+    pub(crate) fn append(&mut self, parent: Node<'_, '_>, xml: String) {
+        let end = parent.last_child().map_or(parent.range().end, |last| last.range().end);
+        self.0.push((end..end, xml));
+    }
+
     pub(crate) fn set_attribute(
         &mut self,
         node: Node<'_, '_>,

@@ -122,7 +122,10 @@ async fn dispatch(
     };
 
     match message.work.as_ref().map_or(Ok(None), RestoreJob::parse) {
-        Ok(Some(job)) => return restore::run(context, message, &vm, &job, stats).boxed().await,
+        Ok(Some(job)) => {
+            backup::cleanup::before_replacement(context, message, vm.guid).boxed().await;
+            return restore::run(context, message, &vm, &job, stats).boxed().await;
+        }
         Ok(None) => {}
         Err(error) => return JobOutcome::failed(error.into(), message.attempt <= 1),
     }

@@ -24,6 +24,7 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
     let volumes = HostVolumes::new(roots, Vec::new());
     let vms = find_vms(&source, &question.vms).await;
     let roles = remaining_roles(&source, &question.lost_vms).await;
+    let is_paused = !question.lost_vms.is_empty() && is_paused(&agent.source).await;
     let is_file_used = check_files(&source, question.files).await.into_iter().collect();
 
     // On another thread, because a folder may be on a server that does not answer.
@@ -40,6 +41,7 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
         number: question.number,
         roles,
         is_file_used,
+        is_paused,
         ..measured.await.unwrap_or_default()
     }
 }
@@ -79,6 +81,17 @@ async fn remaining_roles(source: &Backend, lost_vms: &[String]) -> Vec<rpc::Rema
         }
     }
     roles
+}
+
+async fn is_paused(source: &Backend) -> bool {
+    let Some(cluster) = source.hypervisor().and_then(|hypervisor| hypervisor.cluster()) else {
+        return false;
+    };
+
+    cluster.is_paused().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot check whether this cluster node is paused");
+        false
+    })
 }
 
 /// Whether a VM of this host uses each file, or builds on it. Empty if that is unknown.

@@ -15,7 +15,7 @@ use outrider_proto::rpc;
 use super::Agent;
 use super::messages::MessageEncoder;
 use crate::job::JobError;
-use crate::restore::{hypervisor_of, kept_folders};
+use crate::restore::{hypervisor_of, kept_folders, left_files};
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const MAX_QUEUED_REQUESTS: usize = 16;
@@ -74,11 +74,11 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
             let wire = MessageEncoder { realm: agent.config.realm.clone() };
             let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
             let search = search(&agent, &question.sought).await;
-            let (restore_folders, error) = match restore_folders(&agent, &question.discard).await {
-                Ok(folders) => (folders, String::new()),
-                Err(error) => (Vec::new(), error.to_string()),
-            };
-            rpc::Survey { number, vms, error, search, started, restore_folders }
+            let mut survey = rpc::Survey { number, vms, search, started, ..rpc::Survey::default() };
+            if let Err(error) = add_restore_files(&agent, &question.discard, &mut survey).await {
+                survey.error = error.to_string();
+            }
+            survey
         }
         Err(e) => {
             tracing::warn!(error = %e, "cannot scan for orphaned checkpoints");
@@ -87,15 +87,18 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
     }
 }
 
-/// The folders of restores that have made no VM. A host without a hypervisor has none.
-async fn restore_folders(
+/// Adds the files that restores have left. A host without a hypervisor has none.
+async fn add_restore_files(
     agent: &Agent,
     discard: &[String],
-) -> Result<Vec<rpc::RestoreFolder>, JobError> {
-    let Ok(hypervisor) = hypervisor_of(&agent.source, &agent.config.name) else {
-        return Ok(Vec::new());
-    };
-    kept_folders::survey(hypervisor.as_ref(), &agent.config.state_dir(), discard).await
+    survey: &mut rpc::Survey,
+) -> Result<(), JobError> {
+    let Ok(hypervisor) = hypervisor_of(&agent.source, &agent.config.name) else { return Ok(()) };
+    let state_dir = agent.config.state_dir();
+
+    survey.restore_folders = kept_folders::survey(hypervisor.as_ref(), &state_dir, discard).await?;
+    survey.left_files = left_files::survey(hypervisor.as_ref(), &state_dir, discard).await?;
+    Ok(())
 }
 
 /// Starts a VM at an operator's request.

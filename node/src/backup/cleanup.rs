@@ -17,6 +17,7 @@
 
 use outrider_hypervisor::{Checkpoint, Hypervisor, HypervisorError, PowerState, ReferencePoint};
 use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self, DutyState};
 
 use super::checkpoint::{is_own, may_have_saved, update_duty};
@@ -53,6 +54,23 @@ pub(crate) async fn run(
             JobOutcome { data_safe: true, host_clean: true, warnings, ..JobOutcome::default() }
         }
         Err(e) => JobOutcome::failed(e, false),
+    }
+}
+
+/// Removes what a backup has left at the VM that a restore is to replace. No cleanup job can run
+/// meanwhile, and a later one would not find the VM. A failure must not stop the restore.
+pub(crate) async fn before_replacement(context: &JobContext, message: &rpc::JobLease, vm: VmGuid) {
+    let Some(Work::Restore(work) | Work::ExtendedRestore(work)) = &message.work else { return };
+    let has_checkpoint = message.duties.iter().any(|task| !task.checkpoint_name.is_empty());
+    if !work.overwrite || !has_checkpoint || context.source.local_vm(vm).await.is_err() {
+        return;
+    }
+
+    context.phase("cleaning up");
+    let binding = message.binding.as_ref();
+    let cleared = clear(context, vm, &message.duties, binding, OnMissingCheckpoint::End, None);
+    if let Err(error) = cleared.await {
+        tracing::warn!(%error, "cannot clean up after a backup; restoring the VM regardless");
     }
 }
 

@@ -8,11 +8,15 @@
 //! | `conflict` | the VM that is in the way, and whether it may be replaced (pure) |
 //! | `location` | the folder of the restored VM, or the one that an earlier attempt began |
 //! | `places` | the volume of each disk |
+//! | `former_paths` | the path that each disk had, and the folder below it in which it is written |
+//! | `belongings` | what the replaced VM has outside the recovery point |
 //! | `guardians` | whether this host can open the VM's virtual TPM |
 //! | `trial` | has the hypervisor validate a copy of the definition |
 //! | `preview` | the checks as a dry run |
 
+pub(crate) mod belongings;
 mod conflict;
+mod former_paths;
 pub(crate) mod guardians;
 pub(crate) mod host;
 pub(crate) mod inputs;
@@ -80,10 +84,14 @@ pub(super) async fn run(
     }
 
     // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
-    let new = inputs.new_vm(&target, inputs.config().await?);
+    let mut new = inputs.new_vm(&target, inputs.config().await?);
     let vm_to_stop = target.replaces.filter(|_| !target.has_stopped_old_vm());
     if let Some(old_vm) = vm_to_stop {
+        new.shared_disks = Some(hypervisor.shared_disks(old_vm, &new).await?);
         check_replacement(inputs, old_vm, &new).await?;
+    }
+    if target.progress.is_none() {
+        inputs.check_role(&new).await?;
     }
 
     let space = claim_space(context, inputs, &target, &volumes, &file_sizes).await?;

@@ -8,22 +8,28 @@
 //! | `planned_vms` | finds what an interrupted registration has left |
 //! | `lost_role` | registers a new VM, and recreates the cluster role that a lost one has left |
 //! | `replace` | replaces a VM so that one of the two always exists |
+//! | `renames` | gives the restored disks the paths that they had |
+//! | `completion` | makes a registered VM usable, however the restore ends |
 //! | `recovery` | puts a VM back into service that was not replaced after all |
 
+pub(crate) mod completion;
 mod drift;
 mod lost_role;
 pub(crate) mod new_vm;
 pub(crate) mod planned_vms;
 pub(crate) mod recovery;
+pub(crate) mod renames;
 pub(crate) mod replace;
 
-use outrider_hypervisor::DefinedVm;
+use outrider_hypervisor::{DefinedVm, NewVm};
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{
     DiskConversion, MissingResource, RaiseIncarnationRequest, RestoreEffects,
 };
 
+use self::completion::Registration;
 use super::VmRestore;
+use super::finish::deletion::sources;
 use super::write::takeover::{self, until_answered};
 use crate::job::JobError;
 
@@ -72,6 +78,25 @@ impl VmRestore<'_> {
         self.progress.made = Some(vm);
         self.save_progress().await?;
         Ok(vm)
+    }
+
+    /// Renames the disks, and records the VM as it is then to be defined.
+    async fn prepare_definition(&mut self, new: NewVm) -> Result<NewVm, JobError> {
+        self.rename_disks().await?;
+        let new = self.progress.successor(new);
+
+        let mut successions = Vec::new();
+        if self.target.replaces.is_some() || self.request.is_recovery {
+            for (file, written) in self.files.iter().zip(self.disk_paths()) {
+                let path = self.progress.renames.of_restored(&written);
+                let sources = sources::recorded(self.manifest, file.disk.disk_id);
+                successions.extend(sources.into_iter().map(|source| (path.to_owned(), source)));
+            }
+        }
+
+        self.progress.registration = Some(Registration { vm: new.clone(), successions });
+        self.save_progress().await?;
+        Ok(new)
     }
 
     /// Makes the VM's next backup read its disks in full: their change tracking does not record what a

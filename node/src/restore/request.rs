@@ -14,6 +14,8 @@ use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self, RestoreWork};
 
+use super::write::disk_files::DiskNames;
+
 const MESSAGE: &str = "RestoreWork";
 const DEFAULT_BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_BOOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -62,6 +64,9 @@ pub(crate) struct RestoreRequest {
     pub(crate) is_highly_available: bool,
     pub(crate) discards_saved_state: bool,
     pub(crate) start: StartMode,
+    /// Whether it brings back a VM that is lost.
+    pub(crate) is_recovery: bool,
+    pub(crate) disk_names: DiskNames,
 }
 
 /// What is restored.
@@ -214,6 +219,8 @@ impl RestoreRequest {
             is_highly_available: false,
             discards_saved_state: false,
             start: StartMode::LeaveOff,
+            is_recovery: false,
+            disk_names: DiskNames::Own,
         }
     }
 
@@ -249,6 +256,8 @@ impl RestoreRequest {
             is_highly_available: work.highly_available,
             discards_saved_state: work.discard_saved_state,
             start: StartMode::parse(work, mode),
+            is_recovery: work.is_recovery,
+            disk_names: DiskNames::Own,
         })
     }
 

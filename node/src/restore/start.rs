@@ -94,8 +94,6 @@ impl VmRestore<'_> {
             self.target.name
         ));
         self.has_left_unstarted = true;
-        // Nobody has seen the VM start, so the old disks remain the way back.
-        self.progress.deletions = None;
         Ok(())
     }
 }

@@ -32,7 +32,9 @@ use outrider_proto::manifest::ConfigFile;
 use self::config::{config_path, write_config_file};
 use super::check::location;
 use super::request::Destination;
-use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, VmRestore, blocking};
+use super::{
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, VmRestore, blocking, disks_in, is_gone,
+};
 use crate::job::JobError;
 
 impl VmRestore<'_> {
@@ -94,7 +96,7 @@ impl VmRestore<'_> {
         };
 
         let mut folders = vec![self.target.folder.join(DEFINITION_FOLDER)];
-        folders.extend(self.target.other_folders().iter().map(|folder| folder.join(DISKS_FOLDER)));
+        folders.extend(self.target.other_folders().iter().map(|folder| disks_in(folder)));
 
         for folder in &folders {
             if let Err(error) = host.grant_access(old_vm, folder).await {
@@ -130,22 +132,30 @@ impl VmRestore<'_> {
         paths.iter().map(|path| path.strip_prefix(folder).unwrap_or(path).to_owned()).collect()
     }
 
-    /// Creates the folders for disks on other volumes. Each is recorded only once it is this job's
+    /// Creates the folders for disks. Each is recorded only once it is this job's
     /// own, because a failure removes what is recorded.
     async fn claim_disk_folders(&mut self) -> Result<(), JobError> {
         for (slot, folder) in self.target.disk_folders.clone() {
             if !self.progress.disk_folders.values().any(|own_folder| *own_folder == folder) {
                 let new_folder = folder.clone();
-                blocking(move || location::create_folder(&new_folder, false)).await??;
+                let create = move || {
+                    let parents = new_folder.ancestors().skip(1).take_while(|path| is_gone(path));
+                    let new_parents = Vec::from_iter(parents.map(PathBuf::from));
+                    location::create_folder(&new_folder, false).map(|()| new_parents)
+                };
+                self.progress.new_parents.extend(blocking(create).await??);
             }
             self.progress.disk_folders.insert(slot, folder);
         }
+
+        self.progress.former_paths.clone_from(&self.target.former_paths);
         Ok(())
     }
 
     async fn create_subfolders(&self) -> Result<(), JobError> {
-        let mut subfolders = vec![self.target.folder.join(DEFINITION_FOLDER)];
-        subfolders.extend(self.target.folders().iter().map(|folder| folder.join(DISKS_FOLDER)));
+        let own_subfolders = [DEFINITION_FOLDER, DISKS_FOLDER];
+        let mut subfolders = own_subfolders.map(|name| self.target.folder.join(name)).to_vec();
+        subfolders.extend(self.target.other_folders().iter().map(|folder| disks_in(folder)));
         if self.inputs().restores_checkpoints() {
             subfolders.push(self.target.folder.join(CHECKPOINTS_FOLDER));
         }

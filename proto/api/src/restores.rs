@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
+use crate::general::Empty;
 use crate::jobs::{Job, JobAnswer};
 use crate::points::RecoveryPoint;
 use crate::view::view;
@@ -32,6 +33,16 @@ calls! {
     start_bulk: POST "/restores/bulk" (BulkRestoreRequest) -> StartedRestores, RestoreOperator,
         unscoped, grpc(&["Restores.StartRestores"]),
         example(r#"{"group": "nightly", "test": true}"#);
+    /// report that `outrider restore --wait` has succeeded, so that repeating it is a new restore
+    confirm_bulk: POST "/restores/bulk/confirm" (ConfirmedRestores) -> Empty, RestoreOperator,
+        unscoped;
+}
+
+/// The jobs for which a command has waited.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmedRestores {
+    pub job_ids: Vec<String>,
 }
 
 /// The options of `outrider restore`.
@@ -150,6 +161,8 @@ view! {
         /// GUID of the VM that is turned off and removed. Empty: none.
         replaces: String,
         keeps_replaced_disks: bool,
+        /// For the VM's definition. Empty: the host has not checked the plan.
+        folder: String,
         starts: bool,
         /// Id of the workload whose history the VM continues. Empty: it begins its own.
         continues: String,
@@ -285,6 +298,7 @@ impl From<BulkRestoreRequest> for rpc::RestoresRequest {
             before_change,
             options: Some(options.into()),
             test,
+            will_confirm: false,
             disks_only,
         }
     }

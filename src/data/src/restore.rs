@@ -17,7 +17,7 @@ use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_node::restore::ImageKind;
 use outrider_proto::rpc;
 use outrider_reader::CopyScope;
-use outrider_terminal::{CommandError, CommandResult, output};
+use outrider_terminal::{CommandError, CommandResult, Exit, output};
 
 use super::connect::Connection;
 use super::job;
@@ -112,6 +112,9 @@ pub(super) struct Args {
     /// Show what would be done, and do nothing. With an obstacle, `ok` in the JSON is false
     #[arg(long, alias = "plan", conflicts_with_all = ["wait", "without_coordinators"])]
     dry_run: bool,
+    /// With --dry-run: exit with 3 if the plan has an obstacle
+    #[arg(long, requires = "dry_run")]
+    check: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -230,17 +233,32 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let operator = args.connection.open()?;
     let dry_run = args.dry_run;
+    let check = args.check;
     let wait = args.wait;
     let request = args.request();
     if dry_run {
-        show(&operator.plan_restore(request).await?, json);
-        return Ok(ExitCode::SUCCESS);
+        let plan =
+            operator.plan_restore(request).await.map_err(|error| without_plan(check, error))?;
+        show(&plan, json);
+        return Ok(exit_of_dry_run(check, !plan.obstacles.is_empty()));
     }
 
     let request = choose_point(&operator, request).await?;
     let started_jobs =
         job::StartedJobs { jobs: vec![operator.restore(request).await?], skipped: Vec::new() };
     job::report(&operator, started_jobs, wait, json).await
+}
+
+fn exit_of_dry_run(check: bool, has_obstacle: bool) -> ExitCode {
+    if check && has_obstacle { ExitCode::from(Exit::Refused as u8) } else { ExitCode::SUCCESS }
+}
+
+/// A refusal is the obstacle of a restore that has no plan at all.
+fn without_plan(check: bool, status: tonic::Status) -> CommandError {
+    let is_refusal = status.code() == tonic::Code::FailedPrecondition;
+    let error = CommandError::from(status);
+
+    if check && is_refusal { error.with_exit(Exit::Refused) } else { error }
 }
 
 /// Starts VMs from their recovery points. For one VM, waits until it runs.

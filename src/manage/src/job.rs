@@ -1,5 +1,6 @@
 //! `outrider job`.
 
+mod cancel;
 mod details;
 mod progress;
 mod restore_outline;
@@ -61,13 +62,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Stop a job; its host is left clean
-    Cancel {
-        /// Job id
-        job: String,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    /// Stop jobs; their hosts are left clean
+    Cancel(cancel::Args),
 }
 
 /// States of jobs that a list can be limited to. Running jobs also have the names of their phases.
@@ -141,16 +137,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             follow(&connection.open()?, &jobs, timeout, json).await
         }
         Command::Show { job, connection } => show_one(&connection.open()?, job, json).await,
-        Command::Cancel { job, connection } => {
-            let request = rpc::CancelJobRequest { job_id: job, ..Default::default() };
-            let job = connection.open()?.cancel_job(request).await?;
-            if json {
-                output::result(true, &JobList::new([&job]));
-            } else {
-                show(&[job]);
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Cancel(args) => cancel::run(args, json).await,
     }
 }
 

@@ -111,6 +111,7 @@ async fn a_forgotten_vm_comes_back_under_its_guid_as_its_plan_and_its_job_say() 
 
     // Only a dry run asks the host for the names of the files.
     outline["disks"][0]["path"] = json!("");
+    outline["folder"] = json!("");
     let job_id = restores(&fabric).await.remove(0).job_id;
     let job = fabric.operator.cli(&["job", "show", "--json", &job_id]).json();
     assert_eq!(job["job"]["outline"], outline, "{job}");

@@ -41,11 +41,17 @@ pub(crate) const WORKLOAD_STATES: &[&str] = &[
 /// What only years of administration reach.
 pub(crate) const YEAR_STATES: &[&str] = &[
     "a backup was cancelled",
+    "a failed command was repeated",
+    "a group was restored beside silent hosts",
+    "a guest booted too slowly",
     "a lost VM failed over",
     "a replica took over",
+    "a restore met a backup",
     "a restore was cancelled",
+    "a restore was refused a call",
     "a VM failed back",
     "a VM failed over",
+    "an agent was killed in a restore",
     "an attack was undone",
     "an instant recovery was discarded",
     "an instant recovery was finished",

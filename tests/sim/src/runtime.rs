@@ -3,6 +3,7 @@
 //! Each run is a child process, because tokio mixes a global counter into its random choices.
 //! `OUTRIDER_SIM_LOG=outrider=debug` prints the product's log.
 
+mod file_system;
 mod system;
 
 use std::path::{Path, PathBuf};

@@ -2,10 +2,11 @@
 
 pub(super) mod files;
 
+use outrider_api::general::Empty;
 use outrider_api::jobs::JobAnswer;
 use outrider_api::restores::{
-    BulkRestorePlanAnswer, BulkRestoreRequest, DiskRestoreRequest, RestorePlanAnswer,
-    RestoreRequest, StartedRestores,
+    BulkRestorePlanAnswer, BulkRestoreRequest, ConfirmedRestores, DiskRestoreRequest,
+    RestorePlanAnswer, RestoreRequest, StartedRestores,
 };
 use outrider_proto::rpc;
 
@@ -47,6 +48,11 @@ async fn plan_bulk(call: Call, request: BulkRestoreRequest) -> ApiResult<BulkRes
 async fn start_bulk(call: Call, request: BulkRestoreRequest) -> ApiResult<StartedRestores> {
     check_boot_options(&request.options)?;
     Ok((&call.operator().start_restores(request.into()).await?).into())
+}
+
+async fn confirm_bulk(call: Call, request: ConfirmedRestores) -> ApiResult<Empty> {
+    call.operator().confirm_restores(&request.job_ids).await?;
+    Ok(Empty {})
 }
 
 /// Looks the names up in what the caller may see.

@@ -285,6 +285,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         excluded_disks: Vec::new(),
         disk_places: wire::disk_places(r, point),
         is_duplicate: point.is_some_and(|point| is_duplicate(r, &point.vm, state)),
+        is_recovery: r.options.purpose == Some(RestorePurpose::Recover),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The files of restores that have ended without a VM. Pure.
+//! The files of restores that have ended and have left files. Pure.
 
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -21,7 +21,9 @@ pub fn is_abandoned(state: &State, folder: &rpc::RestoreFolder) -> bool {
 /// Describes an abandoned folder to the operator.
 pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> rpc::Orphan {
     let discard = format!("`outrider host discard-disks {}`", folder.job_id);
-    let next = if folder.disks.is_empty() {
+    let next = if !folder.reason.is_empty() {
+        format!("if you no longer need these files, delete them with {discard}")
+    } else if folder.disks.is_empty() {
         format!("delete its files with {discard}")
     } else {
         format!(
@@ -31,7 +33,10 @@ pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> rpc::Orphan {
         )
     };
 
-    let mut why = format!("a restore has ended after {} finished disk(s)", folder.disks.len());
+    let mut why = folder.reason;
+    if why.is_empty() {
+        why = format!("a restore has ended after {} finished disk(s)", folder.disks.len());
+    }
     if !folder.failure.is_empty() {
         why = format!("{why}; {}", folder.failure);
     }

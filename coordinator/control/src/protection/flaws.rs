@@ -59,8 +59,12 @@ pub(crate) fn outage_remedy(state: &State, outage: &[String]) -> String {
 pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
     let offline =
         unavailable(state, outage).map(|found| format!("the VM {}; {}", found.why, found.next));
-    let damage = state.harm(point).map(|(what, next)| format!("{what}; {next}"));
-    offline.into_iter().chain(damage).chain(disks_only_refusal(point)).collect()
+    offline.into_iter().chain(damage(state, point)).chain(disks_only_refusal(point)).collect()
+}
+
+/// What the point has lost, and what to do.
+pub fn damage(state: &State, point: &Point) -> Option<String> {
+    state.harm(point).map(|(what, next)| format!("{what}; {next}"))
 }
 
 /// What a restored VM would lack, and what casts doubt on the point.

@@ -55,6 +55,11 @@ impl HostFacts {
         answer.disks.iter().filter(|disk| disk.vm.eq_ignore_ascii_case(&guid)).cloned().collect()
     }
 
+    /// Whether the host's cluster node is paused or being drained.
+    pub(super) fn is_paused(&self, host: &str) -> bool {
+        self.rooms.get(host).is_some_and(|answer| answer.is_paused)
+    }
+
     /// The cluster node that owns the role of a lost VM.
     pub(super) fn role_owner(&self, state: &State, vm: &VmKey) -> Option<&str> {
         let guid = vm.guid.to_string();
@@ -66,6 +71,13 @@ impl HostFacts {
             .find(|role| role.vm.eq_ignore_ascii_case(&guid))
             .map(|role| role.owner.as_str())
     }
+}
+
+/// The folders in which the disks of a lost VM lay, unless the operator has named another one.
+pub(super) fn former_folders<'a>(state: &'a State, intent: &RestoreIntent) -> &'a [String] {
+    let returns = intent.purpose == RestorePurpose::Recover && intent.spec.folder.is_empty();
+
+    state.vms.get(&intent.instance).filter(|_| returns).map_or(&[], |vm| &vm.traits.folders)
 }
 
 /// The question for each host that one of the VMs may go to.
@@ -96,6 +108,7 @@ pub fn room_questions(
                 question.vms.push(existing_vm.guid.to_string());
             } else if intent.purpose == RestorePurpose::Recover {
                 question.lost_vms.push(intent.instance.guid.to_string());
+                question.folders.extend_from_slice(former_folders(state, intent));
             }
         }
     }

@@ -8,7 +8,7 @@ use outrider_state::inventory::hosts::Host;
 use outrider_state::jobs::RestorePurpose;
 
 use super::intent::{Presence, RestoreIntent, Selection};
-use super::{PlanRefusal, Planner};
+use super::{PlanInputs, PlanRefusal, Planner};
 use crate::schedule::LeaderFacts;
 
 impl Planner<'_> {
@@ -28,7 +28,7 @@ impl Planner<'_> {
             return Ok(owner);
         }
 
-        let candidates = candidates(self.inputs.state, self.inputs.live, intent);
+        let candidates = self.without_paused(intent);
         let has_namesake = |host: &str| !self.vms_named(&intent.name, host).is_empty();
 
         // A repeated request must run into the copy that it has made, and not make another one.
@@ -43,6 +43,23 @@ impl Planner<'_> {
         });
         best.map(|(_, host)| host)
             .ok_or_else(|| PlanRefusal::NoHost { vm: intent.point.vm_name.clone() })
+    }
+
+    /// A paused node takes no VMs, so a lost VM goes to another node of its cluster. If there is
+    /// none, the plan says what is wrong with the paused one.
+    fn without_paused(&self, intent: &RestoreIntent) -> Vec<String> {
+        let PlanInputs { state, live, facts, .. } = self.inputs;
+        let all_candidates = candidates(state, live, intent);
+        let active_hosts = |hosts: &[String]| {
+            let active = hosts.iter().filter(|host| !facts.is_paused(host));
+            Vec::from_iter(active.filter(|host| intent.spec.allows_host(host)).cloned())
+        };
+
+        let mut hosts = active_hosts(&all_candidates);
+        if hosts.is_empty() && intent.purpose == RestorePurpose::Recover {
+            hosts = active_hosts(&of_realm(state, live, &intent.instance.realm));
+        }
+        if hosts.is_empty() { all_candidates } else { hosts }
     }
 
     /// A lost volume leaves the roles of its VMs behind, and only their owners can take the VMs back.
@@ -111,7 +128,8 @@ fn last_host<'a>(state: &'a State, live: &LeaderFacts, intent: &RestoreIntent) -
     ((is_alone || is_test) && is_usable(state, live, name)).then_some(name)
 }
 
-/// The host that a single VM would go to by default, if it neither answers nor is known to be down.
+/// The VM's own host, if it neither answers nor is known to be down, and the operator has not ruled
+/// it out.
 fn silent_host<'a>(
     state: &'a State,
     live: &LeaderFacts,
@@ -121,10 +139,8 @@ fn silent_host<'a>(
         return None;
     };
 
-    let is_default = intent.spec.selection == Selection::Only
-        && intent.spec.hosts.is_empty()
-        && intent.purpose != RestorePurpose::Test;
-    (is_default && state.hosts.get(name)?.up).then_some(name)
+    let is_wanted = intent.spec.allows_host(name) && intent.purpose != RestorePurpose::Test;
+    (is_wanted && !is_down(state, name)).then_some(name)
 }
 
 pub(super) fn of_realm(state: &State, live: &LeaderFacts, realm: &str) -> Vec<String> {
@@ -154,6 +170,11 @@ fn of_same_hypervisor(state: &State, live: &LeaderFacts, intent: &RestoreIntent)
 
 pub(super) fn answers(state: &State, live: &LeaderFacts, host: &str) -> bool {
     state.hosts.get(host).is_some_and(|host| host.up) && live.attached.contains_key(host)
+}
+
+/// Whether its cluster has declared the host down, or it was forgotten. No timeout does either.
+pub(super) fn is_down(state: &State, host: &str) -> bool {
+    state.hosts.get(host).is_none_or(|host| !host.up)
 }
 
 fn is_usable(state: &State, live: &LeaderFacts, host: &str) -> bool {

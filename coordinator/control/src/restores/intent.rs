@@ -10,7 +10,7 @@ use outrider_state::jobs::{RestoreKind, RestoreOptions, RestorePurpose};
 use outrider_state::points::Point;
 use outrider_state::workloads::WorkloadId;
 
-use super::hosts::answers;
+use super::hosts::{answers, is_down};
 use crate::schedule::LeaderFacts;
 
 /// The restore of one workload. All names in it are resolved.
@@ -35,6 +35,8 @@ pub struct RestoreSpec {
     pub selection: Selection,
     /// Whether the request names the point or a time. Otherwise each backup changes what it means.
     pub pins_point: bool,
+    /// Whether the client waits for the jobs of its request, and then confirms their success.
+    pub will_confirm: bool,
     /// [`RestoreKind::Vm`], [`RestoreKind::Instant`] or [`RestoreKind::Test`].
     pub kind: RestoreKind,
     pub name: Option<String>,
@@ -92,6 +94,7 @@ impl RestoreSpec {
         Self {
             selection: Selection::Only,
             pins_point: false,
+            will_confirm: false,
             kind: RestoreKind::Vm,
             name: None,
             hosts: Vec::new(),
@@ -217,7 +220,7 @@ fn purpose_of(
             RestorePurpose::Replace(instance.clone())
         }
         Presence::On(_) => RestorePurpose::Copy,
-        Presence::Unreachable(host) if overwrite && waits_for_host(spec, host) => {
+        Presence::Unreachable(host) if overwrite && waits_for_host(state, spec, host) => {
             RestorePurpose::Replace(instance.clone())
         }
         Presence::Unreachable(host) if is_drill(state, spec, host) => RestorePurpose::Copy,
@@ -226,14 +229,14 @@ fn purpose_of(
     }
 }
 
-/// A request for many VMs goes on without a host that does not answer, unless it names that host.
-fn waits_for_host(spec: &RestoreSpec, host: &str) -> bool {
-    if spec.hosts.is_empty() { spec.selection == Selection::Only } else { spec.hosts == [host] }
+/// A VM is replaced on its own host while it may still run there, and if no other host is allowed.
+fn waits_for_host(state: &State, spec: &RestoreSpec, host: &str) -> bool {
+    spec.allows_host(host) && !is_down(state, host) || spec.hosts == [host]
 }
 
 /// Nothing says that the silent host is down, and nobody recovers a VM without its network.
 fn is_drill(state: &State, spec: &RestoreSpec, host: &str) -> bool {
-    spec.options.disconnect && state.hosts.get(host).is_some_and(|host| host.up)
+    spec.options.disconnect && !is_down(state, host)
 }
 
 pub(super) fn is_vm(point: &Point) -> bool {

@@ -4,7 +4,7 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{
-    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, Work,
+    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, RunConfirmation, Work,
 };
 use outrider_state::points::test_restores::test_vm_name;
 use outrider_state::{State, levels};
@@ -175,6 +175,13 @@ impl PlannedVm {
             selection.clear();
         }
 
+        let confirmation =
+            if intent.spec.will_confirm && state.members.level >= levels::CONFIRMED_RESTORES {
+                RunConfirmation::Expected
+            } else {
+                RunConfirmation::NotExpected
+            };
+
         Some(ids.new_job(intent.instance.clone(), None, |id| {
             if intent.purpose == RestorePurpose::Test {
                 restore.name = test_vm_name(id);
@@ -184,6 +191,7 @@ impl PlannedVm {
                     order: intent.order(),
                     delay_ms: intent.spec.delay_ms,
                     selection,
+                    confirmation,
                 });
             }
             Work::Restore(Box::new(restore))
@@ -235,6 +243,7 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         keeps_replaced_disks: replaced.is_some() && options.keep_replaced,
         starts: starts_vm(restore),
         continues,
+        folder: String::new(),
     })
 }
 

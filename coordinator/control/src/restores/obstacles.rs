@@ -51,6 +51,11 @@ pub enum PlanRefusal {
          restore a copy without --keep-guid"
     )]
     CannotKeepGuid { name: String, host: String },
+    #[error(
+        "a backup of VM {vm:?} is under way, and is not cancelled for a restore that has an \
+         obstacle: {obstacle}"
+    )]
+    KeepsBackup { vm: String, obstacle: String },
     /// The text names the command that restores the point's data without a VM.
     #[error("{explanation}")]
     NoVmInPoint { explanation: String },
@@ -137,7 +142,14 @@ impl<'a> Planner<'a> {
         let point = &intent.point;
 
         // The operator may still start a damaged point: the job fails only at the lost data.
-        findings.obstacles.extend(flaws::obstacles(state, point, &live.storage_outage));
+        let accepted_damage = flaws::damage(state, point).filter(|_| restore.options.zero_lost);
+        for flaw in flaws::obstacles(state, point, &live.storage_outage) {
+            if accepted_damage.as_ref() == Some(&flaw) {
+                findings.remarks.push(flaw);
+            } else {
+                findings.obstacles.push(flaw);
+            }
+        }
         if let Some(explanation) = flaws::disks_only_refusal(point) {
             findings.refusal = Some(PlanRefusal::NoVmInPoint { explanation });
             // No other host or name would help.
@@ -153,6 +165,7 @@ impl<'a> Planner<'a> {
             self.folder_obstacle(intent, restore),
             busy_obstacle(state, intent, restore),
             self.host_obstacle(&restore.host),
+            self.paused_obstacle(intent, &restore.host),
             conversion_obstacle(state, intent, &restore.host),
         ];
         findings.obstacles.extend(obstacles.into_iter().flatten());
@@ -352,6 +365,16 @@ impl<'a> Planner<'a> {
         }
     }
 
+    fn paused_obstacle(&self, intent: &RestoreIntent, host: &str) -> Option<String> {
+        let is_unwanted = intent.purpose == RestorePurpose::Recover && intent.spec.hosts != [host];
+
+        (is_unwanted && self.inputs.facts.is_paused(host)).then(|| {
+            format!(
+                "host {host} is paused in its cluster: resume it, or name one host with --to-host"
+            )
+        })
+    }
+
     fn host_obstacle(&self, name: &str) -> Option<String> {
         let PlanInputs { state, live, .. } = self.inputs;
         let host = state.hosts.get(name)?;
@@ -403,8 +426,12 @@ fn busy_obstacle(state: &State, intent: &RestoreIntent, restore: &Restore) -> Op
         return Some(refusal.to_string());
     }
 
-    let job = state.jobs.active(&intent.instance).filter(|_| options.overwrite)?;
-    Some(format!("a {} of this VM is under way: wait for it, or cancel it", job.work.name()))
+    let job = state.job_blocking(&intent.instance, restore)?;
+    Some(format!(
+        "a {} of this VM is under way: wait for it, or cancel it with `outrider job cancel {}`",
+        job.work.name(),
+        job.id
+    ))
 }
 
 /// The hypervisor of a point and that of a host, if they differ.

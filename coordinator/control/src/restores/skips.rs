@@ -7,12 +7,16 @@
 //! The jobs of one request are a *run*. A request repeats a run only if it selects the same workloads,
 //! and the same points where it names any. If it overlaps with another recent run, skipping a VM may
 //! leave damaged data in place, and replacing it may destroy new data. So the operator decides.
+//!
+//! A run is finished when one of its commands has exited with 0. A command that waits confirms that.
+//! Without one, the run is finished when its last command has succeeded for all VMs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{JobId, PointId};
 use outrider_state::jobs::{
-    Continuation, Job, JobEnd, JobStage, Restore, RestoreKind, RestorePurpose, Work,
+    Continuation, Job, JobEnd, JobStage, Restore, RestoreKind, RestorePurpose, RunConfirmation,
+    Work,
 };
 use outrider_state::workloads::WorkloadId;
 
@@ -58,12 +62,21 @@ struct Run {
     id: JobId,
     /// The [`position`] of its first job.
     start: (u64, u64),
+    /// The [`position`] of its last job.
+    end: (u64, u64),
+    /// That of its last command.
+    confirmation: RunConfirmation,
 }
 
 impl Run {
     /// A later job counts, too: an operator may restore a VM alone that the run has failed at.
     fn covers(self, job: &Job) -> bool {
         position(job) >= self.start
+    }
+
+    /// Whether the job existed when the last command of the run had created its own.
+    fn has_seen(self, job: &Job) -> bool {
+        (self.start..=self.end).contains(&position(job))
     }
 }
 
@@ -91,8 +104,12 @@ impl<'a> EarlierJobs<'a> {
         }
 
         let latest_run = earlier.latest_run(intents);
-        earlier.unfinished_run = latest_run.filter(|run| {
-            unresolved_vms > 0 || !intents.iter().all(|intent| earlier.is_done_in(*run, intent))
+        earlier.unfinished_run = latest_run.filter(|run| match run.confirmation {
+            RunConfirmation::Received => false,
+            RunConfirmation::Expected => true,
+            RunConfirmation::NotExpected => {
+                unresolved_vms > 0 || !intents.iter().all(|intent| earlier.is_done_in(*run, intent))
+            }
         });
         earlier
     }
@@ -117,7 +134,9 @@ impl<'a> EarlierJobs<'a> {
 
         // A failback is nothing that an operator could be repeating.
         let is_failback = restore.options.original_manifest.is_some();
-        if !is_failback && (restore.leaves_vm() || job.test_restore().is_some()) {
+        let has_left_vm_when_undone = job.has_ended() && job.restored_vm.is_some();
+        let makes_vm = restore.leaves_vm() || restore.rollback.is_some() && has_left_vm_when_undone;
+        if !is_failback && (makes_vm || job.test_restore().is_some()) {
             self.by_workload.entry(workload).or_default().push((job, &**restore));
         }
     }
@@ -217,7 +236,7 @@ impl<'a> EarlierJobs<'a> {
         Some(Skip { step: Step::UnderWay(id), host, reason })
     }
 
-    /// A job that has failed or was cancelled may have left its VM, which may be in service by now.
+    /// A job that has not succeeded may have left its VM, which may be in service by now.
     fn abandoned_restore(&self, intent: &RestoreIntent) -> Option<Skip> {
         if !intent.spec.options.overwrite || intent.spec.selection == Selection::Only {
             return None;
@@ -229,13 +248,13 @@ impl<'a> EarlierJobs<'a> {
         })?;
 
         let is_repeated = restore.point == intent.point.id || is_backed_up_since(intent, job);
-        let is_abandoned = job.has_ended() && !has_completed(job) && self.is_recent(job);
+        let is_abandoned = job.has_ended() && !job.has_succeeded() && self.is_recent(job);
         if !is_repeated || !is_abandoned || !self.has_its_vm(intent, job, restore) {
             return None;
         }
 
         let reason = format!(
-            "job {} did not complete, but has restored it, so it may hold new data: start it if it \
+            "job {} did not succeed, but has restored it, so it may hold new data: start it if it \
              is off, or restore it alone to replace it again",
             job.id
         );
@@ -347,12 +366,17 @@ impl<'a> EarlierJobs<'a> {
         let (latest_job, id) = in_runs.max_by_key(|(job, _)| position(job))?;
 
         let all_jobs = self.by_workload.values().flatten();
-        let own_jobs = all_jobs.filter(|(_, restore)| run_of(restore) == Some(id));
-        let start = own_jobs.map(|(job, _)| position(job)).min()?;
-        self.is_recent(latest_job).then_some(Run { id, start })
+        let turns =
+            all_jobs.filter_map(|(job, restore)| Some((position(job), restore.turn.as_ref()?)));
+        let own_turns = BTreeMap::from_iter(turns.filter(|(_, turn)| turn.run == id));
+        let (&start, _) = own_turns.first_key_value()?;
+        let (&end, last_turn) = own_turns.last_key_value()?;
+
+        let run = Run { id, start, end, confirmation: last_turn.confirmation };
+        self.is_recent(latest_job).then_some(run)
     }
 
-    /// Whether a run has nothing left to do for this VM, whichever point it has restored.
+    /// Whether the last command of a run has succeeded for this VM, whichever point it has restored.
     fn is_done_in(&self, run: Run, intent: &RestoreIntent) -> bool {
         if let Some(skip) = self.not_a_vm(intent) {
             return skip.step != Step::Blocked;
@@ -361,7 +385,7 @@ impl<'a> EarlierJobs<'a> {
         let own_jobs =
             self.jobs_of(intent).iter().filter(|(_, restore)| run_of(restore) == Some(run.id));
         let mut jobs = own_jobs.copied().chain(self.same_restore(intent));
-        jobs.any(|(job, _)| has_completed(job) && run.covers(job))
+        jobs.any(|(job, _)| job.has_succeeded() && run.has_seen(job))
     }
 
     fn is_recent(&self, job: &Job) -> bool {

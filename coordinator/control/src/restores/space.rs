@@ -16,6 +16,7 @@ use outrider_state::jobs::{DiskPlace, Job, Restore, RestorePurpose, Work};
 use outrider_state::points::Point;
 use outrider_state::{State, levels};
 
+use super::facts::former_folders;
 use super::hosts::answers;
 use super::intent::RestoreIntent;
 use super::{PlanInputs, PlanRefusal, PlannedVm, PointFacts, PointQuestion, disk_bytes};
@@ -243,6 +244,17 @@ impl<'a> Volumes<'a> {
 
         let listed = answer.volumes.iter().filter_map(|room| self.space_of(host, &room.path));
         let mut listed = Vec::from_iter(listed.cloned());
+
+        // A lost VM returns to a folder outside these volumes, too, if the host has that folder.
+        let former_folders = former_folders(state, intent).iter();
+        let own_volumes =
+            former_folders.filter(|folder| self.volume_of_folder(host, folder) == Some(folder));
+        for space in own_volumes.filter_map(|folder| self.space_of(host, folder)) {
+            if !listed.contains(space) {
+                listed.push(space.clone());
+            }
+        }
+
         let point_facts = facts.of_point(intent);
         let kept_disks = point_facts.map_or(&[][..], |point| &point.kept_disks[..]);
         for kept in kept_disks {
@@ -258,7 +270,11 @@ impl<'a> Volumes<'a> {
                 Some(volume) => Destination::Folder { folder, volume },
                 None => return Placement::Unknown,
             },
-            RestorePurpose::Replace(_) if present_disks.is_empty() => return Placement::Unknown,
+            RestorePurpose::Replace(_)
+                if present_disks.is_empty() && !self.agent_guards_space(host) =>
+            {
+                return Placement::Unknown;
+            }
             RestorePurpose::Replace(_) => Destination::InPlace(&present_disks),
             RestorePurpose::Recover | RestorePurpose::Copy => {
                 let first_volume = present_disks.first().and_then(|disk| disk.volume.as_ref());

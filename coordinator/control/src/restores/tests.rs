@@ -1,3 +1,6 @@
+mod backups;
+mod groups;
+mod hosts;
 mod repetition;
 mod space;
 
@@ -164,18 +167,28 @@ impl Site {
 
     fn complete(&mut self, vm: &PlannedVm, run: Option<JobId>, restored_vm: &VmKey) -> JobId {
         let job = self.start(vm, run);
-        let Outcome::Leased(epoch) = self.world.lease(job, &vm.host) else { panic!("not leased") };
+        self.end(job, &vm.host, restored_vm, "");
+        job
+    }
+
+    /// Runs a job that leaves its VM.
+    fn end(&mut self, job: JobId, host: &str, restored_vm: &VmKey, error_code: &str) {
+        let Outcome::Leased(epoch) = self.world.lease(job, host) else { panic!("not leased") };
 
         let report = Box::new(AttemptReport {
             data_safe: true,
             host_clean: true,
+            error_code: error_code.to_owned(),
             restored_vm: Some(restored_vm.clone()),
             ..AttemptReport::default()
         });
         self.world.apply(Change::Finish { job, epoch, report, retry_at_ms: None });
-        job
     }
 }
+
+/// Each way in which a request can name a VM.
+const SELECTIONS: [Selection; 4] =
+    [Selection::Only, Selection::ListedWithPoint, Selection::Listed, Selection::GroupMember];
 
 #[test]
 fn in_place_a_renamed_vm_keeps_its_present_name_and_each_disk_its_volume() {

@@ -4,11 +4,14 @@ use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Continuation, Job, Restore, RestoreKind, RestorePurpose, Work};
+use outrider_state::jobs::{
+    Continuation, Job, JobStage, Restore, RestoreKind, RestorePurpose, Work,
+};
 use outrider_state::points::Point;
 
-use super::intent::{Presence, RestoreIntent, Selection, present_name};
+use super::intent::{Presence, RestoreIntent, present_name};
 use super::job::{replaces_other_without_role, starts_vm};
 use super::obstacles::{Conversion, conversion};
 use super::{PlanInputs, PlannedVm, Planner, PointQuestion};
@@ -42,21 +45,13 @@ impl Planner<'_> {
             return;
         }
 
-        if intent.purpose == RestorePurpose::Recover
-            && intent.spec.selection == Selection::Only
-            && intent.instance.profile().has_definition
-            && !restore.options.keep_guid
-        {
-            remarks.push("Under its new GUID, the VM may get new dynamic MAC addresses.".into());
-        }
-
+        remarks.extend(limited_start(state, intent, restore));
         if let Continuation::Workload(workload) = &restore.options.continues {
             let replaces_vm = intent.purpose == RestorePurpose::Replace(intent.instance.clone());
             let succession = state.preview_succession(workload, intent.point.id, replaces_vm);
 
-            // The outline says enough about a replacement, and about each of many VMs.
-            let is_news = !replaces_vm && intent.spec.selection == Selection::Only;
-            if is_news || succession.held_point.is_some() {
+            // The outline says enough about a replacement.
+            if !replaces_vm {
                 remarks.push(succession.to_string());
             }
         }
@@ -65,6 +60,7 @@ impl Planner<'_> {
         self.warn_of_stand_in(intent, restore, vm);
 
         let warnings = [
+            self.restored_before(intent),
             self.original_stays(intent, restore),
             self.namesake(intent, restore),
             self.duplicate(intent, restore),
@@ -72,10 +68,11 @@ impl Planner<'_> {
             lost_role(state, intent, restore),
             role_of_copy(state, restore),
             changed_guid(intent, restore),
+            changed_addresses(intent, restore),
             lasting_writes(state, intent, restore),
         ];
         vm.findings.warnings.extend(warnings.into_iter().flatten());
-        vm.findings.warnings.extend(self.stopped_copies(intent, restore));
+        vm.findings.warnings.extend(self.lost_group(intent, restore));
     }
 
     /// A copy has the computer name and the static addresses of its original. That may be started
@@ -161,6 +158,26 @@ impl Planner<'_> {
         ));
     }
 
+    /// A command that is repeated by mistake looks like any other restore in place.
+    fn restored_before(&self, intent: &RestoreIntent) -> Option<String> {
+        let state = self.inputs.state;
+        let RestorePurpose::Replace(key) = &intent.purpose else { return None };
+        let vm = state.vms.get(key)?;
+
+        let mut jobs = self.earlier.jobs_of(intent).iter();
+        let (job, earlier) = jobs.find(|(job, _)| job.restored_vm.as_ref() == Some(key))?;
+        let JobStage::Ended { at_ms, .. } = job.stage else { return None };
+
+        let has_run = starts_vm(earlier) && job.data_safe
+            || vm.state == "running"
+            || vm.started_ms >= Some(at_ms);
+        (earlier.point == intent.point.id && has_run).then(|| {
+            "The VM was already restored from this recovery point, and has run since. Replacing it \
+             again discards what it has written."
+                .to_owned()
+        })
+    }
+
     /// The operator seems to want the VM itself back, but it exists or may exist on another host.
     fn original_stays(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
         let PlanInputs { state, live, .. } = self.inputs;
@@ -226,39 +243,57 @@ impl Planner<'_> {
         ))
     }
 
-    /// Groups choose VMs by id, name and folder, and a restore in place can change each of them.
-    fn stopped_copies(&self, intent: &RestoreIntent, restore: &Restore) -> Vec<String> {
+    /// A VM that does not continue the workload that it replaces has only the patterns of that one's
+    /// group, which choose by name and folder.
+    fn lost_group(&self, intent: &RestoreIntent, restore: &Restore) -> Vec<String> {
         let state = self.inputs.state;
         let replaced = self.vm_in_the_way(intent, restore).filter(|_| restore.options.overwrite);
         let Some((old_key, old_vm)) = replaced else { return Vec::new() };
+        let Some((old_group_id, old_group)) = state.group_of(old_key) else { return Vec::new() };
 
-        // Under a new GUID, the succession keeps the VM in its group.
         let keep_guid = restore.options.keep_guid;
         let is_succeeded = *old_key == intent.instance
             && restore.options.continues != Continuation::Nothing
             && state.tracks_workloads();
-        if is_succeeded && !keep_guid {
+        if is_succeeded && (state.keeps_groups() || !keep_guid) {
+            return Vec::new();
+        }
+
+        // The copy from a drill gives way to its original, which has a group of its own.
+        let has_own_group = !is_succeeded
+            && matches!(restore.options.continues, Continuation::Workload(_))
+            && state.group_of(&intent.instance).is_some();
+        if has_own_group {
             return Vec::new();
         }
 
         let guid = if keep_guid { intent.point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
         let new_key = VmKey { guid, ..old_key.clone() };
-        let mut new_vm = Vm { name: restore.name.clone(), ..old_vm.clone() };
+        let mut new_vm = Vm { name: restore.name.clone(), kept_group: None, ..old_vm.clone() };
         if !restore.folder.is_empty() {
             new_vm.traits.folders = vec![restore.folder.clone()];
         }
 
-        let targets = state.targets_lost_by_replacing(old_key, &new_key, &new_vm);
-        let warnings = targets.into_iter().map(|target| {
-            format!(
+        let new_group = MembershipIndex::of(state).group_of(&new_key, &new_vm);
+        if new_group.is_some_and(|(id, _)| id == old_group_id) {
+            return Vec::new();
+        }
+
+        let mut warnings = vec![format!(
+            "The restored VM leaves its group {:?}. Add it again with `outrider group edit {} --vm \
+             {} --move`.",
+            old_group.name,
+            quote(&old_group.name),
+            quote(&restore.name)
+        )];
+        for target in state.targets_lost_by_replacing(old_key, &new_key, &new_vm) {
+            warnings.push(format!(
                 "This stops the off-site copies of {:?} to target {target:?}, because the restored \
-                 VM leaves its group. Add it again with `outrider group edit GROUP --vm {} \
-                 --move`.",
-                old_vm.name,
-                quote(&restore.name)
-            )
-        });
-        warnings.collect()
+                 VM leaves its group.",
+                old_vm.name
+            ));
+        }
+        warnings
     }
 }
 
@@ -342,6 +377,30 @@ fn changed_guid(intent: &RestoreIntent, restore: &Restore) -> Option<String> {
     (intent.spec.options.keep_guid && !restore.options.keep_guid).then(|| {
         "The VM had another GUID when this point was taken, so it is replaced under a new one. It \
          keeps its history and its policy."
+            .to_owned()
+    })
+}
+
+fn changed_addresses(intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let takes_a_place =
+        matches!(intent.purpose, RestorePurpose::Recover | RestorePurpose::Replace(_));
+
+    (takes_a_place && intent.instance.profile().has_definition && !restore.options.keep_guid).then(
+        || {
+            "Under its new GUID, the VM gets new MAC addresses, except for static ones on Hyper-V."
+                .to_owned()
+        },
+    )
+}
+
+/// Only the VM's definition has its start action, and no host reads that for a plan.
+fn limited_start(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let is_on_hyperv = state.hosts.get(&restore.host)?.hypervisor == "hyperv";
+    let is_connected_copy = intent.purpose == RestorePurpose::Copy && !restore.options.disconnect;
+
+    (is_on_hyperv && is_connected_copy && intent.instance.profile().has_definition).then(|| {
+        "If the original always starts with its host, the copy gets another start action: it starts \
+         only if it was running."
             .to_owned()
     })
 }

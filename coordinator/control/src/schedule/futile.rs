@@ -1,12 +1,13 @@
 //! Finds backups that wait for something that will not come, and are cancelled.
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 
 use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 use outrider_state::groups::roster::MembershipIndex;
-use outrider_state::jobs::{Job, Work};
+use outrider_state::jobs::{Job, RestorePurpose, Work};
 
 use super::MAX_MIGRATION_GAP_MS;
 use super::backup_window::BackupWindows;
@@ -16,17 +17,46 @@ pub(super) struct SkipRules<'s> {
     now_ms: u64,
     gates: BackupWindows<'s>,
     roster: OnceCell<MembershipIndex<'s>>,
+    replaced_vms: OnceCell<BTreeSet<&'s VmKey>>,
 }
 
 impl<'s> SkipRules<'s> {
     pub(super) fn new(state: &'s State, now_ms: u64) -> Self {
-        Self { state, now_ms, gates: BackupWindows::new(state), roster: OnceCell::new() }
+        Self {
+            state,
+            now_ms,
+            gates: BackupWindows::new(state),
+            roster: OnceCell::new(),
+            replaced_vms: OnceCell::new(),
+        }
     }
 
     /// Why an unfinished job is to be cancelled, with the error code if the reason has one.
     pub(super) fn why(&self, job: &Job) -> Option<(String, Option<&'static str>)> {
         let without_vm = self.without_vm(job).map(|why| (why, Some(VM_UNAVAILABLE.code)));
-        without_vm.or_else(|| Some((self.unwanted(job)?.to_owned(), None)))
+        without_vm.or_else(|| {
+            Some((self.displaced(job).or_else(|| self.unwanted(job))?.to_owned(), None))
+        })
+    }
+
+    /// A backup that was queued after a restore with `--replace`, which occupies only the VM of its
+    /// recovery point.
+    fn displaced(&self, job: &Job) -> Option<&'static str> {
+        if !job.attempts.is_empty() || job.is_urgent || !matches!(job.work, Work::Backup { .. }) {
+            return None;
+        }
+
+        let replaced_vms = self.replaced_vms.get_or_init(|| {
+            let replaced_vm = |job: &'s Job| {
+                let Work::Restore(restore) = &job.work else { return None };
+                let Some(RestorePurpose::Replace(vm)) = &restore.options.purpose else {
+                    return None;
+                };
+                restore.leaves_vm().then_some(vm)
+            };
+            self.state.jobs.restores().filter_map(replaced_vm).collect()
+        });
+        replaced_vms.contains(&job.vm).then_some("the fabric: a restore replaces its VM")
     }
 
     /// A backup that has not started, and whose VM has been on no host for longer than a move takes.

@@ -52,7 +52,7 @@ fn turn_of(job: &Job) -> Option<&RestoreOrder> {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::{ChunkId, JobId, PointId};
-    use outrider_state::jobs::Restore;
+    use outrider_state::jobs::{Restore, RunConfirmation};
     use outrider_state::testing::{World, backed_up};
 
     use super::*;
@@ -72,7 +72,16 @@ mod tests {
         let create = |w: &mut World, run, order, delay_ms| {
             w.create(
                 &vm,
-                restore(point, RestoreOrder { run, order, delay_ms, selection: String::new() }),
+                restore(
+                    point,
+                    RestoreOrder {
+                        run,
+                        order,
+                        delay_ms,
+                        selection: String::new(),
+                        confirmation: RunConfirmation::NotExpected,
+                    },
+                ),
             )
             .expect("created")
         };

@@ -21,6 +21,8 @@ use outrider_proto::error_code::{self, NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_proto::status::{self, status};
+use outrider_state::{Change, levels};
+use tokio::time::Instant;
 use tonic::Status;
 
 pub(super) use self::cancel::{is_undone, may_cancel};
@@ -52,9 +54,20 @@ impl OperatorService {
     /// Only a refusal stops this call. With another obstacle, the job waits for its host, or fails
     /// there before it has changed anything.
     pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
-        let planned = self.plan(RestoreCall::One(request), self.preview_deadline()).await?;
+        let deadline = self.preview_deadline();
+        let planned = self.plan(RestoreCall::One(request), deadline).await?;
+        let vm = planned.only_vm()?;
 
-        self.start_job(planned.only_vm()?, None).await
+        let mut rows = self.rows(&planned);
+        self.check_before_cancelling(&planned, &mut rows, deadline).await;
+        if let Some(obstacle) = rows.iter().flat_map(|row| &row.obstacles).next()
+            && vm.cancels_backup
+        {
+            let vm = vm.intent.name.clone();
+            return Err(refused(&PlanRefusal::KeepsBackup { vm, obstacle: obstacle.clone() }));
+        }
+
+        self.start_job(vm, None).await
     }
 
     pub async fn plan_restores(
@@ -85,12 +98,15 @@ impl OperatorService {
         &self,
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
-        let planned = self.plan(RestoreCall::Many(request), self.preview_deadline()).await?;
-        let mut rows = self.rows(&planned);
+        let deadline = self.preview_deadline();
+        let planned = self.plan(RestoreCall::Many(request), deadline).await?;
         let mut run = planned.plan.resumed_run;
 
+        let mut rows = self.rows(&planned);
+        self.check_before_cancelling(&planned, &mut rows, deadline).await;
+
         for (vm, row) in planned.plan.vms.iter().zip(&mut rows) {
-            if vm.step != Step::Restore {
+            if vm.step != Step::Restore || !row.obstacles.is_empty() {
                 continue;
             }
 
@@ -107,6 +123,16 @@ impl OperatorService {
         Ok(answers::of_many_vms(planned, rows))
     }
 
+    /// Finishes the command that has waited for these jobs, so that its repetition is a new restore.
+    pub async fn confirm_restores(&self, job_ids: &[String]) -> Result<(), Status> {
+        let jobs = job_ids.iter().map(|id| self.job_id(id)).collect::<Result<_, _>>()?;
+        if self.read(|state| state.members.level < levels::CONFIRMED_RESTORES) {
+            return Ok(());
+        }
+
+        self.propose(Change::ConfirmRestores { jobs }).await.map(drop)
+    }
+
     pub async fn restore_files(
         &self,
         request: rpc::RestoreFilesRequest,
@@ -114,6 +140,27 @@ impl OperatorService {
         let job = self.read(|state| files::job(state, request))?;
 
         self.create(job).await
+    }
+
+    /// Adds the obstacles that the hosts find to the rows of restores that would cancel a backup. A
+    /// job finds them only after it has done that.
+    async fn check_before_cancelling(
+        &self,
+        planned: &planning::Planned,
+        rows: &mut [rpc::PlannedRestore],
+        deadline: Instant,
+    ) {
+        let vms = planned.plan.vms.iter().zip(rows).filter(|(vm, _)| vm.cancels_backup);
+        let mut checks = Vec::from_iter(vms.map(|(vm, row)| (vm, row.clone(), row)));
+
+        let copies = checks.iter_mut().map(|(vm, checked_row, _)| (*vm, checked_row));
+        self.add_previews(copies.collect(), planning::halfway_to(deadline)).await;
+
+        for (_, checked_row, row) in checks {
+            if !checked_row.obstacles.is_empty() {
+                answers::mark_blocked(row, checked_row.obstacles);
+            }
+        }
     }
 
     async fn start_job(&self, vm: &PlannedVm, run: Option<JobId>) -> Result<rpc::Job, Status> {
@@ -156,6 +203,7 @@ fn refused(refusal: &PlanRefusal) -> Status {
 
     match refusal {
         PlanRefusal::NoHost { .. } => status(&error_code::UNKNOWN_HOST, message),
+        PlanRefusal::KeepsBackup { .. } => status(&error_code::BUSY, message),
         PlanRefusal::ReplacesElsewhere { .. } => Status::invalid_argument(message),
         PlanRefusal::CannotKeepGuid { .. }
         | PlanRefusal::MayStillRun { .. }

@@ -142,6 +142,7 @@ impl State {
             self.audit_outcome(action, &object, &why, now);
         }
         self.jobs.end(id, end, word, now);
+        self.release_group_after(id);
         self.drop_if_discarded_by(id, now);
     }
 }

@@ -21,6 +21,7 @@ impl State {
         let is_recorded = self.members.level >= levels::PROTECTION;
         let old = self.vms.get(key).filter(|vm| is_recorded && vm.host.is_some()).cloned();
         let outcome = change(self);
+        self.settle_group(key);
         let (Some(old), Some(new)) = (old, self.vms.get(key)) else { return outcome };
         if (&old.name, &old.traits, &old.host) == (&new.name, &new.traits, &new.host) {
             return outcome;

@@ -67,6 +67,9 @@ impl<'s> MembershipIndex<'s> {
         if let Some(group) = self.named.get(key) {
             return Some(*group);
         }
+        if let Some(group) = self.state.kept_group(vm) {
+            return Some(group);
+        }
         if !is_primary(key) {
             return None;
         }

@@ -10,6 +10,7 @@ use super::images::VmImages;
 use super::moves::VmMove;
 use crate::facts::DiskInfo;
 use crate::groups::change::PauseRecord;
+use crate::groups::kept::KeptGroup;
 use crate::parts::StatePart;
 use crate::{Outcome, Refusal, State, levels};
 
@@ -64,6 +65,12 @@ pub struct Vm {
     /// When it last returned after another realm had shown its GUID in the meantime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_back_ms: Option<u64>,
+    /// When a host last reported that it has begun to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// Set while a restore may change what the patterns of its group match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_group: Option<KeptGroup>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -133,6 +140,10 @@ impl VmReport {
 impl Vm {
     /// Whether the sighting contains nothing new.
     pub fn shows(&self, s: &VmReport) -> bool {
+        if self.awaits_report() {
+            return false;
+        }
+
         (
             &self.name,
             &self.state,
@@ -239,7 +250,12 @@ impl State {
             restored_from: None,
             returned_ms: None,
             moved_back_ms: None,
+            started_ms: None,
+            kept_group: None,
         });
+        if s.state == "running" && vm.state != s.state && self.members.level >= levels::VM_STARTS {
+            vm.started_ms = Some(now);
+        }
         vm.name = s.name;
         vm.state = s.state;
         vm.generation = s.generation;

@@ -133,6 +133,26 @@ pub struct RestoreOrder {
     /// older releases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub selection: String,
+    #[serde(default, skip_serializing_if = "RunConfirmation::is_not_expected")]
+    pub confirmation: RunConfirmation,
+}
+
+/// Whether the command that has started a run has reported its success. Its jobs cannot tell that it
+/// has timed out or was interrupted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunConfirmation {
+    /// The command does not wait for its jobs.
+    #[default]
+    NotExpected,
+    Expected,
+    Received,
+}
+
+impl RunConfirmation {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    fn is_not_expected(&self) -> bool {
+        *self == Self::NotExpected
+    }
 }
 
 /// How to check whether a restored VM boots.

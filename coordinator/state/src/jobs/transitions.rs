@@ -1,9 +1,13 @@
 //! State transitions of jobs: created, leased, lost, ended.
 
+use std::collections::BTreeSet;
+
 use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
 use outrider_proto::model::legacy;
 
-use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, RestoreOptions, Work};
+use super::{
+    AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, RestoreOptions, RunConfirmation, Work,
+};
 use crate::jobs::cleanup::CleanupTask;
 use crate::{Outcome, Refusal, State};
 
@@ -47,20 +51,10 @@ impl State {
         if let (Work::Backup { .. }, Some(refusal)) = (&new.work, self.torn_refusal(&new.vm)) {
             return refusal.into();
         }
-        if new.work.occupies_vm()
-            && let Some(other) = self.jobs.active(&new.vm)
-        {
-            let waiting_cleanup = matches!(
-                (&other.work, &other.stage),
-                (Work::Cleanup { .. }, JobStage::Pending { .. })
-            );
-            if !waiting_cleanup || matches!(new.work, Work::Cleanup { .. }) {
-                return Refusal::Busy { vm: new.vm, job: other.id }.into();
-            }
-            // Every lease carries the VM's open cleanup tasks, so the new job does the cleanup too.
-            let id = other.id;
-            self.end_job(id, JobEnd::Cancelled, "another job does the work", now);
+        if let Err(refusal) = self.make_way_for(&new, now) {
+            return refusal.into();
         }
+        self.keep_group_during(&new);
         if new.vm.is_log() && self.keeps_logs() {
             self.jobs.drop_last_of(&new.vm);
         }
@@ -302,6 +296,26 @@ impl State {
         if occupied {
             let all_clean = clean && !self.has_open_cleanup_tasks(&vm);
             self.cleaned(&vm, all_clean, cleanup, now);
+        }
+        Outcome::Done
+    }
+
+    /// Marks the runs to which these restores belong as finished.
+    pub(crate) fn confirm_restores(&mut self, ids: &[JobId]) -> Outcome {
+        let run_of = |job: &Job| match &job.work {
+            Work::Restore(restore) => restore.turn.as_ref().map(|turn| turn.run),
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+        };
+        let runs = BTreeSet::from_iter(ids.iter().filter_map(|id| run_of(self.jobs.get(*id)?)));
+        let members =
+            self.jobs.iter().filter(|job| run_of(job).is_some_and(|run| runs.contains(&run)));
+
+        for id in Vec::from_iter(members.map(|job| job.id)) {
+            if let Some(Work::Restore(restore)) = self.jobs.get_mut(id).map(|job| &mut job.work)
+                && let Some(turn) = &mut restore.turn
+            {
+                turn.confirmation = RunConfirmation::Received;
+            }
         }
         Outcome::Done
     }

@@ -46,12 +46,14 @@ impl State {
     ) {
         let Handover { from, to, overwrites } = handover;
         let group = self.group_of(from).map(|(id, _)| id);
+        let kept_group = self.vms.get(from).and_then(|vm| vm.kept_group);
         if let Some(old) = self.vms.get(from).cloned() {
             // The workload stays on the list until a host reports the new instance.
             let new = self.vms.entry(to.clone()).or_insert_with(|| {
                 let host = old.host.clone().filter(|_| from.realm == to.realm);
                 let mut new = Vm { host, gone_since_ms: Some(now), ..old.clone() };
                 (new.traits.images, new.clones, new.relocated_to) = Default::default();
+                new.kept_group = None;
                 new
             });
             new.first_seen_ms = new.first_seen_ms.min(old.first_seen_ms);
@@ -74,6 +76,7 @@ impl State {
         }
 
         self.keep_in_group(to, group);
+        self.set_kept_group(to, kept_group);
         self.move_copies(from, to, follows);
         self.workloads.link(from, to);
     }

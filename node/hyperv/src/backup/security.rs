@@ -157,6 +157,6 @@ fn bytes(values: &[Value]) -> Vec<u8> {
     values.iter().filter_map(Value::as_u64).filter_map(|b| u8::try_from(b).ok()).collect()
 }
 
-fn byte_array(bytes: &[u8]) -> Value {
+pub(crate) fn byte_array(bytes: &[u8]) -> Value {
     Value::Array(bytes.iter().map(|b| Value::UInt((*b).into())).collect())
 }

@@ -12,6 +12,7 @@ use outrider_proto::windows_names::NodeName;
 use outrider_wmi::{NS_CLUSTER, Object, Value};
 
 use super::{Cluster, Listing, VM_RESOURCE, owner_of};
+use crate::backup::security::byte_array;
 use crate::error::{unexpected, unless_lease_lost, wmi_error};
 use crate::provider::{Call, Unconfirmed};
 use crate::wql::{self, literal};
@@ -20,6 +21,10 @@ const GROUP: &str = "MSCluster_ResourceGroup";
 const CONFIGURATION_RESOURCE: &str = "Virtual Machine Configuration";
 /// ERROR_GROUP_NOT_FOUND
 const NO_GROUP: u32 = 5013;
+/// CLUSCTL_RESOURCE_VM_SET_NEXT_OFFLINE_ACTION
+const SET_NEXT_OFFLINE_ACTION: i64 = 0x0160_0014;
+/// A value of OfflineAction.
+const OFFLINE_TURNS_OFF: u32 = 0;
 /// No failback hour: failback at once.
 const NO_HOUR: u32 = u32::MAX;
 /// How long the cluster's own call may wait for a VM that stops or starts. It is less than the timeout
@@ -127,6 +132,21 @@ impl Cluster {
                     .arg("TimeOut", RESOURCE_TIMEOUT_SECS),
             )
             .await
+    }
+
+    /// Has the next `TakeOffline` turn the VM off, and leaves the resource's own offline action as it is.
+    pub(crate) async fn turn_off_next(
+        &self,
+        lease: &Lease,
+        resource: &Object,
+    ) -> Result<(), HypervisorError> {
+        let doing = "have the cluster turn a VM off instead of saving it";
+        let call = Call::on(doing, NS_CLUSTER, &resource.path, "ExecuteResourceControl")
+            .arg("ControlCode", Value::Int(SET_NEXT_OFFLINE_ACTION))
+            .arg("InputBuffer", byte_array(&OFFLINE_TURNS_OFF.to_le_bytes()));
+
+        // Nothing can be read back.
+        self.provider.change_once(lease, &call).await.map(drop)
     }
 
     /// Makes a VM highly available with these settings; returns a sentence for what could not be
@@ -248,6 +268,16 @@ impl Cluster {
     /// Removes a VM's group from the cluster, before the VM itself is removed.
     pub(crate) async fn remove(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         let Some(group) = self.group_object(vm).await? else { return Ok(()) };
+
+        // DestroyGroup removes every resource of the group.
+        let others = self.others_in(&group, vm).await?;
+        if !others.is_empty() {
+            return Err(HypervisorError::Unsupported {
+                doing: format!("remove the cluster role of VM {vm}, which also holds {others:?}"),
+                remedy: "move those resources to another role with Move-ClusterResource",
+            });
+        }
+
         let call = Call::on(
             format!("take VM {vm} out of the cluster"),
             NS_CLUSTER,

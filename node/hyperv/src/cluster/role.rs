@@ -86,17 +86,8 @@ impl Cluster {
         let mut settings =
             RoleSettings { name: group_settings.name.clone(), ..RoleSettings::default() };
 
-        let mut own_resources = Vec::new();
-        for resource in self.resources_in(&group).await? {
-            if vm_in(&resource) == Some(vm) {
-                own_resources.push(resource);
-            } else {
-                settings.losses.push(format!(
-                    "its cluster role also had the resource {:?}, which was not recreated",
-                    resource.str("Name").unwrap_or_default()
-                ));
-            }
-        }
+        let mut own_resources = self.resources_in(&group).await?;
+        own_resources.retain(|resource| vm_in(resource) == Some(vm));
 
         let is_vm = |resource: &&Object| resource.str("Type") == Some(VM_RESOURCE);
         if let Some(resource) = own_resources.iter().find(is_vm) {
@@ -120,6 +111,24 @@ impl Cluster {
         }
 
         Ok(Some(ClusterRole { group: group_settings, settings }))
+    }
+
+    /// The names of the resources in a VM's role that are not the VM's own.
+    pub(crate) async fn other_resources(&self, vm: VmGuid) -> Result<Vec<String>, HypervisorError> {
+        let Some(group) = self.group_object(vm).await? else { return Ok(Vec::new()) };
+
+        self.others_in(&group, vm).await
+    }
+
+    pub(super) async fn others_in(
+        &self,
+        group: &Object,
+        vm: VmGuid,
+    ) -> Result<Vec<String>, HypervisorError> {
+        let resources = self.resources_in(group).await?;
+        let others = resources.iter().filter(|resource| vm_in(resource) != Some(vm));
+
+        Ok(others.map(|resource| resource.str("Name").unwrap_or_default().to_owned()).collect())
     }
 
     /// Gives a VM's role these settings, and returns a sentence for each one that it lacks.

@@ -13,6 +13,7 @@ use crate::HyperV;
 use crate::backup::machine::{DISABLED, is_image};
 use crate::error::unless_lease_lost;
 use crate::inventory::disks::FIBRE_CHANNEL;
+use crate::provider::is_same_path;
 use crate::vm::drives::START_ACTION;
 use crate::wql;
 
@@ -39,8 +40,18 @@ impl HyperV {
     ) -> Result<Vec<String>, HypervisorError> {
         let beside = self.is_beside_original(new).await?;
         let parts = planned.devices().await?;
-        let mut adjustments =
+        let removed_disks =
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
+
+        // The shared disks of the replaced VM are attached when this one is registered.
+        let shared_disks = new.shared_disks.as_deref().unwrap_or_default();
+        let is_lost = |disk: &&Object| {
+            shared_disks.iter().all(|shared| !is_same_path(&shared.path, slots::file_of(disk)))
+        };
+        let lost_disks = removed_disks.into_iter().filter(is_lost);
+        let mut adjustments =
+            Vec::from_iter(lost_disks.map(|disk| slots::describe(disk, "the VM")));
+
         self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;
         self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
 
@@ -57,7 +68,7 @@ impl HyperV {
     }
 
     /// Whether the new VM is a copy of one that exists, or that ran where this host cannot look.
-    async fn is_beside_original(&self, new: &NewVm) -> Result<bool, HypervisorError> {
+    pub(super) async fn is_beside_original(&self, new: &NewVm) -> Result<bool, HypervisorError> {
         let Some(original) = new.original else { return Ok(false) };
         if new.keep_guid || new.takes_over || new.replaces == Some(original.guid) {
             return Ok(false);
@@ -140,7 +151,8 @@ impl HyperV {
                 .components("read a checkpoint of the planned VM", &settings.path)
                 .await?;
             let of = format!("the checkpoint {:?}", restored.name);
-            adjustments.extend(set_disks(planned, &parts, &restored.disks, false, &of).await?);
+            let removed_disks = set_disks(planned, &parts, &restored.disks, false, &of).await?;
+            adjustments.extend(removed_disks.iter().map(|disk| slots::describe(disk, &of)));
             let mut notes = Vec::new();
             // The VM itself is usable without this.
             if let Err(e) =
@@ -202,21 +214,21 @@ pub(super) async fn restored_checkpoints<'n>(
     })
 }
 
-/// Points the disks among `parts` to their restored files, and takes out the others.
-pub(super) async fn set_disks(
+/// Points the disks among `parts` to their restored files, and takes out and returns the others.
+pub(super) async fn set_disks<'p>(
     planned: &PlannedVm<'_>,
-    parts: &[Object],
+    parts: &'p [Object],
     files: &[(String, std::path::PathBuf)],
     others_stay: bool,
     of: &str,
-) -> Result<Vec<String>, HypervisorError> {
+) -> Result<Vec<&'p Object>, HypervisorError> {
     let PlannedVm { provider, lease, .. } = *planned;
     let disks = slots::assign(parts, files, others_stay)?;
     provider
         .modify_devices(lease, &format!("set the disks of {of}"), &disks.set, &["HostResource"])
         .await?;
     provider.remove_devices(lease, &format!("take disks out of {of}"), &disks.out).await?;
-    Ok(disks.out.iter().map(|disk| slots::describe(disk, of)).collect())
+    Ok(disks.out)
 }
 
 /// A copy that is off must not join the network of its original when the host starts.

@@ -182,6 +182,14 @@ impl HyperV {
                 )),
             }
         }
+        for disk in new.shared_disks.iter().flatten() {
+            if let Err(error) = unless_lease_lost(self.attach_shared(lease, vm, disk).await)? {
+                adjustments.push(format!(
+                    "the disk {} of the replaced VM could not be attached ({error}): attach it yourself",
+                    disk.path
+                ));
+            }
+        }
         adjustments.extend(self.ensure_role(lease, vm, new).await?);
         Ok(adjustments)
     }

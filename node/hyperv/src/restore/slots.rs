@@ -90,12 +90,16 @@ pub(crate) fn assign<'a>(
 
 /// The sentence for a disk that was removed.
 pub(crate) fn describe(disk: &Object, of: &str) -> String {
-    let file = disk.array("HostResource").first().and_then(Value::as_str).unwrap_or_default();
+    let file = file_of(disk);
     format!(
         "the recovery point does not hold the disk {file:?} (slot {}) of the definition: it was taken out of {of}; attach it \
          again if it is needed",
         slot_of(disk)
     )
+}
+
+pub(crate) fn file_of(disk: &Object) -> &str {
+    disk.array("HostResource").first().and_then(Value::as_str).unwrap_or_default()
 }
 
 fn slot_of(disk: &Object) -> &str {

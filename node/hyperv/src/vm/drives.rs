@@ -5,21 +5,26 @@ use crate::provider::is_same_path;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DiskAttachment, HostInventory, HypervisorError, PowerState};
+use outrider_hypervisor::{
+    DiskAttachment, HostInventory, HypervisorError, PowerState, SharedDisk, VmDisk,
+};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Hardware;
 use outrider_wmi::{Object, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::HyperV;
+use crate::error::unexpected;
 use crate::instant_recovery::export_error;
-use crate::inventory::disks::{PASS_THROUGH, SCSI};
+use crate::inventory::disks::{PASS_THROUGH, SCSI, described};
 use crate::wql::{self, RESOURCE, SETTINGS, STORAGE};
 
 pub(crate) const START_ACTION: &str = "AutomaticStartupAction";
 const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
 const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
+const RESERVATIONS: &str = "PersistentReservationsSupported";
 /// Locations at one SCSI controller.
 const SCSI_LOCATIONS: u8 = 64;
 
@@ -37,6 +42,18 @@ pub(crate) enum DriveMedium<'a> {
     /// A disk of the host, by the object path of its drive.
     Drive(&'a str),
     File(&'a Path),
+    /// A file that several VMs share, and whether they make persistent reservations on it.
+    SharedFile(&'a Path, bool),
+}
+
+/// Where and how a VM has a disk that no recovery point holds.
+#[derive(Serialize, Deserialize)]
+struct SharedAttachment {
+    /// The controller's InstanceID without the GUID of its VM.
+    controller: String,
+    location: String,
+    is_pass_through: bool,
+    has_reservations: bool,
 }
 
 /// The settings and the devices of a VM.
@@ -47,6 +64,10 @@ struct VmDevices {
 
 fn parent_of(part: &Object) -> Option<String> {
     wql::instance_id_of(part.str("Parent")?)
+}
+
+fn slot_of(part: &Object) -> Option<&str> {
+    wql::slot(part.str("InstanceID")?)
 }
 
 fn is_child(part: &Object, of: Option<&str>) -> bool {
@@ -84,11 +105,7 @@ impl VmDevices {
 
     /// A disk drive without a disk, as a restore leaves it where its recovery point lacks one.
     fn empty_drive(&self) -> Option<&Object> {
-        let is_empty = |drive: &&Object| {
-            drive.str("ResourceSubType") == Some(DRIVE)
-                && !self.all.iter().any(|disk| is_child(disk, drive.str("InstanceID")))
-        };
-        self.all.iter().filter(is_empty).min_by_key(|drive| {
+        self.all.iter().filter(|drive| self.is_empty_drive(drive)).min_by_key(|drive| {
             (
                 parent_of(drive),
                 drive.str("AddressOnParent").and_then(|text| text.parse::<u8>().ok()),
@@ -113,6 +130,40 @@ impl VmDevices {
             ),
             remedy: "add a SCSI controller to the VM",
         })
+    }
+
+    /// `None` for what cannot be given to another VM: an adapter, or a disk in persistent memory.
+    fn attachment_of(&self, disk: &VmDisk) -> Option<SharedAttachment> {
+        let part = self.all.iter().find(|part| slot_of(part) == Some(&disk.slot))?;
+        let is_pass_through = part.str("ResourceSubType") == Some(PASS_THROUGH);
+        let has_reservations = part.bool(RESERVATIONS) == Some(true);
+        if !is_pass_through && !has_reservations && disk.format != DiskFileFormat::VhdSet {
+            return None;
+        }
+
+        let drive = if is_pass_through { part } else { self.with_id(&parent_of(part)?)? };
+        Some(SharedAttachment {
+            controller: slot_of(self.with_id(&parent_of(drive)?)?)?.to_owned(),
+            location: drive.str("AddressOnParent")?.to_owned(),
+            is_pass_through,
+            has_reservations,
+        })
+    }
+
+    /// The place that a disk had in another VM, unless this one lacks it or has a disk there.
+    fn former_place(&self, attachment: &SharedAttachment) -> Option<DriveLocation> {
+        let is_its_controller = |part: &&Object| {
+            slot_of(part).is_some_and(|slot| slot.eq_ignore_ascii_case(&attachment.controller))
+        };
+        let controller = self.all.iter().find(is_its_controller)?.str("InstanceID")?.to_owned();
+        let place = DriveLocation { controller, location: attachment.location.clone() };
+
+        self.drive_at(&place).is_none_or(|drive| self.is_empty_drive(drive)).then_some(place)
+    }
+
+    fn is_empty_drive(&self, drive: &Object) -> bool {
+        drive.str("ResourceSubType") == Some(DRIVE)
+            && !self.all.iter().any(|disk| is_child(disk, drive.str("InstanceID")))
     }
 
     fn place_of(&self, image: &Path) -> Option<DriveLocation> {
@@ -194,7 +245,9 @@ impl HyperV {
             let disk = parts.all.iter().find(|o| is_child(o, drive.str("InstanceID")));
             let is_there = match medium {
                 Some(DriveMedium::Drive(path)) => is_same_path(resource_of(drive), path),
-                Some(DriveMedium::File(image)) => disk.is_some_and(|disk| holds(disk, image)),
+                Some(DriveMedium::File(image) | DriveMedium::SharedFile(image, _)) => {
+                    disk.is_some_and(|disk| holds(disk, image))
+                }
                 None => false,
             };
             if is_there {
@@ -223,9 +276,63 @@ impl HyperV {
             DriveMedium::File(image) => {
                 let drive =
                     self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
-                self.insert_disk(lease, settings, drive.path, image).await
+                self.insert_disk(lease, settings, drive.path, image, false).await
+            }
+            DriveMedium::SharedFile(image, has_reservations) => {
+                let drive =
+                    self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
+                self.insert_disk(lease, settings, drive.path, image, has_reservations).await
             }
         }
+    }
+
+    /// The shared and pass-through disks of a VM.
+    pub(crate) async fn shared_disks_of(
+        &self,
+        vm: VmGuid,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        let parts = self.parts_of(vm).await?;
+        let with_settings = |disk: VmDisk| {
+            let settings = serde_json::to_string(&parts.attachment_of(&disk)?).ok()?;
+            Some(SharedDisk { slot: disk.slot, path: disk.path, settings })
+        };
+
+        Ok(described(&parts.all).into_iter().filter_map(with_settings).collect())
+    }
+
+    /// Attaches one of [`Self::shared_disks_of`] to another VM, where it was if that place is free.
+    pub(crate) async fn attach_shared(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        disk: &SharedDisk,
+    ) -> Result<(), HypervisorError> {
+        let attachment: SharedAttachment =
+            serde_json::from_str(&disk.settings).map_err(|error| {
+                unexpected("read how a shared disk was attached", error.to_string())
+            })?;
+        let file = Path::new(&disk.path);
+
+        let parts = self.parts_of(vm).await?;
+        if parts.all.iter().any(|part| holds(part, file)) {
+            return Ok(());
+        }
+
+        let place = if let Some(place) = parts.former_place(&attachment) {
+            place
+        } else {
+            let (controller, location) = parts.free_location(vm)?;
+            DriveLocation {
+                controller: controller.str("InstanceID").unwrap_or_default().to_owned(),
+                location,
+            }
+        };
+        let medium = if attachment.is_pass_through {
+            DriveMedium::Drive(&disk.path)
+        } else {
+            DriveMedium::SharedFile(file, attachment.has_reservations)
+        };
+        self.put_into(lease, vm, &place, Some(medium)).await
     }
 
     /// Puts a file into the drive with this object path. Hyper-V grants the VM access to the file.
@@ -235,11 +342,15 @@ impl HyperV {
         settings: &str,
         drive: String,
         file: &Path,
+        has_reservations: bool,
     ) -> Result<(), HypervisorError> {
-        let disk = [
+        let mut disk = vec![
             ("Parent", Value::Ref(drive)),
             ("HostResource", vec![file.display().to_string()].into()),
         ];
+        if has_reservations {
+            disk.push((RESERVATIONS, true.into()));
+        }
         self.provider.add_device(lease, settings, (STORAGE, DISK), &disk).await.map(drop)
     }
 }
@@ -275,6 +386,6 @@ impl DiskAttachment for HyperV {
                 self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?.path
             }
         };
-        self.insert_disk(lease, settings, drive, file).await
+        self.insert_disk(lease, settings, drive, file, false).await
     }
 }

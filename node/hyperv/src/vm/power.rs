@@ -6,7 +6,7 @@ use outrider_hypervisor::{HypervisorError, PowerState};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::NS_VIRTUALIZATION;
 
-use crate::error::{Refusal, unexpected};
+use crate::error::{Refusal, unexpected, unless_lease_lost};
 use crate::provider::{Call, Unconfirmed, poll};
 use crate::{HyperV, wql};
 
@@ -66,13 +66,22 @@ impl HyperV {
         self.confirm_power(change, &doing, vm, &[PowerState::Saved]).await
     }
 
-    /// Takes a clustered VM offline, which saves or stops it. Does nothing for other VMs.
+    /// Takes a clustered VM offline, and does nothing for other VMs. Its memory is about to be discarded,
+    /// so it is saved only if the cluster refuses to turn it off.
     pub(crate) async fn take_offline(
         &self,
         lease: &Lease,
         vm: VmGuid,
     ) -> Result<(), HypervisorError> {
         let Some(resource) = self.cluster.vm_resource(vm).await? else { return Ok(()) };
+
+        if matches!(self.power(vm).await?, PowerState::Running | PowerState::Paused)
+            && let Err(error) =
+                unless_lease_lost(self.cluster.turn_off_next(lease, &resource).await)?
+        {
+            tracing::warn!(%vm, %error, "the VM is stopped as its offline action says");
+        }
+
         let doing = format!("take VM {vm} offline in its cluster");
         let change = self.cluster.set_online(lease, &doing, &resource, false).await?;
         self.confirm_power(change, &doing, vm, &[PowerState::Off, PowerState::Saved]).await

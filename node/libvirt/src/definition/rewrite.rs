@@ -73,6 +73,9 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
     if let Some((slot, _)) = new.disks.iter().find(|(slot, _)| !slots.contains(slot)) {
         return Err(LibvirtError::DiskNotInDefinition { slot: slot.clone() });
     }
+    for disk in new.shared_disks.iter().flatten() {
+        rewriter.edits.append(devices, disk.settings.clone());
+    }
     children(devices, "interface").for_each(|interface| rewriter.interface(interface));
     children(devices, "graphics").for_each(|graphics| rewriter.console_address(graphics));
     if !in_place {
@@ -140,6 +143,13 @@ impl Rewriter<'_> {
             self.restored_disk(node, file);
             return Some(slot.clone());
         }
+
+        // The replaced domain may have other such disks by now, and passes those on.
+        if disk.is_some() && new.shared_disks.is_some() {
+            self.edits.remove(node);
+            return None;
+        }
+
         let source = child(node, "source")?;
         let target = child_attribute(node, "target", "dev").unwrap_or_default();
         let needed = Requirement::of_disk(node);
@@ -174,7 +184,8 @@ impl Rewriter<'_> {
 
     fn restored_disk(&mut self, node: Node<'_, '_>, file: &Path) {
         self.edits.set_attribute(node, "type", "file");
-        self.effects.conversions.extend(conversion(node, file));
+        let written_path = self.request.new.written_path(file);
+        self.effects.conversions.extend(conversion(node, written_path));
         for part in node.children() {
             match part.tag_name().name() {
                 "source" => {
@@ -182,7 +193,7 @@ impl Rewriter<'_> {
                         .replace(part, format!("<source file='{}'/>", escape(file.display())));
                 }
                 "driver" => {
-                    self.edits.set_attribute(part, "type", image_format(file));
+                    self.edits.set_attribute(part, "type", image_format(written_path));
                     for (name, value) in
                         PAUSE_ON_ERROR.into_iter().filter(|_| self.request.new.exported)
                     {

@@ -7,7 +7,7 @@ use outrider_disk::{DiskError, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BootCheck, BootReport, BootTest, DefinedVm, HypervisorError, NewDisk, NewVm, RestoreTarget,
-    VmDisk, VmFiles, VmToReplace,
+    SharedDisk, VmDisk, VmFiles, VmToReplace,
 };
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
@@ -15,6 +15,7 @@ use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc::RestoreEffects;
 
 use crate::Qemu;
+use crate::error::QemuError;
 use crate::restore::requirements;
 use crate::{boot, definition, image};
 
@@ -76,6 +77,28 @@ impl RestoreTarget for Qemu {
 
     async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
         Ok(self.list_files(vm).await?)
+    }
+
+    /// The restored VM has the command line of its recovery point, and so only the images that this names.
+    async fn shared_disks(
+        &self,
+        old_vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        let Some(machine) = self.fleet.find(old_vm) else { return Ok(Vec::new()) };
+        let definition =
+            String::from_utf8_lossy(new.config.content(definition::FILE).unwrap_or_default());
+
+        let mut shared_disks = Vec::new();
+        for disk in machine.disks().await.map_err(QemuError::from)? {
+            let path = disk.image.display().to_string();
+            let stays = disk.read_only || new.keep_guid && disk.uncapturable.is_some();
+
+            if !disk.is_guest_disk() || stays && definition.contains(&path) {
+                shared_disks.push(SharedDisk { slot: disk.slot, path, settings: String::new() });
+            }
+        }
+        Ok(shared_disks)
     }
 
     async fn files_in_use(

@@ -11,8 +11,8 @@ use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::{DiskPlace, MissingResource};
 use outrider_proto::windows_names::{NodeName, ResourceName};
 
-use super::host;
 use super::location::{self, RestoreLocation};
+use super::{former_paths, host};
 use crate::job::JobError;
 use crate::restore::request::{PointContent, RestoreRequest, StartMode};
 use crate::restore::space::volumes::HostVolumes;
@@ -169,7 +169,7 @@ impl<'a> RestoreInputs<'a> {
         let disks = disks.to_vec();
         let choose =
             move || location::choose(&manifest, &request, &inventory, &volumes, &disks, job);
-        let target = blocking(choose).await??;
+        let mut target = blocking(choose).await??;
 
         if let Some(node) = new_owner.filter(|_| target.makes_additional_vm()) {
             return Err(JobError::VmMoved { host: node.to_string() });
@@ -181,6 +181,10 @@ impl<'a> RestoreInputs<'a> {
                 "VM {original_name:?} exists on the cluster node {node}; restore a copy with \
                  another --name, or replace the VM with --overwrite and without --to-host"
             )));
+        }
+
+        if target.progress.is_none() {
+            target = former_paths::assign(self, target).await?;
         }
 
         for path in target.disk_paths(&self.disk_files()) {
@@ -347,9 +351,9 @@ impl<'a> RestoreInputs<'a> {
         };
 
         if self.restores_checkpoints() {
-            disk_files::with_checkpoints(self.manifest, extension)
+            disk_files::with_checkpoints(self.manifest, self.request.disk_names, extension)
         } else {
-            disk_files::flat(self.manifest, extension)
+            disk_files::flat(self.manifest, self.request.disk_names, extension)
         }
     }
 }

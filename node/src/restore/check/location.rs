@@ -13,13 +13,14 @@ use outrider_proto::rpc::DiskPlace;
 use super::conflict::vm_to_replace;
 use super::places::{self, Predecessor};
 use crate::job::JobError;
+use crate::restore::files::restored_folder_name;
 use crate::restore::finish::deletion::own_files;
 use crate::restore::progress::file::{PARTIAL_PROGRESS_FILE, ProgressFile};
 use crate::restore::request::{Destination, RestoreRequest};
 use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::disk_files::DiskFile;
 use crate::restore::write::kept_disks::KeptFolder;
-use crate::restore::{DISKS_FOLDER, blocking};
+use crate::restore::{DISKS_FOLDER, RestoreContext, blocking, disks_in, remove_if_empty};
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
 const MAX_FOLDER_NUMBER: usize = 1000;
@@ -31,10 +32,12 @@ const MAX_MISSING_FOLDERS: usize = 32;
 pub(crate) struct RestoreLocation {
     /// The name of the restored VM. Its folders have the name in the request.
     pub(crate) name: String,
-    /// The folder with its definition, its first disk and the progress file.
+    /// The folder with its definition and the progress file.
     pub(crate) folder: PathBuf,
-    /// By slot, the folders of the disks that lie on other volumes.
+    /// By slot, the new folders of the disks that are not written to `folder`.
     pub(crate) disk_folders: BTreeMap<String, PathBuf>,
+    /// By slot, the paths that the disks had, and to which they return if they can.
+    pub(crate) former_paths: BTreeMap<String, PathBuf>,
     /// The VM that is replaced.
     pub(crate) replaces: Option<VmGuid>,
     /// The progress that an earlier attempt of this job left in the folder.
@@ -85,6 +88,7 @@ pub(crate) fn choose(
         name: present_name(request, inventory).unwrap_or(name),
         folder,
         disk_folders,
+        former_paths: BTreeMap::new(),
         replaces,
         progress: None,
         unfinished: false,
@@ -105,13 +109,12 @@ fn resume(
         _ => present_name(request, inventory),
     };
     let name = name.unwrap_or_else(|| request.vm_name(manifest).to_owned());
-    let disk_folders = progress.disk_folders.clone();
 
     // The attempt may have died after the VM was realized, and before it recorded that.
     let mut unfinished = false;
     if progress.made.is_none() {
-        let folders: Vec<&PathBuf> = disk_folders.values().chain([&folder]).collect();
-        let restored_vm = inventory.vms.iter().find(|vm| is_restored_vm(vm, &name, &folders));
+        let places = progress.places(&folder);
+        let restored_vm = inventory.vms.iter().find(|vm| is_restored_vm(vm, &name, &places));
         progress.made = restored_vm.map(|vm| vm.guid);
         unfinished = progress.made.is_some();
     }
@@ -125,7 +128,8 @@ fn resume(
     Ok(RestoreLocation {
         name,
         folder,
-        disk_folders,
+        disk_folders: progress.disk_folders.clone(),
+        former_paths: progress.former_paths.clone(),
         replaces,
         progress: Some(progress),
         unfinished,
@@ -139,12 +143,12 @@ pub(crate) fn present_name(request: &RestoreRequest, inventory: &Inventory) -> O
     inventory.vms.iter().find(|vm| vm.guid == guid && vm.realized).map(|vm| vm.name.clone())
 }
 
-/// Whether a VM was made of the disks in these folders.
-fn is_restored_vm(vm: &VmSummary, name: &str, folders: &[&PathBuf]) -> bool {
+/// Whether a VM was made of the disks in these places.
+fn is_restored_vm(vm: &VmSummary, name: &str, places: &[PathBuf]) -> bool {
     let is_inside = |path: &Path| {
-        folders
+        places
             .iter()
-            .any(|folder| path.starts_with(folder) || cfg!(windows) && is_within(path, folder))
+            .any(|place| path.starts_with(place) || cfg!(windows) && is_within(path, place))
     };
     let own_disks = vm.disks.iter().filter(|disk| is_inside(Path::new(&disk.path))).count();
 
@@ -152,6 +156,18 @@ fn is_restored_vm(vm: &VmSummary, name: &str, folders: &[&PathBuf]) -> bool {
     let shared_disks =
         vm.disks.iter().filter(|disk| vm.name == name && disk.uncapturable.is_some()).count();
     own_disks > 0 && own_disks + shared_disks >= vm.disks.len()
+}
+
+/// Like [`begun`], for the job of `context`.
+pub(crate) async fn begun_by(
+    context: &RestoreContext,
+    request: &RestoreRequest,
+) -> Result<Option<(PathBuf, ProgressFile)>, JobError> {
+    let roots = context.hypervisor.storage_roots().await?;
+    let request = request.clone();
+    let job = context.lease.job();
+
+    blocking(move || begun(&request, &request.name, &roots, job)).await?
 }
 
 /// The folder that an earlier attempt of this job began, with its progress. Blocks.
@@ -175,9 +191,8 @@ pub(crate) fn begun(
             return Ok(Some((folder, progress)));
         }
         if request.is_test() {
-            // Fails for folders that are not empty, as intended. An attempt that died may have
-            // removed everything else.
-            let _ = std::fs::remove_dir(&folder);
+            // An attempt that died may have removed everything else.
+            remove_if_empty(&folder);
         }
     }
     Ok(None)
@@ -228,7 +243,18 @@ pub(crate) fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> 
     // On Windows, every path on an unavailable volume appears not to exist.
     check_exists(root)?;
 
-    for folder in folder_names(root, name).take(MAX_FOLDER_NUMBER) {
+    first_free(root, folder_names(root, name))
+}
+
+/// A folder in `parent`, which need not exist yet, for disks whose former files lay there.
+pub(super) fn free_restored_folder(parent: &Path, name: &str) -> Result<PathBuf, JobError> {
+    let name = folder_name(name);
+
+    first_free(parent, (1..).map(|number| parent.join(restored_folder_name(&name, number))))
+}
+
+fn first_free(root: &Path, folders: impl Iterator<Item = PathBuf>) -> Result<PathBuf, JobError> {
+    for folder in folders.take(MAX_FOLDER_NUMBER) {
         match folder.symlink_metadata() {
             Ok(_) => {}
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(folder),
@@ -252,18 +278,21 @@ fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
 
 /// Folder names for the VM: its name, then numbered ones.
 fn folder_names(root: &Path, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
-    let safe_name: String = name
-        .chars()
-        .map(|c| if c.is_control() || "/\\:*?\"<>|".contains(c) { '_' } else { c })
-        .collect();
-    let safe_name = safe_name.trim_matches(['.', ' ']);
-    let safe_name = if safe_name.is_empty() { "restored" } else { safe_name }.to_owned();
-
+    let safe_name = folder_name(name);
     let root = root.to_owned();
     (1_u32..).map(move |number| match number {
         1 => root.join(&safe_name),
         _ => root.join(format!("{safe_name} ({number})")),
     })
+}
+
+/// The name of a VM, without what Windows forbids in that of a folder.
+fn folder_name(vm_name: &str) -> String {
+    let is_forbidden = |c: char| c.is_control() || "/\\:*?\"<>|".contains(c);
+    let name = vm_name.replace(is_forbidden, "_");
+    let name = name.trim_matches(['.', ' ']);
+
+    if name.is_empty() { "restored" } else { name }.to_owned()
 }
 
 fn has_content(folder: &Path) -> Result<bool, JobError> {
@@ -277,13 +306,16 @@ fn has_content(folder: &Path) -> Result<bool, JobError> {
 }
 
 impl RestoreLocation {
-    /// The path of each disk file.
+    /// The path at which each disk file is written.
     pub(crate) fn disk_paths(&self, files: &[DiskFile]) -> Vec<PathBuf> {
-        let folder_of = |file: &DiskFile| self.disk_folders.get(&file.slot).unwrap_or(&self.folder);
-        files.iter().map(|file| folder_of(file).join(DISKS_FOLDER).join(&file.name)).collect()
+        let folder_of = |file: &DiskFile| match self.disk_folders.get(&file.slot) {
+            Some(disk_folder) => disks_in(disk_folder),
+            None => self.folder.join(DISKS_FOLDER),
+        };
+        files.iter().map(|file| folder_of(file).join(&file.name)).collect()
     }
 
-    /// The VM's folders on other volumes than its own, each once.
+    /// The folders of its disks besides its own, each once.
     pub(crate) fn other_folders(&self) -> Vec<PathBuf> {
         let folders: BTreeSet<&PathBuf> = self.disk_folders.values().collect();
         folders.into_iter().cloned().collect()

@@ -11,7 +11,7 @@ use std::time::Duration;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{HostFacts, Hypervisor, NewVm, TrialDepth, requirements};
-use outrider_proto::ids::JobId;
+use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::required;
 use outrider_proto::rpc::{DiskPlace, RestorePreview, RestorePreviewRequest};
@@ -20,9 +20,10 @@ use tokio::time::{Instant, timeout_at};
 use super::guardians::{self, TpmAccess};
 use super::inputs::{self, RestoreInputs};
 use super::location::RestoreLocation;
-use super::{places, trial};
+use super::{former_paths, places, trial};
 use crate::job::JobError;
-use crate::restore::finish::deletion;
+use crate::restore::finish::deletion::{self, DeletionPlan};
+use crate::restore::register::renames::{self, DiskRenames};
 use crate::restore::request::RestoreRequest;
 use crate::restore::space::sizes::Precision;
 use crate::restore::space::volumes::HostVolumes;
@@ -99,10 +100,20 @@ pub(crate) async fn run(
     }
     preview.remarks.extend(inputs.failover_warning(&inventory, &volumes.roots));
     let target = inputs.locate(inventory, &volumes, &preview.disks, JobId::random()).await?;
-    preview.disks = with_paths(inputs, &target, volumes, preview.disks.clone()).await?;
+    preview.folder = target.folder.display().to_string();
 
-    let new = inputs.new_vm(&target, inputs.config().await?);
-    add_effects(inputs, &facts, &new, question, preview).await?;
+    let mut new = inputs.new_vm(&target, inputs.config().await?);
+    let deletions = match target.replaces {
+        Some(old_vm) => {
+            Some(add_replacement(inputs, &target, old_vm, &mut new, question, preview).await?)
+        }
+        None => None,
+    };
+    let renames = renames::plan(inputs, &target, deletions).await?;
+    preview.disks = with_paths(inputs, &target, &renames, volumes, preview.disks.clone()).await?;
+
+    add_effects(inputs, &facts, &new, preview).await?;
+    inputs.check_role(&new).await?;
 
     let has_trial = hypervisor.planned_vms().is_some_and(|vms| vms.validates_hardware(&new));
     if has_trial && question.trial_ms > 0 {
@@ -112,19 +123,43 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// The volume of this host on which a disk lay when it was backed up.
+/// The listed volume, or else the folder, in which a disk lay when it was backed up.
 fn former_volume(manifest: &Manifest, slot: &str, roots: &[(PathBuf, u64)]) -> Option<String> {
     let disk = manifest.disks.iter().find(|disk| disk.slot == slot)?;
-    let file = deletion::sources::recorded(manifest, disk.disk_id).into_iter().next()?;
+    let path = former_paths::recorded_path(manifest, disk)?;
 
-    let (root, _) = roots.iter().find(|(root, _)| is_within(Path::new(&file.path), root))?;
-    Some(root.display().to_string())
+    let root = roots.iter().map(|(root, _)| root.as_path()).find(|root| is_within(&path, root));
+    Some(root.or(path.parent())?.display().to_string())
+}
+
+/// Adds what becomes of the files and the other belongings of the VM that is replaced.
+async fn add_replacement(
+    inputs: RestoreInputs<'_>,
+    target: &RestoreLocation,
+    old_vm: VmGuid,
+    new: &mut NewVm,
+    question: &RestorePreviewRequest,
+    preview: &mut RestorePreview,
+) -> Result<DeletionPlan, JobError> {
+    let old_files = inputs.hypervisor.vm_files(old_vm).await?;
+    let mut deletions = deletion::plan(inputs, target, old_vm, &old_files).await?;
+    deletions.keep_used_files(&BTreeMap::from_iter(question.used_files.clone()));
+
+    let belongings = inputs.belongings(old_vm, new).await?;
+    belongings.describe(inputs, &old_files.disks, |path| question.used_files.get(path), preview);
+    new.shared_disks = Some(belongings.shared_disks);
+
+    let listed_plan = deletions.clone();
+    let files = blocking(move || listed_plan.list(&old_files.state)).await?;
+    preview.effects.get_or_insert_default().files = files;
+    Ok(deletions)
 }
 
 /// Gives each disk its volume, and the path of the file that the VM gets attached.
 async fn with_paths(
     inputs: RestoreInputs<'_>,
     target: &RestoreLocation,
+    renames: &DiskRenames,
     volumes: HostVolumes,
     mut disks: Vec<DiskPlace>,
 ) -> Result<Vec<DiskPlace>, JobError> {
@@ -135,7 +170,7 @@ async fn with_paths(
         let paths = files.iter().zip(target.disk_paths(&files));
         let own_paths = paths.filter(|(file, _)| file.slot == disk.slot);
         if let Some((_, path)) = own_paths.min_by_key(|(file, _)| file.checkpoint.is_some()) {
-            disk.path = path.display().to_string();
+            disk.path = renames.of_restored(&path).display().to_string();
         }
         disk.folder = named_folder.map(|folder| folder.display().to_string()).unwrap_or_default();
     }
@@ -149,19 +184,17 @@ async fn with_paths(
     Ok(located_disks.await?)
 }
 
-/// Adds what the host lacks and what the restore deletes, also if that makes the job refuse.
+/// Adds what the host lacks and what it converts, also if that makes the job refuse.
 async fn add_effects(
     inputs: RestoreInputs<'_>,
     facts: &HostFacts,
     new: &NewVm,
-    question: &RestorePreviewRequest,
     preview: &mut RestorePreview,
 ) -> Result<(), JobError> {
     let mut effects = inputs.hypervisor.restore_effects(new).await?;
-    if let Some(old_vm) = new.replaces {
-        let used_files = BTreeMap::from_iter(question.used_files.clone());
-        effects.files.extend(deletion::preview(inputs, old_vm, &used_files).await?);
-    }
+    let of_old_vm = preview.effects.take().unwrap_or_default();
+    effects.files.extend(of_old_vm.files);
+    effects.conversions.extend(of_old_vm.conversions);
 
     let replaces_vm = new.replaces.is_some();
     let startable = inputs.check_startable(&effects.missing, replaces_vm);

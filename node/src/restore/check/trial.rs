@@ -84,7 +84,7 @@ fn folder_in(parent: &Path) -> Result<PathBuf, JobError> {
 }
 
 async fn remove_files(folder: PathBuf) -> Result<(), JobError> {
-    if let Err(error) = blocking(move || std::fs::remove_dir_all(folder)).await? {
+    if let Err(error) = blocking(move || outrider_process::io::fs::remove_tree(&folder)).await? {
         tracing::warn!(%error, "cannot remove the files of a trial import");
     }
     Ok(())

@@ -5,10 +5,12 @@
 //! | --- | --- |
 //! | `rules` | the verdict on a disk, from the evidence (pure) |
 //! | `sources` | the files that a recovery point was made from, and whether they still hold that disk |
+//! | `folders` | the folders of the replaced VM that become empty |
 //! | `execution` | checks the verdicts again, and deletes |
 //! | `own_files` | what a failed restore or a test restore has written |
 
 mod execution;
+mod folders;
 pub(crate) mod own_files;
 mod rules;
 pub(crate) mod sources;
@@ -17,16 +19,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::history::ImageFile;
+use outrider_hypervisor::paths::{is_same, is_within};
 use outrider_hypervisor::{DiskFiles, StateKind, VmFiles};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::PlannedFile;
 use serde::{Deserialize, Serialize};
 
 use self::rules::{DiskEvidence, KeepReason};
-use crate::job::JobError;
-use crate::restore::blocking;
+use crate::job::{JobContext, JobError};
 use crate::restore::check::inputs::RestoreInputs;
-use crate::restore::progress::file::REPLACED_FOLDER;
+use crate::restore::check::location::RestoreLocation;
+use crate::restore::progress::file::{ProgressFile, REPLACED_FOLDER};
+use crate::restore::write::takeover;
+use crate::restore::{blocking, is_gone};
 
 /// Extensions of the files beside a disk that track its changes.
 const TRACKING_EXTENSIONS: [&str; 2] = ["rct", "mrt"];
@@ -46,6 +51,9 @@ pub(crate) struct DeletionPlan {
     /// The other files of checkpoints, which the hypervisor should delete with the VM.
     #[serde(default)]
     checkpoint_files: Vec<PathBuf>,
+    /// The folders that are empty afterwards, innermost first.
+    #[serde(default)]
+    folders: Vec<PathBuf>,
     /// With the reason for each.
     keep: Vec<(PathBuf, String)>,
     /// Whether the copy of the VM's definition, UEFI variables and TPM state is deleted at the end.
@@ -53,23 +61,22 @@ pub(crate) struct DeletionPlan {
 }
 
 /// Decides on each file of `vm`. Changes nothing.
-pub(crate) async fn plan(inputs: RestoreInputs<'_>, vm: VmGuid) -> Result<DeletionPlan, JobError> {
-    let files = inputs.hypervisor.vm_files(vm).await?;
-
-    decide(inputs, vm, &files).await
-}
-
-/// Lists the decisions for the operator. `used_files` are those that VMs of other hosts may use.
-pub(crate) async fn preview(
+pub(crate) async fn plan(
     inputs: RestoreInputs<'_>,
+    target: &RestoreLocation,
     vm: VmGuid,
-    used_files: &BTreeMap<String, String>,
-) -> Result<Vec<PlannedFile>, JobError> {
-    let files = inputs.hypervisor.vm_files(vm).await?;
-    let mut plan = decide(inputs, vm, &files).await?;
-    plan.keep_used_files(used_files);
+    files: &VmFiles,
+) -> Result<DeletionPlan, JobError> {
+    let mut plan = decide(inputs, vm, files).await?;
 
-    Ok(blocking(move || plan.list(&files.state)).await?)
+    let old_folders = folders::of_vm(&target.name, files);
+    let new_folders = target.folders();
+    let mut removed_files = plan.disk_files();
+    removed_files.extend(files.state.iter().map(|(file, _)| file.clone()));
+
+    let find = move || folders::emptied(old_folders, vm, &removed_files, &new_folders);
+    plan.folders = blocking(find).await?;
+    Ok(plan)
 }
 
 async fn decide(
@@ -141,8 +148,70 @@ impl DeletionPlan {
         }
     }
 
+    /// All files of the disks that are deleted, whether they exist or not.
+    fn disk_files(&self) -> Vec<PathBuf> {
+        let children = self.children.iter().map(|(_, child)| child);
+        let images = children.chain(&self.delete).map(|image| Path::new(&image.path));
+
+        images.flat_map(|image| tracking_files(image).chain([image.to_owned()])).collect()
+    }
+
+    /// The files that are still to be deleted, where they are now.
+    pub(crate) fn pending_files(&self, folder: &Path, progress: &ProgressFile) -> Vec<PathBuf> {
+        let disk_files = self.disk_files();
+        let mut files =
+            Vec::from_iter(disk_files.iter().map(|file| progress.renames.of_old(file).to_owned()));
+
+        // Tracking files that did not make way belong to the restored disk.
+        files.retain(|file| {
+            !progress
+                .renames
+                .destinations()
+                .any(|disk| tracking_files(disk).any(|own| own == *file))
+        });
+
+        if self.deletes_definition {
+            files.extend(definition_copies(folder, progress));
+        }
+        files
+    }
+
+    /// The existing files of the disk at `path`, its own last. `None` unless the plan deletes that very
+    /// file, and those of its checkpoints. Blocks.
+    pub(crate) fn files_of_disk(&self, path: &Path) -> Option<Vec<PathBuf>> {
+        let disk = self.delete.iter().find(|image| is_same(Path::new(&image.path), path))?;
+
+        let mut files = Vec::new();
+        for image in self.children_of(disk).chain([disk]) {
+            let path = Path::new(&image.path);
+            if is_gone(path) {
+                continue;
+            }
+            regular_file(path).filter(|now| now.is_proven(image))?;
+
+            files.extend(tracking_files(path).filter(|file| !is_gone(file)));
+            files.push(path.to_owned());
+        }
+        Some(files)
+    }
+
+    pub(crate) async fn keep_files_of_other_hosts(
+        &mut self,
+        context: &JobContext,
+    ) -> Result<(), JobError> {
+        let images = self.images();
+        if !images.is_empty() {
+            self.keep_used_files(&takeover::files_used_elsewhere(context, &images).await?);
+        }
+        Ok(())
+    }
+
+    fn images(&self) -> Vec<PathBuf> {
+        self.delete.iter().map(|image| PathBuf::from(&image.path)).collect()
+    }
+
     /// Keeps the disks that VMs of other hosts may use. Each comes with the coordinators' reason.
-    fn keep_used_files(&mut self, used_files: &BTreeMap<String, String>) {
+    pub(crate) fn keep_used_files(&mut self, used_files: &BTreeMap<String, String>) {
         for image in std::mem::take(&mut self.delete) {
             let Some(reason) = used_files.get(&image.path) else {
                 self.delete.push(image);
@@ -153,12 +222,13 @@ impl DeletionPlan {
                 self.kept_with_children(&image, &KeepReason::OtherHost(reason.clone()));
             self.keep.extend(kept_files);
             self.children.retain(|(base, _)| *base != image.path);
+            self.folders.retain(|folder| !is_within(Path::new(&image.path), folder));
             self.deletes_definition = false;
         }
     }
 
-    /// Blocks.
-    fn list(&self, state: &[(PathBuf, StateKind)]) -> Vec<PlannedFile> {
+    /// The decisions, for the operator. Blocks.
+    pub(crate) fn list(&self, state: &[(PathBuf, StateKind)]) -> Vec<PlannedFile> {
         let mut files = Vec::new();
         let mut add = |path: &Path, action: &str, reason: &str| {
             files.push(PlannedFile {
@@ -170,12 +240,16 @@ impl DeletionPlan {
 
         for image in self.delete.iter().map(|image| Path::new(&image.path)) {
             add(image, "delete", DISK_IS_IN_POINT);
+        }
+        let children =
+            Vec::from_iter(self.children.iter().map(|(_, child)| PathBuf::from(&child.path)));
+        for child in &children {
+            add(child, "delete", CHECKPOINTS_END);
+        }
+        for image in self.images().iter().chain(&children) {
             for file in tracking_files(image).filter(|file| file.exists()) {
                 add(&file, "delete", "it tracks the changes of a deleted disk");
             }
-        }
-        for (_, child) in &self.children {
-            add(Path::new(&child.path), "delete", CHECKPOINTS_END);
         }
 
         let replaced = if self.deletes_definition {
@@ -190,6 +264,9 @@ impl DeletionPlan {
             }
         }
 
+        for folder in &self.folders {
+            add(folder, "delete", "this folder of the replaced VM is empty afterwards");
+        }
         for (file, reason) in &self.keep {
             add(file, "keep", reason);
         }
@@ -220,10 +297,11 @@ fn regular_file(path: &Path) -> Option<ImageFile> {
     is_regular.then(|| ImageFile::read(path))
 }
 
-/// Blocks.
-fn is_gone(path: &Path) -> bool {
-    path.has_root()
-        && path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+/// The copies of the replaced VM's definition, UEFI variables and TPM state.
+fn definition_copies(folder: &Path, progress: &ProgressFile) -> Vec<PathBuf> {
+    let copies = progress.writes.iter().flatten().filter(|file| file.starts_with(REPLACED_FOLDER));
+
+    copies.map(|file| folder.join(file)).collect()
 }
 
 /// Such as `os.vhdx.rct`.

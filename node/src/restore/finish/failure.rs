@@ -13,11 +13,12 @@ use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
 
 use super::deletion::own_files;
+use super::leave_replaced_files;
 use crate::job::JobError;
 use crate::restore::VmRestore;
 use crate::restore::progress::file::PROGRESS_FILE;
 use crate::restore::progress::{folder_index, host_record};
-use crate::restore::register::{planned_vms, replace};
+use crate::restore::register::{completion, planned_vms};
 
 impl VmRestore<'_> {
     /// Files that may belong to a VM are never removed.
@@ -33,7 +34,9 @@ impl VmRestore<'_> {
         }
 
         if self.progress.made.is_none() {
-            match self.find_realized_vm().await {
+            match planned_vms::find_unrecorded(self.context, &self.target.folder, &self.progress)
+                .await
+            {
                 Ok(Some(vm)) => self.record_realized_vm(vm).await,
                 Ok(None) => return self.clean_up_files(error).await,
                 Err(unknown) => return self.keep_unclear_files(&unknown),
@@ -44,25 +47,30 @@ impl VmRestore<'_> {
             // The VM has no disks without this job, so the job goes on.
             host_record::vm_defined(self.context, &self.target.folder).await;
         } else if !error.retry() {
-            if let Some(replaced) = &self.progress.replaced {
-                let disks = replace::listed(&replaced.disks);
-                self.warnings.push(format!("the disks of the replaced VM were kept: {disks}"));
-            }
+            self.leave_replaced_files().await;
             host_record::end(self.context, &self.target.folder).await;
         }
     }
 
-    /// Removes planned VMs first, so that a VM that was realized meanwhile is found.
-    async fn find_realized_vm(&self) -> Result<Option<VmGuid>, HypervisorError> {
-        let hypervisor = &self.context.hypervisor;
-        planned_vms::remove(hypervisor, &self.context.lease, &self.target.folder).await?;
-        planned_vms::realized_in(hypervisor, &self.target.folder).await
+    pub(crate) async fn leave_replaced_files(&mut self) {
+        let note = leave_replaced_files(self.context, &self.target.folder, &self.progress).await;
+        self.warnings.extend(note);
     }
 
     /// For a restore that has certainly made no VM.
     async fn clean_up_files(&mut self, error: &JobError) {
         if self.request.is_instant() {
             self.end_export().await;
+        }
+
+        if let Err(error) = self.revert_renames().await {
+            self.clean = false;
+            self.warnings.push(format!(
+                "the restored disks could not be renamed back ({error}); the disks of the VM that \
+                 was to be replaced are {}",
+                self.progress.replaced_disks()
+            ));
+            return;
         }
 
         let folder = self.target.folder.clone();
@@ -126,13 +134,22 @@ impl VmRestore<'_> {
         ));
     }
 
-    /// Records a VM that was realized although the call failed. The next attempt or an
-    /// administrator has to complete it.
+    /// Records and completes a VM that was realized although the call failed.
     async fn record_realized_vm(&mut self, vm: VmGuid) {
         self.clean = false;
         self.progress.made = Some(vm);
+
+        let completed = if self.depends_on_export() {
+            Ok(())
+        } else {
+            completion::complete_stopped(self.context, &self.progress, vm, &mut self.warnings).await
+        };
+        let advice = match completed {
+            Ok(()) => "start it to check".to_owned(),
+            Err(error) => format!("its access rights and cluster role may be missing ({error})"),
+        };
         self.warnings.push(format!(
-            "VM {:?} ({vm}) exists nevertheless, with its files in {}: its access rights, saved state and cluster role may be missing; start it to check, or remove it and then the folder",
+            "VM {:?} ({vm}) exists nevertheless, with its definition in {}: {advice}",
             self.target.name,
             self.target.folder.display()
         ));

@@ -153,6 +153,7 @@ async fn remove(
                 changed.display()
             )));
         }
+        progress.renames.revert()?;
         own_files::remove(&folder, &progress).map(drop)
     };
     blocking(delete).await?

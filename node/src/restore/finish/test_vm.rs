@@ -110,10 +110,7 @@ async fn find_folder(
 ) -> Result<Option<(PathBuf, ProgressFile)>, JobError> {
     check_folders(context, request).await?;
 
-    let roots = context.hypervisor.storage_roots().await?;
-    let request = request.clone();
-    let job = context.lease.job();
-    blocking(move || location::begun(&request, &request.name, &roots, job)).await?
+    location::begun_by(context, request).await
 }
 
 /// Without its folder, nothing shows that a VM of the test's name belongs to this job.

@@ -2,24 +2,22 @@
 //!
 //! The folder keeps the progress file until everything else that the restore wrote is gone, so that
 //! every attempt finds what an earlier one left. A VM that was about to be replaced is there again
-//! afterwards. A VM that the restore has made stays, unless it still reads from the recovery point:
+//! afterwards. A VM that the restore has made is completed and stays, unless it still reads from the recovery point:
 //! without that it has no disks, so it is removed. Finished disks stay after a failure, but not after a
 //! cancellation.
 
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::paths::is_within;
-use outrider_hypervisor::{Inventory, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 
 use crate::job::{JobError, JobOutcome};
 use crate::restore::check::location;
 use crate::restore::finish::deletion::own_files;
-use crate::restore::finish::kept_folders;
+use crate::restore::finish::{kept_folders, leave_replaced_files};
 use crate::restore::progress::file::ReplacedVm;
 use crate::restore::progress::{folder_index, host_record};
-use crate::restore::register::replace::listed;
-use crate::restore::register::{planned_vms, recovery};
+use crate::restore::register::{completion, planned_vms, recovery, renames};
 use crate::restore::request::RestoreRequest;
 use crate::restore::write::takeover;
 use crate::restore::{RestoreContext, blocking};
@@ -71,7 +69,7 @@ async fn undo(
 
     let restored_vm = match progress.made {
         Some(vm) => Some(vm),
-        None => find_unrecorded_vm(context, &folder).await?,
+        None => planned_vms::find_unrecorded(context, &folder, &progress).await?,
     };
     let depends_on_export = request.is_instant() && !progress.hydrated;
 
@@ -93,10 +91,25 @@ async fn undo(
     }
 
     if let Some(vm) = restored_vm.filter(|_| !depends_on_export) {
-        notes.push(stays(request, &folder, vm, progress.replaced.as_ref()));
+        // An instant recovery has its VM recorded long before that gets its role.
+        if progress.made.is_none() || request.is_instant() {
+            completion::complete_stopped(context, &progress, vm, notes).await?;
+        } else {
+            completion::take_over_disks(context, &progress, vm, notes).await?;
+        }
+
+        notes.push(format!(
+            "VM {:?} ({vm}) was there already when the restore was given up, and stays with its \
+             definition in {}: start it to check",
+            request.name,
+            folder.display()
+        ));
+        notes.extend(leave_replaced_files(context, &folder, &progress).await);
         host_record::end(context, &folder).await;
         return Ok(Some(vm));
     }
+
+    renames::revert(context, &folder, &mut progress).await?;
     recovery::bring_back(context, &progress, notes).await?;
 
     if let Some(advice) = kept_folders::advice(&folder, &progress)
@@ -118,20 +131,6 @@ async fn undo(
     }
     folder_index::remove(&context.state_dir, job).await;
     Ok(None)
-}
-
-/// The VM of an attempt that died before it could record it.
-async fn find_unrecorded_vm(
-    context: &RestoreContext,
-    folder: &Path,
-) -> Result<Option<VmGuid>, JobError> {
-    // First, so that a VM that was realized meanwhile is found by the query below.
-    planned_vms::remove(&context.hypervisor, &context.lease, folder).await?;
-
-    match planned_vms::realized_in(&context.hypervisor, folder).await? {
-        Some(vm) => Ok(Some(vm)),
-        None => Ok(defined_in(&context.hypervisor.inventory().await?, folder)),
-    }
 }
 
 /// A VM that was found only by its disks may be another one, to which somebody has attached such a disk.
@@ -168,13 +167,6 @@ fn reachable(folder: Option<&Path>, roots: &[(PathBuf, u64)]) -> Result<(), JobE
     }
 }
 
-/// A VM that is defined and has never run, on hypervisors that have no planned VMs.
-fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
-    let is_in =
-        |vm: &&VmSummary| vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder));
-    inventory.vms.iter().find(is_in).map(|vm| vm.guid)
-}
-
 fn removal_note(name: &str, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String {
     let mut note = format!("VM {name:?} ({vm}) was removed with all that it had written");
 
@@ -183,24 +175,6 @@ fn removal_note(name: &str, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String
     if !paths.is_empty() {
         note.push_str(", except that these excluded disks keep its writes: ");
         note.push_str(&paths.join(", "));
-    }
-    note
-}
-
-fn stays(
-    request: &RestoreRequest,
-    folder: &Path,
-    vm: VmGuid,
-    replaced: Option<&ReplacedVm>,
-) -> String {
-    let mut note = format!(
-        "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it to check, or remove it and then the folder",
-        request.name,
-        folder.display()
-    );
-    if let Some(replaced) = replaced {
-        note.push_str("; the files of the VM that it replaced stay, too: ");
-        note.push_str(&listed(&replaced.disks));
     }
     note
 }

@@ -9,8 +9,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use outrider_hypervisor::NewVm;
 use outrider_hypervisor::cluster_role::{ClusterRole, RoleSettings};
+use outrider_hypervisor::{NewVm, SharedDisk};
 use outrider_process::io::fs::{sync_dir, write_atomic};
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::manifest::ClusterGroup;
@@ -19,6 +19,8 @@ use uuid::Uuid;
 
 use crate::job::JobError;
 use crate::restore::finish::deletion::DeletionPlan;
+use crate::restore::register::completion::Registration;
+use crate::restore::register::renames::DiskRenames;
 use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
 
 /// Name of the file in the folder of the restored VM.
@@ -37,9 +39,18 @@ pub(crate) struct ProgressFile {
     pub(crate) point: PointId,
     /// Names of the disk files that are complete.
     pub(crate) disks: Vec<String>,
-    /// By slot, the folders that the job has created for disks on other volumes.
+    /// By slot, the folders that the job has created for disks, besides its own.
     #[serde(default)]
     pub(crate) disk_folders: BTreeMap<String, PathBuf>,
+    /// The folders above those that were missing, and that the job has created, too.
+    #[serde(default)]
+    pub(crate) new_parents: Vec<PathBuf>,
+    /// By slot, the paths to which the disks return if they can.
+    #[serde(default)]
+    pub(crate) former_paths: BTreeMap<String, PathBuf>,
+    /// Whether the disk files have their names of the recovery point. Older agents number them.
+    #[serde(default)]
+    pub(crate) keeps_disk_names: bool,
     /// All files that the restore writes, relative to the folder if they are in it. `None`: an agent of
     /// an older release began, which did not record them.
     #[serde(default)]
@@ -55,6 +66,12 @@ pub(crate) struct ProgressFile {
     pub(crate) deletions: Option<DeletionPlan>,
     /// Set before the VM to be replaced is removed.
     pub(crate) replaced: Option<ReplacedVm>,
+    /// Set after that VM is removed, and before the first file is renamed.
+    #[serde(default)]
+    pub(crate) renames: DiskRenames,
+    /// Set before the restored VM is registered.
+    #[serde(default)]
+    pub(crate) registration: Option<Registration>,
     /// The restored VM, once it is realized.
     pub(crate) made: Option<VmGuid>,
     /// Whether the VM, which ran from its recovery point, needs it no more. The VM that it replaced may
@@ -138,6 +155,13 @@ pub(crate) struct ReplacedVm {
     /// Those of its disk files that are excluded from backups, which the restored VM gets.
     #[serde(default)]
     pub(crate) reattach: Vec<PathBuf>,
+    /// The disks that no recovery point can hold, which the restored VM gets, too. `None`: an agent of
+    /// an older release has removed the VM.
+    #[serde(default)]
+    pub(crate) shared_disks: Option<Vec<SharedDisk>>,
+    /// Whether it was the primary of a Hyper-V Replica.
+    #[serde(default)]
+    pub(crate) was_replicated: bool,
     pub(crate) group: Option<ClusterGroup>,
     /// The other settings of its cluster role.
     #[serde(default)]
@@ -159,6 +183,11 @@ impl ProgressFile {
             point,
             disks: Vec::new(),
             disk_folders: BTreeMap::new(),
+            new_parents: Vec::new(),
+            former_paths: BTreeMap::new(),
+            keeps_disk_names: true,
+            renames: DiskRenames::default(),
+            registration: None,
             writes: Some(Vec::new()),
             unfinished: None,
             stopped: None,
@@ -171,14 +200,39 @@ impl ProgressFile {
         }
     }
 
-    /// The new VM, with the cluster role of the VM whose place it takes.
+    /// The new VM, with the paths, the shared disks and the cluster role of the VM whose place it takes.
     pub(crate) fn successor(&self, new: NewVm) -> NewVm {
+        let shared_disks = self.replaced.as_ref().and_then(|old_vm| old_vm.shared_disks.clone());
+        let new = NewVm { shared_disks, ..self.renames.apply_to(new) };
+
         let (group, role) = match (&self.replaced, &self.lost_role) {
             (Some(ReplacedVm { group: Some(group), role, .. }), _) => (group, role),
             (_, Some(lost)) => (&lost.group, &lost.settings),
             _ => return new,
         };
         NewVm { clustered: true, group: Some(group.clone()), role: role.clone(), ..new }
+    }
+
+    /// The folders and files in which the restored VM, and no other, has its files.
+    pub(crate) fn places(&self, folder: &Path) -> Vec<PathBuf> {
+        let disk_folders = self.disk_folders.values().map(PathBuf::as_path);
+        let mut places = Vec::new();
+
+        for place in [folder].into_iter().chain(disk_folders).chain(self.renames.destinations()) {
+            if !places.iter().any(|known| place.starts_with(known)) {
+                places.push(place.to_owned());
+            }
+        }
+        places
+    }
+
+    /// Where the disks of the replaced VM are now, for messages.
+    pub(crate) fn replaced_disks(&self) -> String {
+        let disks = self.replaced.iter().flat_map(|old_vm| &old_vm.disks);
+        let paths =
+            Vec::from_iter(disks.map(|(_, file)| self.renames.of_old(file).to_string_lossy()));
+
+        if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }
     }
 
     /// Whether a retry could use a disk. Only a full restore has an origin: an instant recovery lists
@@ -191,7 +245,9 @@ impl ProgressFile {
     pub(crate) fn finished_disks(&self, folder: &Path) -> Vec<PathBuf> {
         let path_of = |name: &String| {
             let written = self.writes.iter().flatten().find(|file| file.ends_with(name));
-            written.map_or_else(|| folder.join(DISKS_FOLDER).join(name), |file| folder.join(file))
+            let path = written
+                .map_or_else(|| folder.join(DISKS_FOLDER).join(name), |file| folder.join(file));
+            self.renames.of_restored(&path).to_owned()
         };
         self.disks.iter().map(path_of).collect()
     }
@@ -303,6 +359,8 @@ mod tests {
             folder: "old".into(),
             disks: vec![("0/0".into(), "old/os.vhdx".into())],
             reattach: Vec::new(),
+            shared_disks: Some(Vec::new()),
+            was_replicated: true,
             group: Some(ClusterGroup::default()),
             role: RoleSettings { name: "Web".into(), ..RoleSettings::default() },
             checkpoints: vec!["before".into()],

@@ -11,7 +11,7 @@
 use std::path::Path;
 
 use outrider_hypervisor::VmSummary;
-use outrider_hypervisor::paths::is_same;
+use outrider_hypervisor::paths::is_within;
 use outrider_proto::restore_space::{Destination, place_disks};
 
 use crate::job::JobError;
@@ -76,13 +76,15 @@ impl VmRestore<'_> {
         let mut warnings = Vec::new();
         for disk in &disks {
             let folder = self.target.disk_folders.get(&disk.slot).unwrap_or(&self.target.folder);
-            if folder.parent().is_some_and(|volume| !is_same(volume, Path::new(&disk.volume))) {
+            if !is_within(folder, Path::new(&disk.volume)) {
+                let former_folder =
+                    self.target.former_paths.get(&disk.slot).and_then(|path| path.parent());
                 warnings.push(format!(
                     "the disk at {} was moved to {} after the restore was planned, but the \
                      restored one is in {}: move it again",
                     disk.slot,
                     disk.volume,
-                    folder.display()
+                    former_folder.unwrap_or(folder).display()
                 ));
             }
         }

@@ -26,7 +26,7 @@ impl VmRestore<'_> {
             }
         }
 
-        let new = self.progress.successor(new);
+        let new = self.prepare_definition(new).await?;
         let defined = self.context.hypervisor.define_vm(&self.context.lease, &new).await;
         if let Err(error) = &defined {
             self.import_failed(error);
@@ -47,6 +47,7 @@ impl VmRestore<'_> {
         let Some(role) = hypervisor.role_of_lost_vm(lost_vm).await? else { return Ok(()) };
 
         // The role stays if the host objects to the VM.
+        self.inputs().check_role(new).await?;
         hypervisor.rehearse_vm(lease, new).await.inspect_err(|error| self.import_failed(error))?;
 
         self.remark(format!("the failed cluster role {:?} was recreated", role.group.name));

@@ -1,5 +1,6 @@
 //! Describes the restored VM to the hypervisor. Pure.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use outrider_hypervisor::cluster_role::RoleSettings;
@@ -46,6 +47,8 @@ impl RestoreInputs<'_> {
             original_realm: manifest.vm.realm.clone(),
             replaces: target.replaces,
             disks: self.disks_of(None, target),
+            written_as: BTreeMap::new(),
+            shared_disks: None,
             from_own_files: false,
             clustered: request.is_highly_available || has_lost_role,
             exported: request.is_instant(),

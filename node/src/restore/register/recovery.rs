@@ -7,8 +7,8 @@ use std::time::Duration;
 use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{NewVm, PowerState};
 
-use super::replace::listed;
 use crate::job::JobError;
+use crate::restore::check::belongings::REPLICATION_ENDS;
 use crate::restore::progress::file::{ProgressFile, ReplacedVm};
 use crate::restore::{RestoreContext, blocking};
 
@@ -64,11 +64,12 @@ pub(super) async fn define_again(
     replaced: &ReplacedVm,
 ) -> Result<String, JobError> {
     let Some(definition) = replaced.definition.clone() else {
+        let disks = replaced.disks.iter().map(|(_, file)| file.to_string_lossy());
         return Err(JobError::Unrestorable(format!(
             "VM {:?}, which was to be replaced, is gone and there is no copy of its definition: \
              make a VM with its disks, {}",
             replaced.name,
-            listed(&replaced.disks)
+            Vec::from_iter(disks).join(", ")
         )));
     };
 
@@ -86,7 +87,9 @@ pub(super) async fn define_again(
     } else {
         "with the present content of its excluded disks"
     };
-    Ok(format!("VM {:?} was brought back {condition}, without its checkpoints", replaced.name))
+    let note =
+        format!("VM {:?} was brought back {condition}, without its checkpoints", replaced.name);
+    Ok(if replaced.was_replicated { format!("{note}; its {REPLICATION_ENDS}") } else { note })
 }
 
 /// The disk files outside the VM's folder. The VM gets access to each of them, and not to their folders,

@@ -4,6 +4,7 @@
 //! ```text
 //! rehearse the new VM -> record `stopped` and `deletions` -> turn the old VM off
 //!     -> copy its definition, record `replaced` -> remove it
+//!     -> record `renames`, and give the new disks the old paths
 //!     -> register the new VM, record `made` -> start it -> delete the old files
 //! ```
 //! No step merges the old VM's disks or writes to them. Until the VM is removed, a failure costs it
@@ -11,14 +12,12 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::{
-    DefinedVm, DiskToReplace, HypervisorError, NewVm, PowerState, RetryHint, VmToReplace,
-};
-use outrider_proto::ids::{DiskId, VmGuid};
-use outrider_proto::manifest::Manifest;
+use outrider_hypervisor::{DefinedVm, DiskToReplace, NewVm, PowerState, VmToReplace};
+use outrider_proto::ids::VmGuid;
 
-use super::recovery;
+use super::{planned_vms, recovery};
 use crate::job::JobError;
+use crate::restore::check::belongings::Belongings;
 use crate::restore::finish::deletion;
 use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm, StoppedVm};
 use crate::restore::{VmRestore, blocking};
@@ -42,15 +41,25 @@ impl VmRestore<'_> {
             }
         };
 
-        let new = self.progress.successor(new);
-        match self.context.hypervisor.define_vm(&self.context.lease, &new).await {
-            Ok(defined) => Ok(defined),
-            Err(HypervisorError::Lease(lost)) => Err(lost.into()),
-            Err(error) => {
-                self.import_failed(&error);
-                Err(self.recover_old_vm(&replaced, error).await)
-            }
+        let error = match self.define_successor(new).await {
+            Ok(defined) => return Ok(defined),
+            Err(error) => error,
+        };
+
+        // The disks must not be taken from a VM that exists although its definition has failed.
+        let restored_vm =
+            planned_vms::find_unrecorded(self.context, &self.target.folder, &self.progress);
+        if error.is_superseded() || !matches!(restored_vm.await, Ok(None)) {
+            return Err(error);
         }
+        Err(self.recover_old_vm(&replaced, error).await)
+    }
+
+    async fn define_successor(&mut self, new: NewVm) -> Result<DefinedVm, JobError> {
+        let new = self.prepare_definition(new).await?;
+        let defined = self.context.hypervisor.define_vm(&self.context.lease, &new).await;
+
+        Ok(defined.inspect_err(|error| self.import_failed(error))?)
     }
 
     async fn remove_old_vm(&mut self, old_vm: VmGuid, new: &NewVm) -> Result<ReplacedVm, JobError> {
@@ -66,12 +75,16 @@ impl VmRestore<'_> {
             }
             replaced
         } else {
+            self.inputs().check_role(new).await?;
+            let belongings = self.inputs().belongings(old_vm, new).await?;
+            let new = NewVm { shared_disks: Some(belongings.shared_disks.clone()), ..new.clone() };
+
             // The rehearsal finds the host's objections to the new VM while the old one still runs.
             hypervisor
-                .rehearse_vm(lease, new)
+                .rehearse_vm(lease, &new)
                 .await
                 .inspect_err(|error| self.import_failed(error))?;
-            self.take_out_of_service(old_vm).await?
+            self.take_out_of_service(old_vm, belongings).await?
         };
 
         hypervisor.remove_vm(lease, old_vm).await?;
@@ -79,7 +92,11 @@ impl VmRestore<'_> {
     }
 
     /// Turns the old VM off, and records all that is needed to recover it.
-    async fn take_out_of_service(&mut self, old_vm: VmGuid) -> Result<ReplacedVm, JobError> {
+    async fn take_out_of_service(
+        &mut self,
+        old_vm: VmGuid,
+        belongings: Belongings,
+    ) -> Result<ReplacedVm, JobError> {
         let hypervisor = &self.context.hypervisor;
         if let Some(planned_vms) = hypervisor.planned_vms() {
             planned_vms.config_files_of(old_vm).await?;
@@ -89,7 +106,7 @@ impl VmRestore<'_> {
         let lease = &self.context.lease;
         let stopped = hypervisor.prepare_replacement(lease, old_vm, &mut self.warnings).await?;
 
-        let replaced = self.copy_definition(old_vm, stopped, ran).await?;
+        let replaced = self.copy_definition(old_vm, stopped, belongings, ran).await?;
         self.progress.replaced = Some(replaced.clone());
         self.save_progress().await?;
         Ok(replaced)
@@ -109,7 +126,9 @@ impl VmRestore<'_> {
             Err(error) if error.is_absent() => false,
             Err(error) => return Err(error.into()),
         };
-        let deletions = deletion::plan(self.inputs(), old_vm).await?;
+        let files = self.context.hypervisor.vm_files(old_vm).await?;
+        let mut deletions = deletion::plan(self.inputs(), &self.target, old_vm, &files).await?;
+        deletions.keep_files_of_other_hosts(self.context).await?;
 
         self.progress.deletions = Some(deletions);
         self.progress.stopped = Some(StoppedVm { vm: old_vm, ran });
@@ -122,6 +141,7 @@ impl VmRestore<'_> {
         &mut self,
         vm: VmGuid,
         stopped: VmToReplace,
+        belongings: Belongings,
         ran: bool,
     ) -> Result<ReplacedVm, JobError> {
         let names = stopped.config.iter().filter_map(|file| file.file_name());
@@ -138,12 +158,18 @@ impl VmRestore<'_> {
         // `FOLDER/Virtual Machines/GUID.vmcx`
         let folder = definition.as_ref().and_then(|(file, _)| file.parent()?.parent());
 
+        let inputs = self.inputs();
+        let is_left_out = |disk: &&DiskToReplace| disk.id.is_some_and(|id| inputs.is_left_out(id));
+        let excluded_files = stopped.disks.iter().filter(is_left_out).map(|disk| disk.file.clone());
+
         Ok(ReplacedVm {
             vm,
             name: stopped.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             definition: definition.map(|(_, copy)| copy),
-            reattach: left_out(self.manifest, &self.request.excluded_disks, &stopped.disks),
+            reattach: excluded_files.collect(),
+            shared_disks: Some(belongings.shared_disks),
+            was_replicated: belongings.is_replicated,
             disks: stopped.disks.into_iter().map(|disk| (disk.slot, disk.file)).collect(),
             group: stopped.group,
             role: stopped.role,
@@ -206,18 +232,18 @@ impl VmRestore<'_> {
     }
 
     /// Defines the old VM again, after it was removed and the new VM was refused. Returns the job's error.
-    async fn recover_old_vm(
-        &mut self,
-        replaced: &ReplacedVm,
-        refusal: HypervisorError,
-    ) -> JobError {
+    async fn recover_old_vm(&mut self, replaced: &ReplacedVm, refusal: JobError) -> JobError {
         tracing::warn!(vm = %replaced.vm, error = %refusal, "bringing the replaced VM back");
 
-        match recovery::define_again(self.context, replaced).await {
+        let recovered = match self.revert_renames().await {
+            Ok(()) => recovery::define_again(self.context, replaced).await,
+            Err(error) => Err(error),
+        };
+        match recovered {
             Ok(note) => {
                 self.warnings.push(note);
                 self.resume_old_vm(replaced.vm).await;
-                refusal.into()
+                refusal
             }
             Err(error) if error.is_superseded() => error,
             Err(error) => {
@@ -226,45 +252,14 @@ impl VmRestore<'_> {
                      replace, could not be brought back ({error}); its disks are {}, its \
                      definition is in {}, the restored files are in {}",
                     replaced.name,
-                    listed(&replaced.disks),
+                    self.progress.replaced_disks(),
                     self.target.folder.join(REPLACED_FOLDER).display(),
                     self.target.folder.display()
                 );
                 // The hypervisor may only have been away; the next attempt finds both VMs' files.
-                let retry = refusal.retry() != RetryHint::Never;
-                JobError::Restated { code: JobError::from(refusal).code(), message, retry }
+                JobError::Restated { code: refusal.code(), message, retry: refusal.retry() }
             }
         }
-    }
-
-    /// Gives the excluded disks of the replaced VM to the restored one, before it starts.
-    pub(crate) async fn reattach_excluded(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let context = self.context;
-        let Some(attachment) = context.hypervisor.disk_attachment() else { return Ok(()) };
-        let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
-
-        for attached in &replaced.reattach {
-            // After an earlier attempt, the restored VM itself may hold the file's lock.
-            let chain = replaced.chains.iter().find(|chain| chain.first() == Some(attached));
-            if let Some(chain) = chain
-                && context
-                    .hypervisor
-                    .files_in_use(chain, None)
-                    .await
-                    .is_ok_and(|used| !used.is_empty())
-            {
-                continue;
-            }
-
-            let file = recovery::current_file(context, &replaced, attached).await?;
-            let outcome = match attachment.attach_disk(&context.lease, vm, &file, None).await {
-                Ok(()) => "it was attached again, with its present content".to_owned(),
-                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(error) => format!("it is kept, but could not be attached ({error})"),
-            };
-            self.warnings.push(format!("{} is excluded from backups: {outcome}", file.display()));
-        }
-        Ok(())
     }
 }
 
@@ -281,22 +276,6 @@ fn copied(files: &[PathBuf], place: &Path) -> Result<Vec<PathBuf>, JobError> {
         copies.push(copy);
     }
     Ok(copies)
-}
-
-/// The files of excluded disks that the recovery point lacks. The restored VM goes on using them.
-fn left_out(manifest: &Manifest, excluded: &[String], disks: &[DiskToReplace]) -> Vec<PathBuf> {
-    let is_left_out = |id: DiskId| {
-        manifest.disks.iter().all(|disk| disk.disk_id != id)
-            && (excluded.contains(&id.to_string())
-                || manifest.excluded_disks.iter().any(|disk| disk.disk_id == id))
-    };
-    let disks = disks.iter().filter(|disk| disk.id.is_some_and(is_left_out));
-    disks.map(|disk| disk.file.clone()).collect()
-}
-
-pub(crate) fn listed(disks: &[(String, PathBuf)]) -> String {
-    let names: Vec<String> = disks.iter().map(|(_, file)| file.display().to_string()).collect();
-    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use outrider_proto::restore_space::{SpaceShortage, VolumeSpace};
 use outrider_proto::rpc::{AskRequest, DiskLocation, Room, SpaceClaim};
 
 use crate::job::{JobContext, JobError};
-use crate::restore::DISKS_FOLDER;
+use crate::restore::{DISKS_FOLDER, is_gone};
 
 /// The volumes of this host, and what other jobs have yet to write there.
 #[derive(Debug, Clone)]
@@ -154,7 +154,19 @@ pub(crate) fn nearest_folder(path: &Path) -> Option<&Path> {
 /// For a disk outside the listed volumes, the folder in which a restore in place makes its own: the
 /// one that holds the VM's folder, or else the disk's. Blocks.
 fn folder_beside<'a>(file: &'a Path, vm_name: &str) -> Option<&'a Path> {
-    let disk_folder = file.parent().filter(|_| file.is_absolute() && file.is_file())?;
+    let disk_folder =
+        file.parent().filter(|_| file.is_absolute() && (file.is_file() || is_gone(file)))?;
+
+    // A folder that is missing on the system's volume may be that of a volume which is not mounted. A
+    // missing device has none.
+    let existing_folder =
+        nearest_folder(disk_folder).filter(|folder| !folder.starts_with("/dev"))?;
+    if existing_folder != disk_folder {
+        let is_on_system_volume =
+            cfg!(unix) && device_of(existing_folder) == device_of(Path::new("/"));
+        return (!is_on_system_volume).then_some(existing_folder);
+    }
+
     let vm_folder =
         if disk_folder.ends_with(DISKS_FOLDER) { disk_folder.parent()? } else { disk_folder };
 
@@ -237,6 +249,8 @@ mod tests {
             assert_eq!(folder_beside(&file, "web"), Some(dir.path().join(expected).as_path()));
         }
 
+        let images = dir.path().join("images");
+        assert_eq!(folder_beside(&images.join("deleted.qcow2"), "web"), Some(images.as_path()));
         assert_eq!(folder_beside(Path::new("/dev/null"), "web"), None, "a device has no folder");
     }
 }

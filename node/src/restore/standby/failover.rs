@@ -220,8 +220,7 @@ impl OpenStandby<'_> {
         let folder = self.record.folder;
         let remove = move |record: &Path| {
             for own in [DISKS_FOLDER, DEFINITION_FOLDER, ""] {
-                // One that is not empty stays.
-                let _ = std::fs::remove_dir(folder.join(own));
+                crate::restore::remove_if_empty(&folder.join(own));
             }
             std::fs::remove_file(record).map_err(JobError::file("remove", record))
         };

@@ -475,7 +475,11 @@ fn is_started(vm: &VmSummary) -> bool {
 }
 
 fn remove(path: &Path) -> Result<(), JobError> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    match if path.is_dir() {
+        outrider_process::io::fs::remove_tree(path)
+    } else {
+        fs::remove_file(path)
+    } {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(JobError::file("remove", path)(error))
         }

@@ -6,7 +6,6 @@ use outrider_proto::ids::VmGuid;
 use crate::job::JobError;
 use crate::restore::VmRestore;
 use crate::restore::progress::file::REPLACED_FOLDER;
-use crate::restore::register::replace;
 
 /// Rejects a check that this hypervisor does not support, before anything is written.
 pub(crate) fn check_supported(
@@ -62,7 +61,7 @@ impl VmRestore<'_> {
             "the files of VM {:?}, which was replaced, are kept, since the restored one was not \
              seen to boot: {}; its definition is in {}",
             replaced.name,
-            replace::listed(&replaced.disks),
+            self.progress.replaced_disks(),
             self.target.folder.join(REPLACED_FOLDER).display()
         ));
     }

@@ -19,7 +19,6 @@ use outrider_repository::{BackendError, ReadBackend};
 use crate::job::JobError;
 use crate::pipeline::JobCounters;
 use crate::restore::VmRestore;
-use crate::restore::register::replace;
 use crate::restore::request::RestoreRequest;
 use crate::restore::space::reserve;
 use crate::restore::{blocking, remove_file};
@@ -297,7 +296,6 @@ impl VmRestore<'_> {
                 self.progress.hydrated = true;
                 self.save_progress().await?;
                 self.finish_export().await?;
-                self.note_replaced_files();
 
                 let folders = self.target.folders();
                 let folders: Vec<_> =
@@ -312,7 +310,6 @@ impl VmRestore<'_> {
                 // Not recorded: after a crash, the next attempt has to examine the disk again.
                 self.progress.hydrated = true;
                 self.finish_export().await?;
-                self.note_replaced_files();
 
                 Err(JobError::HostUnsuitable(format!(
                     "{error}. The VM stays: save what it has written, and restore the recovery \
@@ -327,13 +324,6 @@ impl VmRestore<'_> {
                 ));
                 Ok(())
             }
-        }
-    }
-
-    fn note_replaced_files(&mut self) {
-        if let Some(old) = &self.progress.replaced {
-            let files = replace::listed(&old.disks);
-            self.warnings.push(format!("the files of the VM that it replaced stay, too: {files}"));
         }
     }
 

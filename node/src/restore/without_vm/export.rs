@@ -244,7 +244,8 @@ pub async fn export_tree(
     manifest: &Manifest,
     dir: &Path,
 ) -> Result<Vec<TreeFile>, RestoreError> {
-    let files = disk_files::with_checkpoints(manifest, image_extension);
+    let files =
+        disk_files::with_checkpoints(manifest, disk_files::DiskNames::Numbered, image_extension);
     let sources: Vec<DiskSource<'_>> = files
         .iter()
         .map(|file| DiskSource {

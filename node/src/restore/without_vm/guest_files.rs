@@ -8,7 +8,6 @@ mod relay;
 mod same_place;
 mod size;
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -100,8 +99,9 @@ fn staging(context: &JobContext) -> PathBuf {
 }
 
 async fn remove(folder: PathBuf, warnings: &mut Vec<String>) -> bool {
-    match tokio::fs::remove_dir_all(&folder).await {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
+    let removed_folder = folder.clone();
+    match blocking(move || outrider_process::io::fs::remove_tree(&removed_folder)).await {
+        Ok(Err(error)) => {
             warnings.push(format!(
                 "temporary files stay in {} ({error}); remove that folder",
                 folder.display()

@@ -1,11 +1,10 @@
 //! Writes one disk of a recovery point into a new folder, and attaches it to a VM of this host.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_hypervisor::{DiskAttachment, HypervisorError};
-use outrider_process::io::fs::sync_dir;
+use outrider_process::io::fs::{remove_tree, sync_dir};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model::{parse, parse_optional};
@@ -14,12 +13,15 @@ use outrider_proto::rpc::{DiskWork, JobLease};
 use crate::job::{BusyWait, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::check::inputs::unshared_folder_warning;
+use crate::restore::finish::left_files::{self, LeftFiles};
 use crate::restore::space::sizes::{DiskSource, Precision};
 use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
 use crate::restore::without_vm::export::named_as;
 use crate::restore::without_vm::private_folder::make_private;
 use crate::restore::write::disk;
-use crate::restore::{RestoreContext, RestoreReader, blocking, fetch_manifest, safe_name};
+use crate::restore::{
+    RestoreContext, RestoreReader, blocking, fetch_manifest, remove_if_empty, safe_name,
+};
 
 /// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
 const INCOMPLETE: &str = "incomplete";
@@ -48,7 +50,10 @@ pub(crate) async fn run(
             warnings,
             ..JobOutcome::default()
         },
-        Err(error) => JobOutcome { warnings, ..JobOutcome::failed(error, host_clean) },
+        Err(error) => {
+            let has_left_disk = tokio::fs::try_exists(&work.folder).await.unwrap_or(true);
+            JobOutcome { warnings, ..JobOutcome::failed(error, host_clean && !has_left_disk) }
+        }
     }
 }
 
@@ -81,7 +86,58 @@ async fn restore(
     if let Some(why) = hypervisor.path_obstacle(&file) {
         return Err(JobError::HostUnsuitable(why));
     }
-    let target = match parse_optional::<VmGuid>("DiskWork", "attach_to", &work.attach_to)? {
+    let wanted_vm = parse_optional::<VmGuid>("DiskWork", "attach_to", &work.attach_to)?;
+
+    // An earlier attempt may have completed the disk, so each failure from here on looks for it.
+    let description = LeftFiles {
+        point: manifest.point,
+        vm: manifest.vm.to_string(),
+        vm_name: manifest.vm_name.clone(),
+        folder: folder.clone(),
+        reason: "a restored disk could not be attached to its VM".to_owned(),
+        own_folders: vec![folder.clone()],
+    };
+    let placed = write_and_attach(
+        context,
+        &reader,
+        (disk, manifest.chunk_size),
+        &file,
+        wanted_vm,
+        resumes,
+        warnings,
+    );
+    let error = match Box::pin(placed).await {
+        Ok(summary) => {
+            left_files::forget(context).await;
+            return Ok(summary);
+        }
+        Err(error) => error,
+    };
+
+    if left_files::record(context, description, vec![file.clone()]).await {
+        warnings.push(format!(
+            "the disk is complete, and stays as {} on host {}: attach it yourself; {}",
+            file.display(),
+            context.host,
+            left_files::advice(context.lease.job())
+        ));
+    }
+    Err(error)
+}
+
+async fn write_and_attach(
+    context: &RestoreContext,
+    reader: &RestoreReader,
+    (disk, chunk_size): (&DiskManifest, u32),
+    file: &Path,
+    wanted_vm: Option<VmGuid>,
+    resumes: bool,
+    warnings: &mut Vec<String>,
+) -> Result<String, JobError> {
+    let hypervisor = &context.hypervisor;
+    let folder = file.parent().unwrap_or(file).to_owned();
+
+    let target = match wanted_vm {
         Some(vm) => Some((vm, attachment(context, vm).await?)),
         None => None,
     };
@@ -93,7 +149,7 @@ async fn restore(
     }
     context.lease.wait_to_mutate().await?;
     let place = folder.clone();
-    let complete = file.clone();
+    let complete = file.to_owned();
     let prepare = move || {
         if let Some(parent) = place.parent().filter(|_| place.has_root()) {
             std::fs::create_dir_all(parent)?;
@@ -102,23 +158,14 @@ async fn restore(
     };
     if !blocking(prepare).await?.map_err(JobError::file("make the folder", &folder))? {
         context.phase("writing disks");
-        write(context, &reader, (disk, manifest.chunk_size), &folder, &file).await?;
+        write(context, reader, (disk, chunk_size), &folder, file).await?;
     }
     let Some((vm, attachment)) = target else {
         return Ok(format!("the disk is {} on host {}", file.display(), context.host));
     };
     context.phase("attaching the disk");
-    let attached = async {
-        until_idle(context, vm).await?;
-        Ok(attachment.attach_disk(&context.lease, vm, &file, Some(disk.logical_sector)).await?)
-    };
-    attached.await.inspect_err(|_: &JobError| {
-        warnings.push(format!(
-            "the disk is complete, and stays as {} on host {}: attach it yourself, or remove it",
-            file.display(),
-            context.host
-        ));
-    })?;
+    until_idle(context, vm).await?;
+    attachment.attach_disk(&context.lease, vm, file, Some(disk.logical_sector)).await?;
     Ok(format!("the disk is {}, attached to VM {vm}", file.display()))
 }
 
@@ -209,13 +256,13 @@ async fn clean_up(folder: &Path, warnings: &mut Vec<String>) -> bool {
         ));
         return false;
     }
-    let _ = tokio::fs::remove_dir(folder).await;
+    let folder = folder.to_owned();
+    blocking(move || remove_if_empty(&folder)).await.ok();
     true
 }
 
 async fn remove_folder(folder: &Path) -> std::io::Result<()> {
-    match tokio::fs::remove_dir_all(folder).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    let folder = folder.to_owned();
+
+    blocking(move || remove_tree(&folder)).await.map_err(std::io::Error::other)?
 }

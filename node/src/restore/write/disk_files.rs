@@ -25,15 +25,25 @@ pub(crate) struct DiskFile {
     pub(crate) checkpoint: Option<CheckpointId>,
 }
 
+/// How the files of disks are named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskNames {
+    /// As in the recovery point.
+    Own,
+    /// Each disk but the first gets its number, as in `data-1.vhdx`.
+    Numbered,
+}
+
 /// The files of the disks at the point, without checkpoints.
 pub(crate) fn flat(
     manifest: &Manifest,
+    names: DiskNames,
     extension: impl Fn(&DiskManifest) -> &'static str,
 ) -> Vec<DiskFile> {
     let mut files: Vec<DiskFile> = Vec::with_capacity(manifest.disks.len());
     for (index, disk) in manifest.disks.iter().enumerate() {
         files.push(DiskFile {
-            name: unique_name(&files, file_name(disk, index, extension(disk))),
+            name: unique_name(&files, format!("{}.{}", stem(disk, index, names), extension(disk))),
             slot: disk.slot.clone(),
             disk: with_only_layer(disk, disk.layers.last().copied()),
             over: None,
@@ -46,12 +56,13 @@ pub(crate) fn flat(
 /// The files of the disks with all checkpoints, parents before children.
 pub(crate) fn with_checkpoints(
     manifest: &Manifest,
+    names: DiskNames,
     extension: impl Fn(&DiskManifest) -> &'static str,
 ) -> Vec<DiskFile> {
     let tree = &manifest.tree;
     // A point without checkpoints has no lists of layers.
     if tree.layers.is_empty() && tree.former.is_empty() {
-        return flat(manifest, extension);
+        return flat(manifest, names, extension);
     }
 
     let present_disks =
@@ -61,11 +72,12 @@ pub(crate) fn with_checkpoints(
     let mut files: Vec<DiskFile> = Vec::new();
     for (index, (disk, layers, is_present)) in present_disks.chain(former_disks).enumerate() {
         let first_file = files.len();
+        let stem = stem(disk, index, names);
         let name = |files: &[DiskFile], over: Option<usize>, id: String| {
             let wanted = match over {
-                None if files.len() == first_file => file_name(disk, index, extension(disk)),
-                None => format!("{}_{id}.{}", stem(disk, index), extension(disk)),
-                Some(_) => format!("{}_{id}.{}", stem(disk, index), child_extension(disk)),
+                None if files.len() == first_file => format!("{stem}.{}", extension(disk)),
+                None => format!("{stem}_{id}.{}", extension(disk)),
+                Some(_) => format!("{stem}_{id}.{}", child_extension(disk)),
             };
             unique_name(files, wanted)
         };
@@ -127,19 +139,12 @@ pub(crate) fn unlike(taken: &[impl AsRef<str>], name: String) -> String {
     numbered.find(|name| is_free(name)).unwrap_or_default()
 }
 
-/// A file name for a disk.
-fn file_name(disk: &DiskManifest, index: usize, extension: &str) -> String {
-    format!("{}.{extension}", stem(disk, index))
-}
-
-fn stem(disk: &DiskManifest, index: usize) -> String {
+fn stem(disk: &DiskManifest, index: usize, names: DiskNames) -> String {
     let name = safe_name(&disk.file_name, "disk");
     let stem =
         Path::new(&name).file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
-    match index {
-        0 => stem,
-        _ => format!("{stem}-{index}"),
-    }
+
+    if names == DiskNames::Numbered && index > 0 { format!("{stem}-{index}") } else { stem }
 }
 
 fn child_extension(disk: &DiskManifest) -> &'static str {
@@ -210,7 +215,7 @@ pub(crate) mod tests {
 
     #[test]
     fn each_layer_is_a_file_over_the_one_that_it_follows() {
-        let files = with_checkpoints(&manifest(), |_| "vhdx");
+        let files = with_checkpoints(&manifest(), DiskNames::Own, |_| "vhdx");
         let shape: Vec<_> = files
             .iter()
             .map(|f| (f.slot.as_str(), f.checkpoint.map(|c| c.to_bytes()[0]), f.over))
@@ -229,7 +234,7 @@ pub(crate) mod tests {
             ]
         );
         let mut names: Vec<_> = files.iter().map(|f| f.name.clone()).collect();
-        assert_eq!((names[0].as_str(), names[4].as_str()), ("os.vhdx", "data-1.vhdx"));
+        assert_eq!((names[0].as_str(), names[4].as_str()), ("os.vhdx", "data.vhdx"));
         assert!(names[1].ends_with(".avhdx") && names[5].ends_with(".vhdx"), "{names:?}");
         names.sort();
         names.dedup();
@@ -243,10 +248,13 @@ pub(crate) mod tests {
         manifest.disks[2].file_name = "Data.VHDX".into();
         manifest.tree = CheckpointTree::default();
         manifest.tree.layers = vec![vec![]; 3];
-        let names: Vec<_> = flat(&manifest, |_| "vhdx").into_iter().map(|file| file.name).collect();
-        assert_eq!(names, ["data-1.vhdx", "data-1 (2).vhdx", "Data-2.vhdx"]);
+        let named = |names| {
+            Vec::from_iter(flat(&manifest, names, |_| "vhdx").into_iter().map(|file| file.name))
+        };
+        assert_eq!(named(DiskNames::Own), ["data-1.vhdx", "data.vhdx", "Data (2).vhdx"]);
+        assert_eq!(named(DiskNames::Numbered), ["data-1.vhdx", "data-1 (2).vhdx", "Data-2.vhdx"]);
         manifest.disks[1].file_name = "DATA.vhdx".into();
-        let files = with_checkpoints(&manifest, |_| "vhdx");
+        let files = with_checkpoints(&manifest, DiskNames::Own, |_| "vhdx");
         let mut names: Vec<_> = files.iter().map(|file| file.name.to_lowercase()).collect();
         names.sort();
         names.dedup();
@@ -255,7 +263,7 @@ pub(crate) mod tests {
 
     #[test]
     fn flat_each_disk_is_its_last_layer() {
-        let files = flat(&manifest(), |_| "vhdx");
+        let files = flat(&manifest(), DiskNames::Own, |_| "vhdx");
         let roots: Vec<_> = files.iter().map(|f| f.disk.layers[0].root.0[0]).collect();
         assert_eq!(roots, [9, 9]);
         assert!(files.iter().all(|f| f.over.is_none() && f.checkpoint.is_none()));

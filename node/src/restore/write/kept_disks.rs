@@ -45,7 +45,8 @@ impl KeptFolder {
     /// Blocks.
     pub(crate) fn read(folder: &Path, point: PointId) -> Option<Self> {
         let progress = ProgressFile::read(folder).ok()??;
-        if progress.point != point || progress.origin.is_none() || progress.made.is_some() {
+        let may_have_vm = progress.made.is_some() || !progress.renames.is_empty();
+        if progress.point != point || progress.origin.is_none() || may_have_vm {
             return None;
         }
 

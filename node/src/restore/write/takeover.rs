@@ -73,11 +73,7 @@ async fn check_start(context: &RestoreContext, request: &RestoreRequest) -> Resu
         return Ok(());
     }
 
-    let roots = context.hypervisor.storage_roots().await?;
-    let wanted = request.clone();
-    let job = context.lease.job();
-    let begun = blocking(move || location::begun(&wanted, &wanted.name, &roots, job)).await??;
-    if begun.is_some() {
+    if location::begun_by(context, request).await?.is_some() {
         return Ok(());
     }
 

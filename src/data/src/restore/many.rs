@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use outrider_api::restores::{BulkRestorePlanAnswer, StartedRestores};
+use outrider_api::restores::{
+    BulkRestorePlanAnswer, ConfirmedRestores, StartedRestores, restore_calls,
+};
 use outrider_client::{Operator, has_succeeded};
 use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
@@ -29,6 +31,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
 
     let dry_run = args.dry_run;
+    let check = args.check;
     let WaitArgs { wait, timeout } = args.wait;
     let operator = args.connection.open()?;
     let request = rpc::RestoresRequest {
@@ -39,19 +42,22 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         before_change: args.before_change,
         test: args.test.is_some(),
         disks_only: args.test == Some(super::Check::Disks),
+        will_confirm: wait && args.overwrite,
         options: Some(args.options()),
     };
 
     if dry_run {
-        let plan = operator.plan_restores(request).await?;
+        let plan = operator.plan_restores(request).await;
+        let plan = plan.map_err(|error| super::without_plan(check, error))?;
         show(&plan, json);
-        return Ok(ExitCode::SUCCESS);
+        return Ok(super::exit_of_dry_run(check, plan.restores.iter().any(is_blocked)));
     }
 
     if !request.test {
         warn_before(&operator, request.clone()).await?;
     }
     let is_instant = request.options.as_ref().is_some_and(|options| options.instant);
+    let will_confirm = request.will_confirm;
     let started = operator.start_restores(request).await?;
     let taken = started.restores.iter().filter(|restore| restore.state == "started");
     for point in taken.filter_map(|restore| restore.point.as_ref()) {
@@ -64,7 +70,34 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
              once when its disks are copied: `outrider instant finish` says when"
         );
     }
-    if wait { follow(&operator, started, timeout, json).await } else { Ok(begun(&started, json)) }
+    if !wait {
+        return Ok(begun(&started, json));
+    }
+
+    let job_ids = job_ids(&started);
+    let exit = follow(&operator, started, timeout, json).await?;
+    if will_confirm && exit == ExitCode::SUCCESS {
+        confirm(&operator, job_ids).await;
+    }
+    Ok(exit)
+}
+
+/// Without this, a repetition leaves the VMs alone, which does no harm.
+async fn confirm(operator: &Operator, job_ids: Vec<String>) {
+    let request = ConfirmedRestores { job_ids };
+
+    if let Err(error) = operator.call(restore_calls::confirm_bulk(), &request).await {
+        eprintln!(
+            "warning: the coordinators have not recorded that this command has succeeded, so \
+             repeating it may restore nothing: {error}"
+        );
+    }
+}
+
+fn job_ids(plan: &rpc::RestoresPlan) -> Vec<String> {
+    let jobs = plan.restores.iter().filter_map(|restore| restore.job.as_ref());
+
+    jobs.map(|job| job.job_id.clone()).collect()
 }
 
 /// Prints the warnings of the plan before any job exists.
@@ -218,8 +251,7 @@ async fn follow(
         remarks(&plan);
     }
 
-    let jobs = plan.restores.iter().filter_map(|restore| restore.job.as_ref());
-    let ids: Vec<String> = jobs.map(|job| job.job_id.clone()).collect();
+    let ids = job_ids(&plan);
     // Without ids, all jobs of the fabric would be followed.
     let watched = if ids.is_empty() {
         job::Watched::default()

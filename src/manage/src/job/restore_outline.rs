@@ -16,6 +16,9 @@ pub fn outline_lines(
 
     let mut lines = vec![("intent", intent(outline).to_owned()), ("guid", guid(outline))];
 
+    if !outline.folder.is_empty() {
+        lines.push(("folder", format!("{} gets the VM's definition", outline.folder)));
+    }
     lines.extend(outline.disks.iter().map(|disk| ("disk", disk_place(disk))));
     lines.push(("network", network(outline)));
 

@@ -13,13 +13,13 @@ use libc::{c_int, c_long, c_uint, c_void};
 /// A run that takes longer is killed, real seconds.
 const TIME_LIMIT: c_uint = 900;
 /// The system's date when a run begins: 2030-01-01, Unix seconds.
-const FIRST_DATE: u64 = 1_893_456_000;
+pub(super) const FIRST_DATE: u64 = 1_893_456_000;
 /// The monotonic time when a run begins, seconds. Code may subtract from it.
 const FIRST_UPTIME: u64 = 1 << 30;
 /// If no timer expires so soon, no message and no call of a hypervisor is under way, milliseconds.
 const MIN_IDLE_MS: u64 = 16;
 
-static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
+pub(super) static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
 static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
 /// The next wait of an idle fabric lasts at least so long.
 pub(super) static OVERSLEEP_MS: AtomicU64 = AtomicU64::new(0);
@@ -130,7 +130,7 @@ unsafe extern "C" fn syscall(
 
 type Syscall = unsafe extern "C" fn(c_long, ...) -> c_long;
 
-fn library_syscall() -> Syscall {
+pub(super) fn library_syscall() -> Syscall {
     // Not a `OnceLock`, which waits by a system call.
     static ADDRESS: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     if ADDRESS.load(Relaxed).is_null() {

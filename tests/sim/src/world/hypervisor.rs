@@ -3,6 +3,7 @@
 mod backup;
 mod disk;
 mod instant_recovery;
+mod registration;
 mod restore;
 mod standby;
 
@@ -13,7 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use outrider_hypervisor::facts::{DiskFileFormat, GuestFacts, GuestKind, ServiceState, VmFacts};
+use outrider_hypervisor::facts::{
+    DiskFileFormat, GuestFacts, GuestKind, ReplicaSide, ReplicationHealth, ReplicationRelationship,
+    ReplicationState, ServiceState, VmFacts,
+};
 use outrider_hypervisor::history::ImageFile;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::orphans::{
@@ -21,8 +25,8 @@ use outrider_hypervisor::orphans::{
 };
 use outrider_hypervisor::{
     BootTest, DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError,
-    InstantRecovery, Inventory, InventoryEvent, PowerState, StandbyHost, VmDisk, VmImages,
-    VmOperation, VmSearchResult, VmState, VmSummary,
+    InstantRecovery, Inventory, InventoryEvent, PlannedVms, PowerState, ReplicaRole, RetryHint,
+    StandbyHost, VmDisk, VmImages, VmOperation, VmSearchResult, VmState, VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
@@ -31,15 +35,18 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+pub(super) use self::disk::size as disk_size;
 use super::claims::Claims;
 use super::recorder::Recorder;
 use super::vms::{Instance, Side, Vms, full_name, volume};
 use crate::story::GUEST;
 
-const SLOT: &str = "SCSI 0:0";
+pub(super) const SLOT: &str = "SCSI 0:0";
 const EVENT_QUEUE_CAPACITY: usize = 16;
 /// The longest time from a call to its effect, and from there to its answer, milliseconds.
 const MAX_CALL_DELAY_MS: u64 = 15;
+/// How often a call that lasts until the story ends it looks whether it has.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CLUSTER_QUERY_TIME: Duration = Duration::from_millis(400);
 
 pub(super) struct Host {
@@ -65,8 +72,23 @@ impl Host {
         Ok(MutexGuard::map(self.vms.instances.lock(), |all| &mut all[place]))
     }
 
-    /// A call that changes something. An agent that stops meanwhile does not learn whether it did.
+    /// A call that changes something, unless the story has it refused.
     async fn mutate<T>(
+        &self,
+        lease: &Lease,
+        effect: impl FnOnce() -> Result<T, HypervisorError>,
+    ) -> Result<T, HypervisorError> {
+        let refusable_effect = || {
+            if self.vms.refuses_call() {
+                return Err(refusal("change a VM", "an internal error has occurred".to_owned()));
+            }
+            effect()
+        };
+        self.call(lease, refusable_effect).await
+    }
+
+    /// An agent that stops during a call does not learn whether it had an effect.
+    async fn call<T>(
         &self,
         lease: &Lease,
         effect: impl FnOnce() -> Result<T, HypervisorError>,
@@ -86,7 +108,22 @@ impl Host {
     }
 
     fn owner(&self, vm: VmGuid) -> Option<String> {
-        self.vms.cluster(&self.name).into_iter().find(|host| self.vms.find(host, vm).is_some())
+        let has_role = |host: &String| {
+            let place = self.vms.find(host, vm);
+            place.is_some_and(|place| self.vms.year.is_none() || self.vms.get(place).role.is_some())
+        };
+        self.vms.cluster(&self.name).into_iter().find(has_role)
+    }
+}
+
+fn refusal(doing: &str, reason: String) -> HypervisorError {
+    HypervisorError::Refused {
+        doing: doing.to_owned(),
+        code: 1,
+        reason,
+        remedy: "check the host",
+        retry: RetryHint::Never,
+        guest_failure: false,
     }
 }
 
@@ -96,7 +133,11 @@ impl Hypervisor for Host {
     }
 
     fn boot_test(&self) -> Option<&dyn BootTest> {
-        self.vms.standbys.as_ref().map(|_| self as _)
+        (self.vms.standbys.is_some() || self.vms.year.is_some()).then_some(self)
+    }
+
+    fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        self.vms.year.as_ref().map(|_| self as _)
     }
 
     fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
@@ -187,13 +228,20 @@ impl HostInventory for Host {
             backup: ServiceState::Running,
             ..GuestFacts::default()
         };
-        let merge_end = self.instance(vm)?.merge_end;
-        let is_merging = merge_end.is_some_and(|end| tokio::time::Instant::now() < end);
+        let vm = self.instance(vm)?;
+        let facts = VmFacts {
+            guest,
+            replication: replication(&vm).into_iter().collect(),
+            user_checkpoints: vm.checkpoint_file.iter().count(),
+            ..VmFacts::default()
+        };
+
+        let is_merging = vm.merge_end.is_some_and(|end| tokio::time::Instant::now() < end);
         Ok(VmState {
-            vm: self.vms.summary(&*self.instance(vm)?, &self.name),
+            vm: self.vms.summary(&vm, &self.name),
             busy: false,
             operation: if is_merging { VmOperation::Merging } else { VmOperation::None },
-            facts: VmFacts { guest, ..VmFacts::default() },
+            facts,
             volumes: Vec::new(),
         })
     }
@@ -224,16 +272,21 @@ impl FailoverCluster for Host {
 impl Vms {
     /// A VM as the hypervisor of its host reports it.
     pub(super) fn summary(&self, vm: &Instance, host: &str) -> VmSummary {
-        let clustered = vm.side != Side::Idle && !self.cluster(host).is_empty();
+        let clustered = if self.year.is_some() {
+            vm.role.is_some()
+        } else {
+            vm.side != Side::Idle && !self.cluster(host).is_empty()
+        };
         let image = image_file(&vm.image);
         let disk = VmDisk {
             disk_id: Some(vm.definition.disk_id),
             size: disk::size(vm.disk.len()),
             slot: SLOT.to_owned(),
-            path: image.path.clone(),
+            path: vm.attached_file().display().to_string(),
             format: DiskFileFormat::Image,
             uncapturable: None,
         };
+        let shared_disks = vm.definition.shared_disks.iter().map(shared_disk);
         let images =
             VmImages { process: image.inode.to_string(), top: vec![image], ..VmImages::default() };
         VmSummary {
@@ -244,19 +297,45 @@ impl Vms {
             realized: true,
             clustered,
             cluster_owner: clustered.then(|| full_name(host)),
-            cluster_group: None,
+            cluster_group: vm.role.as_ref().map(|role| role.name.clone()),
             generation: 2,
             version: String::new(),
-            disks: vec![disk],
+            disks: std::iter::once(disk).chain(shared_disks).collect(),
             volumes: Vec::new(),
-            notes: String::new(),
+            notes: vm.definition.notes.clone(),
             blocker: None,
             images: (!self.is_clustered).then_some(images),
         }
     }
 }
 
-/// The real inode number would differ from run to run.
+fn shared_disk((slot, path): (&String, &PathBuf)) -> VmDisk {
+    let (format, reason) = if path.has_root() {
+        (DiskFileFormat::Vhdx, "it is shared between VMs")
+    } else {
+        (DiskFileFormat::Device, "it is a pass-through disk")
+    };
+    VmDisk {
+        disk_id: None,
+        size: 0,
+        slot: slot.clone(),
+        path: path.display().to_string(),
+        format,
+        uncapturable: Some(reason),
+    }
+}
+
+fn replication(vm: &Instance) -> Option<ReplicationRelationship> {
+    let side = match vm.replica {
+        ReplicaRole::None => vm.is_replicated.then_some(ReplicaSide::Primary)?,
+        ReplicaRole::Replica => ReplicaSide::Replica,
+        ReplicaRole::TestReplica => ReplicaSide::Test,
+    };
+    let state = ReplicationState::Replicating;
+    Some(ReplicationRelationship { side, state, health: ReplicationHealth::Ok })
+}
+
+/// A QEMU host knows an image by its path.
 fn image_file(path: &Path) -> ImageFile {
     let mut inode = DefaultHasher::new();
     path.hash(&mut inode);

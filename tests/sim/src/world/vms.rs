@@ -1,5 +1,8 @@
 //! The VMs: which runs where, what its disk holds, and what backups have left on it.
 
+mod image;
+mod roles;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+pub(super) use self::image::{Image, ImageLayout};
+pub(super) use self::roles::Role;
 use super::recorder::Recorder;
 use super::standbys::StandbyFacts;
 use super::year::ClusterFacts;
@@ -55,6 +60,11 @@ pub(super) struct Definition {
     pub(super) identity: usize,
     pub(super) guid: VmGuid,
     pub(super) disk_id: DiskId,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) notes: String,
+    /// The disks that no checkpoint holds, by slot: shared files, and the names of pass-through disks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) shared_disks: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -75,11 +85,19 @@ pub(super) struct Instance {
     pub(super) is_running: bool,
     pub(super) side: Side,
     pub(super) replica: ReplicaRole,
+    /// Whether Hyper-V Replica sends it to another cluster.
+    pub(super) is_replicated: bool,
+    pub(super) role: Option<Role>,
+    /// Whether its account has rights on its files. It cannot start without them.
+    pub(super) has_access: bool,
     /// Whether a restore has removed the VM, and so has to define it again.
     pub(super) is_being_replaced: bool,
     pub(super) definition_file: PathBuf,
     /// A real file, which restores write and remove. It holds `disk` as of the VM's last removal.
     pub(super) image: PathBuf,
+    pub(super) layout: ImageLayout,
+    /// The differencing disk above `image`, if an administrator has made a checkpoint.
+    pub(super) checkpoint_file: Option<PathBuf>,
     /// A number for each block.
     pub(super) disk: Vec<u64>,
     /// The blocks that the guest has written to, oldest first.
@@ -123,7 +141,7 @@ impl Instance {
     pub(super) fn new(
         name: String,
         (definition, definition_file): (Definition, PathBuf),
-        (disk, image): (Vec<u64>, PathBuf),
+        (Image { layout, blocks: disk }, image): (Image, PathBuf),
     ) -> Self {
         Self {
             definition,
@@ -132,9 +150,14 @@ impl Instance {
             is_running: true,
             side: Side::Original,
             replica: ReplicaRole::None,
+            is_replicated: false,
+            role: None,
+            has_access: true,
             is_being_replaced: false,
             definition_file,
             image,
+            layout,
+            checkpoint_file: None,
             disk,
             writes: Vec::new(),
             is_encrypted: false,
@@ -148,11 +171,44 @@ impl Instance {
         self.host.as_deref() == Some(host)
     }
 
+    pub(super) fn folder(&self) -> &Path {
+        self.definition_file.ancestors().nth(2).expect("FOLDER/Virtual Machines/FILE")
+    }
+
+    /// The file that its guest writes to.
+    pub(super) fn attached_file(&self) -> &Path {
+        self.checkpoint_file.as_ref().unwrap_or(&self.image)
+    }
+
+    /// Why the hypervisor would not start it.
+    pub(super) fn start_obstacle(&self) -> Option<String> {
+        if !self.has_access {
+            return Some("access denied".to_owned());
+        }
+
+        let shared_files = self.definition.shared_disks.values().filter(|path| path.has_root());
+        let own_files = [&self.definition_file, &self.image].into_iter();
+        let mut files = own_files.chain(&self.checkpoint_file).chain(shared_files);
+        files.find(|file| !file.exists()).map(|file| format!("{} is missing", file.display()))
+    }
+
+    pub(super) fn save_definition(&self) {
+        write_json(&self.definition_file, &self.definition).expect("a VM has its folder");
+    }
+
+    /// Hyper-V does this when it removes the checkpoint, or the whole VM.
+    pub(super) fn merge_checkpoint(&mut self) {
+        if let Some(file) = self.checkpoint_file.take() {
+            std::fs::remove_file(file).expect("a checkpoint has its file");
+        }
+    }
+
     /// Writes the disk to its file. Real time hardly passes in a run, so this moves the file's date itself.
     pub(super) fn flush(&self) {
         let old = self.image.metadata().and_then(|it| it.modified());
-        if std::fs::read(&self.image).ok() != serde_json::to_vec(&self.disk).ok() {
-            write_json(&self.image, &self.disk).expect("a VM has its disk");
+        let image = Image { layout: self.layout, blocks: self.disk.clone() };
+        if std::fs::read(&self.image).ok() != serde_json::to_vec(&image).ok() {
+            image.write(&self.image).expect("a VM has its disk");
             let _ = old.and_then(|old| {
                 std::fs::File::open(&self.image)?.set_modified(old + Duration::from_secs(1))
             });
@@ -198,11 +254,18 @@ impl Vms {
     pub(super) fn add(&self, name: String, guid: VmGuid, disk: Vec<u64>) -> usize {
         let mut instances = self.instances.lock();
         let (identity, folder) = (instances.len(), volume().join(&name));
-        let definition = Definition { identity, guid, disk_id: DiskId(guid.0) };
+        let definition = Definition {
+            identity,
+            guid,
+            disk_id: DiskId(guid.0),
+            notes: String::new(),
+            shared_disks: BTreeMap::new(),
+        };
         let (settings, image) = (folder.join("Virtual Machines"), folder.join("disk.img"));
         std::fs::create_dir_all(&settings).expect("created");
         let file = settings.join(DEFINITION_FILE);
-        write_json(&file, &definition).and_then(|()| write_json(&image, &disk)).expect("written");
+        let disk = Image { layout: ImageLayout::FIXED, blocks: disk };
+        write_json(&file, &definition).and_then(|()| disk.write(&image)).expect("written");
         instances.push(Instance::new(name, (definition, file), (disk, image)));
         identity
     }
@@ -320,6 +383,15 @@ impl Vms {
             self.report(member, InventoryEvent::OwnerChanged(guid, full_name(to)));
         }
         self.report(to, InventoryEvent::VmChanged(Box::new(summary)));
+    }
+
+    /// Changes an instance, and tells its agent.
+    pub(super) fn edit(&self, serial: usize, change: impl FnOnce(&mut Instance)) {
+        change(&mut self.instances.lock()[serial]);
+        let vm = self.get(serial);
+        if let Some(host) = &vm.host {
+            self.report(host, InventoryEvent::VmChanged(Box::new(self.summary(&vm, host))));
+        }
     }
 
     /// An agent that does not take the event has to subscribe again.

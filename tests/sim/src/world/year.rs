@@ -1,10 +1,13 @@
 //! Tells a year of administration. It acts through the operator's calls and the hypervisor, and
 //! shows the oracle what both have to say after each step.
 
+mod alterations;
 mod calendar;
 mod clusters;
 mod commands;
+mod footprints;
 mod jobs;
+mod plans;
 mod restores;
 mod standbys;
 
@@ -32,18 +35,21 @@ struct Staff {
     run_hours: BTreeMap<String, u8>,
     /// Unix milliseconds.
     began_ms: u64,
+    /// Counts them, so that each has files and names of its own.
+    alterations: usize,
     /// Set when a restore has gone so wrong that later violations would only follow from it.
     has_given_up: bool,
 }
 
 pub(super) async fn tell(world: &Rc<World>, shape: YearShape, steps: Vec<Step>) {
-    let pattern = shape.pattern.prefix().map(|prefix| (GROUPS[0].to_owned(), prefix.to_owned()));
+    let pattern = shape.pattern.selector().map(|selector| (GROUPS[0].to_owned(), selector));
     let mut staff = Staff {
         world: Rc::clone(world),
         shape,
         oracle: Oracle::new(pattern),
         run_hours: BTreeMap::new(),
         began_ms: world.clocks.true_ms(),
+        alterations: 0,
         has_given_up: false,
     };
     staff.begin_first_day().await;
@@ -76,7 +82,8 @@ impl Staff {
             YearStep::Rename { vm, name } => self.rename(vm, name)?,
             YearStep::Swap { vm, other } => self.swap(vm, other)?,
             YearStep::Power { vm, on } => self.set_power(vm, on)?,
-            YearStep::Delete { vm } => self.delete(vm)?,
+            YearStep::Alter { vm, alteration } => self.alter(vm, alteration)?,
+            YearStep::Delete { vm, with_files } => self.delete(vm, with_files)?,
             YearStep::Clone { vm, copy, name, host, keeps_id } => {
                 self.clone_vm(vm, copy, name, &host, keeps_id)?;
             }
@@ -125,6 +132,9 @@ impl Staff {
     /// Waits until the fabric is at rest, and shows the oracle all instances and points.
     async fn settle(&mut self) {
         self.wait_for_jobs().await;
+        if self.world.vms.complete_registrations() {
+            self.wait_for_jobs().await;
+        }
         self.oracle.see_instances(&self.instances());
 
         let points = self.points().await;
@@ -147,7 +157,9 @@ impl Staff {
     fn with_content(&self, point: rpc::Point) -> Point {
         let id: CheckpointId = point.checkpoint_id.parse().expect("a checkpoint");
         let checkpoints = self.world.vms.checkpoints.lock();
+        let vm = &self.world.vms.cluster_facts().checkpointed_vms[&id];
         Point {
+            lacks_disk: !vm.definition.shared_disks.is_empty(),
             id: point.point_id,
             taken_ms: point.taken_unix_ms,
             serial: checkpoints[&id].instance,

@@ -12,19 +12,38 @@ use rand::{Rng, SeedableRng};
 
 use super::oracle::VmNumber;
 use super::story::{
-    CLUSTERS, Course, GROUPS, Pattern, PointChoice, Purpose, Restore, YEAR_HOSTS, YearShape,
-    YearStep, cluster_of,
+    Alteration, BackupStage, CLUSTERS, Course, Folder, GROUPS, Pattern, PointChoice, Purpose,
+    Restore, YEAR_HOSTS, YearShape, YearStep, cluster_of,
 };
 use crate::story::{Shape, Step, Story};
 
 const STEPS: usize = 50;
 const NAMES: [&str; 4] = ["web", "web-2", "sql", "erp"];
+const PATTERNS: [Pattern; 6] =
+    [Pattern::Nothing, Pattern::Web, Pattern::All, Pattern::All, Pattern::Label, Pattern::Folder];
 /// Each VM costs a backup in every night.
 const MAX_VMS: usize = 5;
 const OPTIONAL_ACTIONS_PER_YEAR: usize = 8;
+const HABITS_PER_YEAR: usize = 3;
+/// A restore in place makes so many calls of the hypervisor for each VM.
+const CALLS_PER_RESTORE: u8 = 10;
 
 /// Appends steps, or returns `None` if the situation allows none.
 type Action = fn(&mut Generator) -> Option<()>;
+
+/// A way in which the administrators of a year make VMs untidy.
+type Habit = fn(&mut Generator, VmNumber) -> Option<()>;
+
+const HABITS: &[Habit] = &[
+    |generator, vm| generator.alter(vm, Alteration::SharedDisk),
+    |generator, vm| generator.alter(vm, Alteration::PassThroughDisk),
+    |generator, vm| generator.alter(vm, Alteration::DynamicDisk),
+    |generator, vm| generator.alter(vm, Alteration::Checkpoint),
+    |generator, vm| generator.alter(vm, Alteration::RoleSettings),
+    |generator, vm| generator.alter(vm, Alteration::MoveStorage(Folder::Junction)),
+    Generator::crowd_role,
+    Generator::add_replica,
+];
 
 /// Actions that every year has, with their weights.
 const COMMON: &[(Action, u32)] = &[
@@ -32,7 +51,9 @@ const COMMON: &[(Action, u32)] = &[
     (Generator::create, 2),
     (Generator::delete, 2),
     (Generator::recover, 2),
+    (Generator::overwrite, 2),
     (Generator::back_up, 2),
+    (Generator::untidy, 2),
     (Generator::hours, 1),
     (Generator::regain, 1),
     (Generator::follow_advice, 1),
@@ -57,10 +78,11 @@ const OPTIONAL: &[Action] = &[
     Generator::forget,
     Generator::inherit,
     Generator::overwrite,
-    Generator::overwrite,
+    Generator::overwrite_several,
     Generator::copy,
     Generator::copy,
     Generator::recover_group,
+    Generator::recover_group_in_silence,
     Generator::cancel_backup,
     Generator::fail_over,
     Generator::restart_coordinator,
@@ -69,6 +91,8 @@ const OPTIONAL: &[Action] = &[
 struct Generator {
     rng: StdRng,
     steps: Vec<YearStep>,
+    pattern: Pattern,
+    habits: Vec<Habit>,
     /// By their numbers.
     vms: Vec<AssumedVm>,
     /// The VM of the last action.
@@ -91,16 +115,20 @@ struct AssumedVm {
 
 /// The year of a seed.
 pub(crate) fn generate(seed: u64) -> Story {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let habits = HABITS.choose_multiple(&mut rng, HABITS_PER_YEAR).copied().collect();
     let mut generator = Generator {
-        rng: StdRng::seed_from_u64(seed),
+        rng,
         steps: Vec::new(),
+        pattern: Pattern::Nothing,
+        habits,
         vms: Vec::new(),
         focus: 0,
         lost: BTreeSet::new(),
         are_volumes_full: false,
     };
-    let pattern = generator.any(&[Pattern::Nothing, Pattern::Web, Pattern::All, Pattern::All]);
-    let year = YearShape { pattern, weekly: generator.one_in(3) };
+    generator.pattern = generator.any(&PATTERNS);
+    let year = YearShape { pattern: generator.pattern, weekly: generator.one_in(3) };
 
     let optional = OPTIONAL.choose_multiple(&mut generator.rng, OPTIONAL_ACTIONS_PER_YEAR);
     let mut actions = COMMON.to_vec();
@@ -191,12 +219,15 @@ impl Generator {
         self.pick(|_, vm| vm.cluster.is_none())
     }
 
-    fn working_host(&mut self) -> Option<&'static str> {
+    fn working_hosts(&self) -> impl Iterator<Item = &'static str> {
         let works = |host: &&str| {
             !self.lost.contains(host) && !cluster_of(host).is_some_and(|at| self.lost.contains(at))
         };
-        let hosts: Vec<_> = YEAR_HOSTS.into_iter().filter(works).collect();
-        hosts.choose(&mut self.rng).copied()
+        YEAR_HOSTS.into_iter().filter(works)
+    }
+
+    fn working_host(&mut self) -> Option<&'static str> {
+        Vec::from_iter(self.working_hosts()).choose(&mut self.rng).copied()
     }
 
     /// A VM, and a host of the cluster that does not have it.
@@ -254,9 +285,53 @@ impl Generator {
     fn create(&mut self) -> Option<()> {
         let name = self.any(&NAMES);
         let host = self.working_host()?;
-        let group = (!self.one_in(3)).then(|| self.group());
+        let selection = self.selection().filter(|_| !self.one_in(4));
+        let group = (selection.is_none() && !self.one_in(3)).then(|| self.group());
         let vm = self.add(name, host, None)?;
-        self.push(YearStep::Create { vm, name: name.to_owned(), host: host.to_owned(), group })
+        self.push(YearStep::Create { vm, name: name.to_owned(), host: host.to_owned(), group });
+
+        if let Some(alteration) = selection {
+            self.alter(vm, alteration);
+        }
+        for habit in self.habits.clone() {
+            if self.one_in(3) {
+                habit(self, vm);
+            }
+        }
+        Some(())
+    }
+
+    /// What makes the pattern of `gold` match a VM, whatever its name is.
+    fn selection(&self) -> Option<Alteration> {
+        match self.pattern {
+            Pattern::Label => Some(Alteration::Label(true)),
+            Pattern::Folder => Some(Alteration::MoveStorage(Folder::Production)),
+            Pattern::Nothing | Pattern::Web | Pattern::All => None,
+        }
+    }
+
+    /// Makes a VM differ from its recovery points.
+    fn untidy(&mut self) -> Option<()> {
+        let vm = self.existing_vm()?;
+        match self.rng.random_range(0..8) {
+            0 | 1 => self.alter(vm, self.selection()?),
+            2 if self.pattern == Pattern::Label => self.alter(vm, Alteration::Label(false)),
+            2 => self.alter(vm, Alteration::DetachSharedDisks),
+            _ => {
+                let habit = self.any(&self.habits.clone());
+                habit(self, vm)
+            }
+        }
+    }
+
+    fn alter(&mut self, vm: VmNumber, alteration: Alteration) -> Option<()> {
+        self.push(YearStep::Alter { vm, alteration })
+    }
+
+    fn crowd_role(&mut self, vm: VmNumber) -> Option<()> {
+        let cluster = self.vm(vm).cluster;
+        let neighbour = self.pick(|_, other| other.cluster == cluster).filter(|other| *other != vm);
+        self.alter(vm, neighbour.map_or(Alteration::ClusterDisk, Alteration::JoinRole))
     }
 
     fn rename(&mut self) -> Option<()> {
@@ -287,7 +362,8 @@ impl Generator {
         }
 
         self.vm(vm).cluster = None;
-        self.push(YearStep::Delete { vm })
+        let with_files = self.one_in(2);
+        self.push(YearStep::Delete { vm, with_files })
     }
 
     fn clone_vm(&mut self) -> Option<()> {
@@ -322,7 +398,14 @@ impl Generator {
             return self.push(YearStep::FailOverReplica { vm });
         }
 
-        let (vm, host) = self.vm_and_other_site()?;
+        let vm = self.existing_vm()?;
+        self.add_replica(vm)
+    }
+
+    fn add_replica(&mut self, vm: VmNumber) -> Option<()> {
+        let cluster = self.vm(vm).cluster;
+        let hosts = self.working_hosts().filter(|host| cluster_of(host) != cluster);
+        let host = *Vec::from_iter(hosts).choose(&mut self.rng)?;
         self.vm(vm).replica_cluster = cluster_of(host);
         self.push(YearStep::Replicate { vm, host: host.to_owned() })
     }
@@ -416,15 +499,27 @@ impl Generator {
     }
 
     fn overwrite(&mut self) -> Option<()> {
-        let mut vms = vec![self.existing_vm()?];
-        if self.one_in(5) {
-            vms.push(self.existing_vm()?);
-            vms.dedup();
-        }
+        let vm = self.existing_vm()?;
+        self.overwrite_all(vec![vm])
+    }
 
-        let keep_guid = self.one_in(2);
-        let migrates = self.one_in(8);
-        self.restore(Restore { vms, keep_guid, migrates, ..Restore::default() })
+    fn overwrite_several(&mut self) -> Option<()> {
+        let numbered_vms = (0..).zip(&self.vms).filter(|(_, vm)| self.is_there(vm));
+        let numbers = Vec::from_iter(numbered_vms.map(|(number, _)| number));
+        let count = self.any(&[2, 2, 3]);
+        let vms = Vec::from_iter(numbers.choose_multiple(&mut self.rng, count).copied());
+        if vms.is_empty() { None } else { self.overwrite_all(vms) }
+    }
+
+    fn overwrite_all(&mut self, vms: Vec<VmNumber>) -> Option<()> {
+        let mut restore = Restore { vms, keep_guid: self.one_in(2), ..Restore::default() };
+        match self.rng.random_range(0..10) {
+            0 => restore.migrates = true,
+            1 => restore.during_backup = Some(BackupStage::Queued),
+            2 => restore.during_backup = Some(BackupStage::Running),
+            _ => {}
+        }
+        self.restore(restore)
     }
 
     fn recover(&mut self) -> Option<()> {
@@ -440,10 +535,25 @@ impl Generator {
     }
 
     fn recover_group(&mut self) -> Option<()> {
+        self.recover_lost_members(None)
+    }
+
+    /// The agents of a VM that runs are cut off while another one is recovered.
+    fn recover_group_in_silence(&mut self) -> Option<()> {
+        let host = self.working_host()?;
+        let place = if self.one_in(3) { host } else { cluster_of(host)? };
+        if self.deleted_vm().is_none() {
+            self.delete()?;
+        }
+        self.recover_lost_members(Some(place.to_owned()))
+    }
+
+    fn recover_lost_members(&mut self, silent: Option<String>) -> Option<()> {
         self.pick(|own, vm| !own.is_there(vm))?;
         let group = Some(self.group());
         let keep_guid = self.one_in(2);
-        self.restore(Restore { purpose: Purpose::Recover, group, keep_guid, ..Restore::default() })
+        let purpose = Purpose::Recover;
+        self.restore(Restore { purpose, group, keep_guid, silent, ..Restore::default() })
     }
 
     /// A copy may be made of any VM, and need not have a name of its own.
@@ -466,12 +576,15 @@ impl Generator {
     /// Sometimes the operator is not content with the result, and tries again with any point.
     fn restore(&mut self, mut restore: Restore) -> Option<()> {
         restore.point = self.point();
-        restore.twice = self.one_in(6);
         restore.course = self.course(&restore);
+        let may_stay_unfinished = restore.vms.len() != 1 && restore.course != Course::Awaited;
+        restore.twice = if may_stay_unfinished { !self.one_in(4) } else { self.one_in(6) };
         self.push(YearStep::Restore(restore.clone()));
 
         let tries_again = match restore.course {
-            Course::CancelledAfter(_) | Course::InstantDiscarded => !self.one_in(3),
+            Course::CancelledAfter(_) | Course::RefusedAfter(_) | Course::InstantDiscarded => {
+                !self.one_in(3)
+            }
             _ => restore.purpose != Purpose::Recover && self.one_in(4),
         };
         if !tries_again {
@@ -484,11 +597,22 @@ impl Generator {
     }
 
     fn course(&mut self, restore: &Restore) -> Course {
-        let can_be_instant = restore.vms.len() == 1 && !restore.migrates;
-        match self.rng.random_range(0..10) {
-            0 => Course::CancelledAfter(self.rng.random_range(0..=5)),
-            1 if can_be_instant => Course::InstantFinished,
-            2 if can_be_instant => Course::InstantDiscarded,
+        let is_for_one_vm = restore.vms.len() == 1;
+        let can_be_instant = is_for_one_vm && !restore.migrates;
+        let starts_vms = !matches!(restore.purpose, Purpose::Copy(_));
+        // Otherwise the refusal may hit the cleanup of that backup.
+        let can_be_refused = restore.during_backup.is_none();
+
+        let max_calls = if is_for_one_vm { CALLS_PER_RESTORE } else { 2 * CALLS_PER_RESTORE };
+        let calls = self.rng.random_range(0..=max_calls);
+        match self.rng.random_range(0..14) {
+            0 | 1 => Course::CancelledAfter(calls),
+            2 | 3 if can_be_refused => Course::RefusedAfter(calls),
+            4 => Course::AgentKilledAfter(calls),
+            5 if starts_vms => Course::SlowBoot,
+            6 if can_be_instant => Course::InstantFinished,
+            7 if can_be_instant => Course::InstantDiscarded,
+            6 | 7 if !is_for_one_vm => Course::SlowBoot,
             _ => Course::Awaited,
         }
     }

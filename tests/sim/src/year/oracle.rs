@@ -44,11 +44,24 @@ pub(crate) struct Instance {
     /// As operators see it. It repeats when a VM keeps its GUID.
     pub(crate) id: String,
     pub(crate) name: String,
+    pub(crate) notes: String,
+    /// The path of its disk.
+    pub(crate) image: String,
     pub(crate) data: u64,
     pub(crate) is_running: bool,
     pub(crate) has_checkpoint: bool,
     /// False while its whole cluster is lost.
     pub(crate) is_reachable: bool,
+}
+
+/// The VMs that a group takes in by itself.
+#[derive(Clone, Copy)]
+pub(crate) enum Selector {
+    NamePrefix(&'static str),
+    /// A word of their notes.
+    Label(&'static str),
+    /// The name of a folder above their disk.
+    Folder(&'static str),
 }
 
 /// A recovery point that operators are shown, with what its backup has read.
@@ -60,6 +73,8 @@ pub(crate) struct Point {
     pub(crate) serial: usize,
     pub(crate) data: u64,
     pub(crate) is_suspect: bool,
+    /// Whether its VM had a disk that no backup can read.
+    pub(crate) lacks_disk: bool,
     /// Whether it is shown as taken after a crash of its host.
     pub(crate) is_unproven: bool,
     pub(crate) vm_name: String,
@@ -133,8 +148,8 @@ struct KnownPoint {
 
 #[derive(Default)]
 pub(crate) struct Oracle {
-    /// A group, and the beginning of the names that it takes in.
-    pattern: Option<(String, String)>,
+    /// A group, and the VMs that it takes in.
+    pattern: Option<(String, Selector)>,
     paused_groups: BTreeSet<String>,
     vms: BTreeMap<VmNumber, Vm>,
     /// Oldest first.
@@ -144,6 +159,16 @@ pub(crate) struct Oracle {
     /// Counts the looks at the hypervisors.
     moment: u64,
     violations: Vec<Violation>,
+}
+
+impl Selector {
+    fn matches(self, instance: &Instance) -> bool {
+        match self {
+            Self::NamePrefix(prefix) => instance.name.starts_with(prefix),
+            Self::Label(label) => instance.notes.split(' ').any(|word| word == label),
+            Self::Folder(name) => instance.image.split('/').any(|folder| folder == name),
+        }
+    }
 }
 
 impl Vm {
@@ -161,7 +186,7 @@ impl Vm {
 }
 
 impl Oracle {
-    pub(crate) fn new(pattern: Option<(String, String)>) -> Self {
+    pub(crate) fn new(pattern: Option<(String, Selector)>) -> Self {
         Self { pattern, ..Self::default() }
     }
 
@@ -299,7 +324,7 @@ impl Oracle {
 
     fn group_of<'a>(&'a self, vm: &'a Vm) -> Option<&'a str> {
         let pattern = self.pattern.as_ref();
-        let matching = pattern.filter(|(_, prefix)| vm.current().name.starts_with(prefix));
+        let matching = pattern.filter(|(_, selector)| selector.matches(vm.current()));
         vm.group.as_deref().or(matching.map(|(group, _)| group.as_str()))
     }
 
@@ -325,7 +350,7 @@ impl Oracle {
         }
     }
 
-    fn violate(&mut self, kind: &str, text: String) {
+    pub(crate) fn violate(&mut self, kind: &str, text: String) {
         self.violations.push(Violation { kind: kind.to_owned(), text });
     }
 }

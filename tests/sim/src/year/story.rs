@@ -6,13 +6,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::oracle::VmNumber;
+use super::oracle::{Selector, VmNumber};
 
 /// Two hosts of each cluster.
 pub(crate) const YEAR_HOSTS: [&str; 4] = ["e1", "e2", "w1", "w2"];
 pub(crate) const CLUSTERS: [&str; 2] = ["east", "west"];
 /// Only the first one can have a pattern.
 pub(crate) const GROUPS: [&str; 2] = ["gold", "silver"];
+pub(crate) const LABEL: &str = "backup=gold";
+pub(crate) const PRODUCTION_FOLDER: &str = "Production";
 
 /// How the groups are set up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,25 +26,30 @@ pub struct YearShape {
     pub weekly: bool,
 }
 
-/// The names that a group matches.
+/// The VMs that a group matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pattern {
     /// It has only the VMs that were added to it.
     Nothing,
-    /// `web*`.
+    /// The names `web*`.
     Web,
-    /// `*`.
+    /// The names `*`.
     All,
+    /// The VMs that have got [`Alteration::Label`].
+    Label,
+    /// The VMs whose disks are in [`Folder::Production`].
+    Folder,
 }
 
 impl Pattern {
-    /// What precedes the `*`.
-    pub(crate) fn prefix(self) -> Option<&'static str> {
+    pub(crate) fn selector(self) -> Option<Selector> {
         match self {
             Self::Nothing => None,
-            Self::Web => Some("web"),
-            Self::All => Some(""),
+            Self::Web => Some(Selector::NamePrefix("web")),
+            Self::All => Some(Selector::NamePrefix("")),
+            Self::Label => Some(Selector::Label(LABEL)),
+            Self::Folder => Some(Selector::Folder(PRODUCTION_FOLDER)),
         }
     }
 }
@@ -65,8 +72,14 @@ pub enum YearStep {
     Swap { vm: VmNumber, other: VmNumber },
     /// A VM is started or shut down.
     Power { vm: VmNumber, on: bool },
-    /// A VM is deleted.
-    Delete { vm: VmNumber },
+    /// A VM gets something that a plain one lacks, or loses it.
+    Alter { vm: VmNumber, alteration: Alteration },
+    /// A VM is deleted. As with `Remove-VM`, its disk stays unless somebody deletes that, too.
+    Delete {
+        vm: VmNumber,
+        #[serde(default, skip_serializing_if = "is_default")]
+        with_files: bool,
+    },
     /// A VM is exported, and imported as another VM that runs, too.
     Clone { vm: VmNumber, copy: VmNumber, name: String, host: String, keeps_id: bool },
     /// A VM moves to the other host of its cluster.
@@ -126,6 +139,42 @@ pub enum YearStep {
     Report,
 }
 
+/// What makes a VM untidy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Alteration {
+    /// Its notes get the label of `gold`, or lose it.
+    Label(bool),
+    /// Its definition and its disk move to a new folder.
+    MoveStorage(Folder),
+    /// It gets a new shared disk, in the place of any that it has.
+    SharedDisk,
+    /// It gets a new pass-through disk, in the place of any that it has.
+    PassThroughDisk,
+    /// It loses the disks of both kinds.
+    DetachSharedDisks,
+    /// Its fixed disk is converted to a dynamic one with larger blocks.
+    DynamicDisk,
+    /// It gets a checkpoint, and keeps it.
+    Checkpoint,
+    /// Its role gets other settings.
+    RoleSettings,
+    /// Its role gets a cluster disk.
+    ClusterDisk,
+    /// It joins the role of this VM.
+    JoinRole(VmNumber),
+}
+
+/// Where a VM has its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Folder {
+    /// In a folder below `Production`.
+    Production,
+    /// In a folder that is a junction.
+    Junction,
+}
+
 /// A restore, as an operator thinks of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -150,15 +199,32 @@ pub struct Restore {
     /// `--keep-guid`.
     #[serde(skip_serializing_if = "is_default")]
     pub keep_guid: bool,
-    /// Whether the operator repeats the command when it has succeeded.
+    /// Whether the operator repeats the command at once. One for a single VM is repeated only if it has
+    /// succeeded.
     #[serde(skip_serializing_if = "is_default")]
     pub twice: bool,
     /// Whether the first VM migrates while its new disk is written.
     #[serde(skip_serializing_if = "is_default")]
     pub migrates: bool,
+    /// How far a backup of the first VM has got, which lasts longer than the restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub during_backup: Option<BackupStage>,
+    /// The host or cluster whose agents are cut off meanwhile. Its VMs go on running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent: Option<String>,
     /// How it runs and ends.
     #[serde(skip_serializing_if = "is_default")]
     pub course: Course,
+}
+
+/// How far a backup has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupStage {
+    /// Its VM was busy, so it waits for another attempt.
+    Queued,
+    /// It has its checkpoint.
+    Running,
 }
 
 /// How a restore runs and ends.
@@ -170,6 +236,12 @@ pub enum Course {
     Awaited,
     /// `outrider job cancel`, after so many calls of the hypervisor.
     CancelledAfter(u8),
+    /// The hypervisor refuses the call that follows so many others.
+    RefusedAfter(u8),
+    /// The agents are killed after so many calls of the hypervisor, and start again.
+    AgentKilledAfter(u8),
+    /// `--boot-check`, and the guest that starts first is too slow.
+    SlowBoot,
     /// `--instant`, and `outrider instant finish`.
     InstantFinished,
     /// `--instant`, and `outrider instant discard`.

@@ -1,5 +1,8 @@
 //! Which VMs a repeated request skips.
 
+use outrider_proto::error_code;
+use outrider_state::inventory::vms::VmReport;
+
 use super::*;
 use crate::restores::skips::RESUME_WINDOW_MS;
 
@@ -185,8 +188,67 @@ fn a_vm_that_was_restored_alone_meanwhile_counts_for_the_interrupted_request() {
     let job = site.complete(&site.plan(second.1, &alone), None, &second.0);
     assert_eq!(steps_of(&site, &points, &spec)[1..], [Step::There(Some(job)), Step::Restore]);
 
-    site.complete(&site.plan(third.1, &alone), None, &third.0);
+    let resumed = site.plan_all(&points, &spec);
+    site.complete(&resumed.vms[2], resumed.resumed_run, &third.0);
     assert_eq!(steps_of(&site, &points, &spec), [Step::Restore; 3], "this is a second rollback");
+}
+
+#[test]
+fn a_request_with_a_job_that_has_completed_with_an_error_stays_unfinished() {
+    for code in [error_code::NOT_BOOTED.code, error_code::ZERO_FILLED.code] {
+        let mut site = Site::new([100, 100]);
+        let [first, second] = [1, 2].map(|number| site.vm(number, &["V1"]));
+        let points = [first.1, second.1];
+        let spec = group_in_place();
+
+        let planned = site.plan_all(&points, &spec);
+        let run = site.complete(&planned.vms[0], None, &first.0);
+        let job = site.start(&planned.vms[1], Some(run));
+        site.end(job, "hv1", &second.0, code);
+        assert_eq!(steps_of(&site, &points, &spec), [Step::There(Some(run)), Step::Blocked]);
+
+        let alone = RestoreSpec { selection: Selection::Only, ..group_in_place() };
+        let job = site.complete(&site.plan(second.1, &alone), None, &second.0);
+        assert_eq!(steps_of(&site, &points, &spec), [run, job].map(|id| Step::There(Some(id))));
+    }
+}
+
+#[test]
+fn a_vm_that_a_cancelled_job_has_left_is_not_replaced_again() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let job = site.start(&site.plan(point, &group_in_place()), None);
+    site.world.lease(job, "hv1");
+
+    site.world.apply(Change::Cancel { job, by: "ann".into() });
+    site.end(job, "hv1", &vm, "");
+
+    assert_eq!(site.plan(point, &group_in_place()).step, Step::Blocked);
+}
+
+#[test]
+fn a_plan_warns_if_its_vm_has_run_since_it_was_restored_from_the_same_point() {
+    for selection in SELECTIONS {
+        let mut site = Site::new([100, 100]);
+        let (vm, other_point) = site.vm(1, &["V1"]);
+        let point = site.back_up(&vm, 1);
+        let spec = RestoreSpec { selection, ..group_in_place() };
+        let is_warned = |site: &Site, point| {
+            site.plan(point, &spec).findings.warnings.concat().contains("has run since")
+        };
+        let report = |site: &mut Site, state: &str| {
+            let report = VmReport { state: state.to_owned(), ..sighting(&vm, "vm1") };
+            site.world.apply(Change::VmSeen(Box::new(report)));
+        };
+
+        site.complete(&site.plan(point, &spec), None, &vm);
+        report(&mut site, "off");
+        assert!(!is_warned(&site, point));
+
+        report(&mut site, "running");
+        report(&mut site, "off");
+        assert!(is_warned(&site, point) && !is_warned(&site, other_point));
+    }
 }
 
 #[test]
@@ -207,4 +269,17 @@ fn the_copy_of_another_request_counts_neither_as_done_nor_as_under_way() {
     for spec in [elsewhere, disconnected] {
         assert_eq!(site.plan(point, &spec).step, Step::Blocked);
     }
+}
+
+#[test]
+fn a_command_that_waits_is_unfinished_until_it_has_confirmed_its_success() {
+    let mut site = Site::new([100, 100]);
+    let (vm, point) = site.vm(1, &["V1"]);
+    let spec = RestoreSpec { will_confirm: true, ..group_in_place() };
+
+    let job = site.complete(&site.plan(point, &spec), None, &vm);
+    assert_eq!(site.plan(point, &spec).step, Step::There(Some(job)));
+
+    site.world.apply(Change::ConfirmRestores { jobs: vec![job] });
+    assert_eq!(site.plan(point, &spec).step, Step::Restore);
 }

@@ -12,7 +12,8 @@ fn a_restore_is_refused_for_space_only_after_its_disks_were_measured() {
 
     site.measure(&draft, 6);
     let fitting = site.plan(point, &in_place());
-    assert_eq!((fitting.step, fitting.findings.warnings.len()), (Step::Restore, 0));
+    assert_eq!(fitting.step, Step::Restore);
+    assert!(fitting.findings.warnings.iter().all(|warning| warning.contains("MAC addresses")));
 
     site.measure(&draft, 7);
     let refusal = site.plan(point, &in_place()).findings.refusal.expect("it needs the reserve");

@@ -31,7 +31,10 @@ impl OperatorService {
         for (host, survey) in hosts.iter().zip(join_all(surveys).await) {
             match survey {
                 Ok(survey) => {
-                    holders.extend(folder_of(job, survey.restore_folders).zip(Some(host)));
+                    holders.extend(
+                        folder_of(job, [survey.restore_folders, survey.left_files].concat())
+                            .zip(Some(host)),
+                    );
                 }
                 Err(_) => silent_hosts.push(host.as_str()),
             }
@@ -146,7 +149,9 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
         match found {
             Err(error) => looked.failure = error.to_string(),
             Ok(mut survey) => {
-                for folder in std::mem::take(&mut survey.restore_folders) {
+                let mut folders = std::mem::take(&mut survey.restore_folders);
+                folders.append(&mut survey.left_files);
+                for folder in folders {
                     let replica = leader.member().replica();
                     let is_listed = |orphan: &rpc::Orphan| {
                         orphan.id == folder.job_id

@@ -72,11 +72,11 @@ impl OperatorService {
         }
 
         // The host has not seen the VMs of other hosts. It plans again if they use one of its files.
-        let files = Vec::from_iter(previews.iter().flat_map(deleted_files).cloned());
+        let files = Vec::from_iter(previews.iter().flat_map(old_files).cloned());
         let answer = timeout_at(deadline, self.leader.files_used_elsewhere(host, &files)).await;
         let used_files = answer.unwrap_or_default();
         for (preview, vm) in previews.iter_mut().zip(vms) {
-            if deleted_files(preview).any(|file| used_files.contains_key(file)) {
+            if old_files(preview).any(|file| used_files.contains_key(file)) {
                 *preview = self.preview_on_host(vm, deadline, is_alone, &used_files).await;
             }
         }
@@ -129,10 +129,11 @@ impl OperatorService {
     }
 }
 
-fn deleted_files(preview: &rpc::RestorePreview) -> impl Iterator<Item = &String> {
+/// The files that VMs of other hosts may use, which a definition is not.
+fn old_files(preview: &rpc::RestorePreview) -> impl Iterator<Item = &String> {
     let files = preview.effects.iter().flat_map(|effects| &effects.files);
 
-    files.filter(|file| file.action == "delete").map(|file| &file.path)
+    files.filter(|file| file.action != "replace").map(|file| &file.path)
 }
 
 fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
@@ -141,10 +142,15 @@ fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
     } else if preview.effects.is_none() {
         row.remarks.push(NOT_CHECKED.to_owned());
     }
+    // Released clients show only the remarks.
+    row.remarks.extend_from_slice(&preview.warnings);
+    row.warnings.extend(preview.warnings);
     row.remarks.extend(preview.remarks);
     row.effects = preview.effects;
 
-    for disk in row.outline.iter_mut().flat_map(|outline| &mut outline.disks) {
+    let Some(outline) = &mut row.outline else { return };
+    outline.folder = preview.folder;
+    for disk in &mut outline.disks {
         let mut checked_disks = preview.disks.iter();
         let same_disk =
             checked_disks.find(|other| other.disk_id == disk.disk_id && other.slot == disk.slot);

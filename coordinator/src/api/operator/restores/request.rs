@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use outrider_control::restores::{LEFT_ALONE, Presence, RestoreIntent, RestoreSpec, present_name};
+use outrider_control::restores::{
+    LEFT_ALONE, Presence, RestoreIntent, RestoreSpec, Selection, present_name,
+};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::test_restores::test_options;
 use outrider_proto::ids::{PointId, VmKey};
@@ -157,12 +159,15 @@ fn intent_of(
     let common = request.options.clone().unwrap_or_default();
     let own = &selected.wanted;
     if common.overwrite && common.replace.is_empty() {
-        check_one_instance_runs(state, point, &own.vm)?;
+        // The members of a group are listed by ids that the operator has not chosen.
+        let is_member = selected.selection == Selection::GroupMember;
+        check_one_instance_runs(state, point, if is_member { &selected.vm_name } else { &own.vm })?;
     }
 
     let mut spec = common_spec(&common)?;
     spec.selection = selected.selection;
     spec.pins_point = request.before_unix_ms > 0 || !own.point_id.is_empty();
+    spec.will_confirm = request.will_confirm;
     spec.order = own.order;
     spec.delay_ms = own.delay_ms;
     spec.hosts = if own.host.is_empty() {

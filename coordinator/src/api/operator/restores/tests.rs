@@ -136,6 +136,7 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     backed_up(&mut w, 3, "hv3", 10);
     w.vm(4, "hv1");
     w.apply(Change::VmGone { vm: lost.clone() });
+    w.apply(Change::HostDown { host: "hv3".into() });
     group(&mut w);
     let answering = ["hv1", "hv2"];
     let live = live(&answering);

@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use outrider_hypervisor::history::ImageFile;
 use outrider_hypervisor::paths::is_same;
 use outrider_process::io::fs::sync_dir;
-use outrider_proto::ids::VmGuid;
 
 use super::rules::KeepReason;
-use super::{DeletionPlan, is_gone, regular_file, tracking_files};
+use super::{DeletionPlan, definition_copies, regular_file, tracking_files};
 use crate::job::JobError;
-use crate::restore::VmRestore;
-use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm};
-use crate::restore::write::takeover;
-use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
+use crate::restore::check::belongings::REPLICATION_ENDS;
+use crate::restore::progress::file::{ProgressFile, REPLACED_FOLDER, ReplacedVm};
+use crate::restore::register::renames::DiskRenames;
+use crate::restore::{VmRestore, blocking, is_gone, remove_file, remove_if_empty};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct DeletionReport {
@@ -25,30 +24,34 @@ struct DeletionReport {
 
 impl VmRestore<'_> {
     /// Carries out the recorded plan, and names each disk in the job's notes.
-    pub(crate) async fn remove_replaced(&mut self, made: VmGuid) -> Result<(), JobError> {
+    pub(crate) async fn remove_replaced(&mut self) -> Result<(), JobError> {
         let Some(replaced) = self.progress.replaced.clone() else { return Ok(()) };
         self.report_replacement(&replaced);
 
-        if let Err(error) = self.record_successors(made).await {
-            tracing::warn!(%error, "cannot record the restored disks; a rollback will keep them");
+        if self.has_left_unstarted {
+            self.leave_replaced_files().await;
+            return Ok(());
         }
 
-        let mut plan = self.progress.deletions.clone().unwrap_or_default();
-        let images = Vec::from_iter(plan.delete.iter().map(|image| PathBuf::from(&image.path)));
-        if !images.is_empty() {
-            plan.keep_used_files(&takeover::files_used_elsewhere(self.context, &images).await?);
-        }
+        let plan = self.progress.deletions.clone().unwrap_or_default();
+        let renames = self.progress.renames.clone();
+        let mut plan = blocking(move || plan.after(&renames)).await?;
+        plan.keep_files_of_other_hosts(self.context).await?;
 
-        let in_use = self.context.hypervisor.files_in_use(&images, None).await;
+        let in_use = self.context.hypervisor.files_in_use(&plan.images(), None).await;
         let in_use = in_use.map_err(|error| error.to_string());
 
         let folder = self.target.folder.clone();
-        let written_files = self.progress.writes.clone().unwrap_or_default();
+        let progress = self.progress.clone();
         let delete = move || {
-            let mut report = plan.delete_disks(&attached_files(&replaced), &in_use);
-            plan.delete_definition(&folder, &written_files, &mut report);
+            let attached = attached_files(&replaced, &progress.renames);
+            let mut report = plan.delete_disks(&attached, &in_use);
+            plan.delete_definition(&folder, &progress, &mut report);
             plan.list_checkpoint_files(&mut report);
-            remove_empty_folders(&replaced);
+
+            for folder in &plan.folders {
+                remove_if_empty(folder);
+            }
             report
         };
 
@@ -61,6 +64,10 @@ impl VmRestore<'_> {
         for name in &replaced.checkpoints {
             self.warnings
                 .push(format!("the checkpoint {name:?} of the VM that was replaced is gone"));
+        }
+
+        if replaced.was_replicated {
+            self.warnings.push(format!("the replaced VM's {REPLICATION_ENDS}"));
         }
 
         let is_started = self.request.starts_vm() && !self.has_left_unstarted;
@@ -76,6 +83,19 @@ impl VmRestore<'_> {
     fn report_deletions(&mut self, report: DeletionReport) {
         let DeletionReport { deleted, kept, failed } = report;
 
+        // The operator knows a file by the path that it had.
+        let renames = &self.progress.renames;
+        let former_path = |path: String| {
+            let displaced =
+                renames.displaced().find(|(_, waiting_path)| *waiting_path == Path::new(&path));
+            displaced.map_or(path, |(file, _)| file.display().to_string())
+        };
+        let deleted = Vec::from_iter(deleted.into_iter().map(former_path));
+
+        let shared_disks =
+            self.progress.replaced.iter().flat_map(|old_vm| old_vm.shared_disks.iter().flatten());
+        let shared_paths = Vec::from_iter(shared_disks.map(|disk| PathBuf::from(&disk.path)));
+
         if !deleted.is_empty() {
             self.remark(format!(
                 "these files of the replaced VM were removed: {}",
@@ -85,7 +105,7 @@ impl VmRestore<'_> {
 
         for (file, reason) in kept {
             let text = format!("{} was kept: {reason}", file.display());
-            if self.request.keeps_replaced_files() {
+            if self.request.keeps_replaced_files() || shared_paths.contains(&file) {
                 self.remark(text);
             } else {
                 self.warnings.push(text);
@@ -97,6 +117,24 @@ impl VmRestore<'_> {
 }
 
 impl DeletionPlan {
+    /// The plan for the files where they are now. A rename may change the id of a file, but each was
+    /// proven right before it, and has since been in a folder of this job. Blocks.
+    fn after(mut self, renames: &DiskRenames) -> Self {
+        let follow = |image: &mut ImageFile| {
+            let path = renames.of_old(Path::new(&image.path));
+            if path != Path::new(&image.path) {
+                *image = ImageFile::read(path);
+            }
+        };
+
+        self.delete.iter_mut().for_each(follow);
+        for (base, child) in &mut self.children {
+            *base = renames.of_old(Path::new(base)).display().to_string();
+            follow(child);
+        }
+        self
+    }
+
     /// `attached` are the disks that the VM had when it was stopped. Blocks.
     fn delete_disks(
         &self,
@@ -129,18 +167,15 @@ impl DeletionPlan {
     fn delete_definition(
         &self,
         folder: &Path,
-        written_files: &[PathBuf],
+        progress: &ProgressFile,
         report: &mut DeletionReport,
     ) {
         let copy_folder = folder.join(REPLACED_FOLDER);
 
         if self.deletes_definition && report.kept == self.keep {
-            let copies = written_files.iter().filter(|file| file.starts_with(REPLACED_FOLDER));
-            let paths = copies.map(|file| folder.join(file));
-            report.failed.extend(paths.filter(|file| !remove_file(file)));
-
-            // Fails if others have put files there, as intended.
-            let _ = std::fs::remove_dir(copy_folder);
+            let copies = definition_copies(folder, progress);
+            report.failed.extend(copies.into_iter().filter(|file| !remove_file(file)));
+            remove_if_empty(&copy_folder);
         } else if copy_folder.exists() {
             let reason = "it has the definition, UEFI variables and TPM state of the replaced VM";
             report.kept.push((copy_folder, reason.into()));
@@ -179,15 +214,19 @@ impl DeletionPlan {
         deleted_files.chain(kept_files).any(|planned_file| is_same(planned_file, file))
     }
 
-    fn children_of<'p>(&'p self, image: &'p ImageFile) -> impl Iterator<Item = &'p ImageFile> {
+    pub(super) fn children_of<'p>(
+        &'p self,
+        image: &'p ImageFile,
+    ) -> impl Iterator<Item = &'p ImageFile> {
         self.children.iter().filter(|(base, _)| *base == image.path).map(|(_, child)| child)
     }
 }
 
-fn attached_files(replaced: &ReplacedVm) -> Vec<&Path> {
+fn attached_files<'a>(replaced: &'a ReplacedVm, renames: &'a DiskRenames) -> Vec<&'a Path> {
     let disks = replaced.disks.iter().map(|(_, file)| file);
-    let mut files =
-        Vec::from_iter(disks.chain(replaced.chains.iter().flatten()).map(PathBuf::as_path));
+    let mut files = Vec::from_iter(
+        disks.chain(replaced.chains.iter().flatten()).map(|file| renames.of_old(file)),
+    );
 
     files.sort();
     files.dedup();
@@ -247,30 +286,6 @@ fn objection(
     match in_use {
         Ok(used) => used.iter().any(|file| file == path).then_some(KeepReason::InUse),
         Err(why) => Some(KeepReason::UseUnknown(why.clone())),
-    }
-}
-
-/// Blocks.
-fn remove_empty_folders(replaced: &ReplacedVm) {
-    let home = &replaced.folder;
-    let of_disks = replaced.disks.iter().filter_map(|(_, file)| file.parent().map(Path::to_owned));
-    let parts = [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER].map(|part| home.join(part));
-    for folder in of_disks.chain(parts).chain([home.clone()]) {
-        if home.has_root() && folder.starts_with(home) {
-            // Fails for folders that are not empty, as intended.
-            let _ = std::fs::remove_dir(folder);
-        }
-    }
-
-    // A VM with disks on other volumes has a folder of its name on each.
-    for disks_folder in replaced.disks.iter().filter_map(|(_, file)| file.parent()) {
-        let Some(vm_folder) = disks_folder.parent() else { continue };
-        let name = vm_folder.file_name().unwrap_or_default().to_string_lossy();
-        let is_own = name == replaced.name || name.starts_with(&format!("{} (", replaced.name));
-        if is_own && disks_folder.ends_with(DISKS_FOLDER) {
-            let _ = std::fs::remove_dir(disks_folder);
-            let _ = std::fs::remove_dir(vm_folder);
-        }
     }
 }
 

@@ -5,12 +5,15 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::paths::is_same;
+use outrider_process::io::fs::{is_plain_folder, remove_empty_folder};
 
 use crate::job::JobError;
 use crate::restore::progress::file::{
     PARTIAL_PROGRESS_FILE, PROGRESS_FILE, ProgressFile, REPLACED_FOLDER,
 };
-use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
+use crate::restore::{
+    CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, disks_in, remove_if_empty,
+};
 
 /// A VM creates logs, sockets and state in its folder, but no such files.
 const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk", "iso"];
@@ -33,13 +36,31 @@ pub(crate) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
     }
     for disk_folder in progress.disk_folders.values() {
         remove_empty(&disk_folder.join(DISKS_FOLDER));
-        // Fails if others have put files there, as intended.
-        let _ = std::fs::remove_dir(disk_folder);
+    }
+    for folder in disk_folders(folder, progress) {
+        remove_if_empty(&folder);
     }
     for file in [PARTIAL_PROGRESS_FILE, PROGRESS_FILE].map(|name| folder.join(name)) {
         gone(&file, std::fs::remove_file(&file))?;
     }
-    Ok(std::fs::remove_dir(folder).is_ok() || matches!(folder.try_exists(), Ok(false)))
+    Ok(remove_empty_folder(folder).is_ok())
+}
+
+/// The folders that the restore has made for disks, innermost first.
+pub(crate) fn disk_folders(folder: &Path, progress: &ProgressFile) -> Vec<PathBuf> {
+    let waiting_paths = progress.renames.displaced().map(|(_, waiting_path)| waiting_path);
+    let mut folders =
+        Vec::from_iter(waiting_paths.filter_map(|path| path.parent()).map(PathBuf::from));
+
+    folders.push(folder.join(DISKS_FOLDER));
+    for disk_folder in progress.disk_folders.values() {
+        folders.extend([disks_in(disk_folder), disk_folder.clone()]);
+    }
+    folders.extend_from_slice(&progress.new_parents);
+
+    folders.sort_by(|first, second| second.cmp(first));
+    folders.dedup();
+    folders
 }
 
 /// The note about a folder that [`remove`] left.
@@ -51,7 +72,7 @@ pub(crate) fn others(folder: &Path) -> String {
 }
 
 /// Removes the folder of a test restore with what its VM wrote, and the progress file last. Returns the
-/// disks that stay, because others have put them there or attached them. Blocks.
+/// disks and links to folders that stay, because others have put them there or attached them. Blocks.
 pub(crate) fn remove_test_folder(
     folder: &Path,
     progress: &ProgressFile,
@@ -71,9 +92,9 @@ pub(crate) fn remove_test_folder(
         next += 1;
         for entry in std::fs::read_dir(&dir).map_err(JobError::file("look into", &dir))? {
             let path = entry.map_err(JobError::file("look into", &dir))?.path();
-            if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            if is_plain_folder(&path) {
                 folders.push(path);
-            } else if is_foreign(&path) {
+            } else if path.is_dir() || is_foreign(&path) {
                 kept.push(path);
             } else if path != folder.join(PROGRESS_FILE) {
                 gone(&path, std::fs::remove_file(&path))?;
@@ -86,7 +107,7 @@ pub(crate) fn remove_test_folder(
             gone(&last, std::fs::remove_file(&last))?;
         }
         if !kept.iter().any(|file| file.starts_with(dir)) {
-            gone(dir, std::fs::remove_dir(dir))?;
+            gone(dir, remove_empty_folder(dir))?;
         }
     }
     Ok(kept)
@@ -101,13 +122,14 @@ fn gone(path: &Path, removed: io::Result<()>) -> Result<(), JobError> {
 
 /// Removes a folder if neither it nor its subfolders hold a file. Hypervisors make empty subfolders.
 fn remove_empty(folder: &Path) {
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_empty(&entry.path());
-        }
+    if !is_plain_folder(folder) {
+        return;
     }
-    // Fails for folders that are not empty, as intended.
-    let _ = std::fs::remove_dir(folder);
+
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        remove_empty(&entry.path());
+    }
+    remove_if_empty(folder);
 }
 
 #[cfg(test)]

@@ -10,9 +10,8 @@ use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::page::FANOUT;
 use serde::{Deserialize, Serialize};
 
-use crate::job::{JobError, record_file};
+use crate::job::{JobContext, JobError, record_file};
 use crate::pipeline::TreeReader;
-use crate::restore::VmRestore;
 use crate::restore::blocking;
 use crate::restore::check::inputs::RestoreInputs;
 use crate::restore::write::old_disk::{ChunkRequest, OldDisk};
@@ -51,25 +50,21 @@ pub(super) async fn of_point(inputs: RestoreInputs<'_>, vm: VmGuid) -> Vec<DiskS
     sources
 }
 
-impl VmRestore<'_> {
-    /// Records the restored disks as the successors of the files that were backed up.
-    pub(super) async fn record_successors(&self, vm: VmGuid) -> Result<(), JobError> {
-        let mut pairs = Vec::new();
-        for (file, path) in self.files.iter().zip(self.disk_paths()) {
-            pairs.extend(
-                recorded(self.manifest, file.disk.disk_id)
-                    .into_iter()
-                    .map(|source| (path.clone(), source)),
-            );
-        }
-        if pairs.is_empty() {
-            return Ok(());
-        }
-        let identify =
-            |(path, source): (PathBuf, _)| RestoredImage { file: ImageFile::read(&path), source };
-        let images: Vec<_> = blocking(move || pairs.into_iter().map(identify).collect()).await?;
-        record_file::write(record_path(&self.context.state_dir, vm), &images).await
+/// Records restored disks as the successors of the files that were backed up.
+pub(crate) async fn record_successors(
+    context: &JobContext,
+    vm: VmGuid,
+    successions: &[(PathBuf, ImageFile)],
+) -> Result<(), JobError> {
+    if successions.is_empty() {
+        return Ok(());
     }
+
+    let successions = successions.to_vec();
+    let identify =
+        |(path, source): (PathBuf, _)| RestoredImage { file: ImageFile::read(&path), source };
+    let images: Vec<_> = blocking(move || successions.into_iter().map(identify).collect()).await?;
+    record_file::write(record_path(&context.state_dir, vm), &images).await
 }
 
 /// `cp` and `qemu-img create` put another disk into an existing file. That changes the id of a VHDX

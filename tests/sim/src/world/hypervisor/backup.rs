@@ -5,18 +5,21 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskInfo, RangeSet};
-use outrider_hypervisor::history::{CheckpointHistory, DiskHistory, ImageHistory};
+use outrider_hypervisor::history::{CheckpointHistory, DiskHistory, ImageFile, ImageHistory};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, FrozenDisk, FrozenSource,
-    HypervisorError, ReferencePoint,
+    HypervisorError, ReferencePoint, RetryHint,
 };
 use outrider_proto::answer::Answer;
 use outrider_proto::ids::{CheckpointId, VmGuid};
+use outrider_proto::manifest::Machine;
+use tokio::time::sleep;
 
 use super::disk::{self, OpenDisk};
-use super::{Host, SLOT, image_file};
+use super::{Host, POLL_INTERVAL, SLOT, image_file};
 use crate::world::vms::{self, Instance};
+use crate::year::story::BackupStage;
 
 /// Every VM has this reference point of another backup product.
 const FOREIGN_POINT: &str = "foreign";
@@ -55,10 +58,15 @@ impl BackupSource for Host {
         let blocks = self.vms.checkpoints.lock()[&id].disk.clone();
         let info = DiskInfo {
             disk_id: vm.definition.disk_id.0,
-            ..DiskInfo::raw(disk::size(blocks.len()))
+            ..vm.layout.info(disk::size(blocks.len()))
         };
-        let checkpoint = Some((Arc::clone(&self.vms), id));
-        Ok(Box::new(OpenDisk { image: vm.image, info, blocks, checkpoint }))
+
+        let mut disk = OpenDisk::new(vm.image, info, blocks);
+        disk.checkpoint = Some((Arc::clone(&self.vms), id));
+        if let Some(file) = vm.checkpoint_file {
+            disk.add_child(file);
+        }
+        Ok(Box::new(disk))
     }
 
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
@@ -73,6 +81,17 @@ impl BackupSource for Host {
         name: &str,
         _request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError> {
+        if self.vms.backup_delay() == Some(BackupStage::Queued) {
+            return Err(HypervisorError::Refused {
+                doing: "create a checkpoint".to_owned(),
+                code: 1,
+                reason: "the VM is busy".to_owned(),
+                remedy: "wait",
+                retry: RetryHint::Later,
+                guest_failure: false,
+            });
+        }
+
         let create = || {
             let (id, mut vm) = (CheckpointId::random(), self.instance(vm)?);
             if vm.side == vms::Side::Idle {
@@ -92,6 +111,7 @@ impl BackupSource for Host {
             if writes {
                 vm.write();
             }
+            self.vms.record_for_point(id, &vm);
             vm.checkpoints.insert(id, name.to_owned());
             if !self.vms.is_clustered {
                 vm.reference_points.insert(self.point_of(id), checkpoint.writes);
@@ -100,7 +120,12 @@ impl BackupSource for Host {
             self.vms.checkpoints.lock().insert(id, checkpoint);
             Ok(handle(id, name))
         };
-        self.mutate(lease, create).await
+        let checkpoint = self.mutate(lease, create).await?;
+
+        while self.vms.backup_delay() == Some(BackupStage::Running) && lease.check().is_ok() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(checkpoint)
     }
 
     async fn checkpoint_disks(
@@ -116,6 +141,11 @@ impl BackupSource for Host {
         checkpoint: &Checkpoint,
     ) -> Result<Vec<PathBuf>, HypervisorError> {
         Ok(vec![self.frozen(&checkpoint.path)?.1.definition_file])
+    }
+
+    async fn machine(&self, checkpoint: &Checkpoint) -> Result<Machine, HypervisorError> {
+        let role = self.frozen(&checkpoint.path).ok().and_then(|(_, vm)| vm.role);
+        Ok(Machine { group: role.map(|role| role.group()), ..Machine::default() })
     }
 
     async fn changes(
@@ -142,10 +172,12 @@ impl BackupSource for Host {
         checkpoint: &Checkpoint,
         _disks: &[PathBuf],
     ) -> Result<Vec<DiskHistory>, HypervisorError> {
-        let images = vec![image_file(&self.frozen(&checkpoint.path)?.1.image)];
+        let image = self.frozen(&checkpoint.path)?.1.image;
         Ok(vec![if self.vms.is_clustered {
-            DiskHistory::HyperV(CheckpointHistory::default())
+            let source = self.vms.year.as_ref().map(|_| ImageFile::read(&image));
+            DiskHistory::HyperV(CheckpointHistory { source, ..CheckpointHistory::default() })
         } else {
+            let images = vec![image_file(&image)];
             DiskHistory::Qemu(ImageHistory { images, ..ImageHistory::default() })
         }])
     }

@@ -4,7 +4,6 @@
 //! that the point's checkpoint had.
 
 use std::path::Path;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
@@ -13,10 +12,8 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 use tokio::time::sleep;
 
-use super::Host;
-use crate::world::vms::write_json;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+use super::{Host, POLL_INTERVAL};
+use crate::world::vms::{Image, ImageLayout};
 
 #[async_trait]
 impl InstantRecovery for Host {
@@ -38,8 +35,10 @@ impl InstantRecovery for Host {
         let blocks = self.claims.disk_of(point).expect("a backup has made the point");
 
         let create_images = || {
-            for disk in disks.iter().filter(|disk| disk.create.is_some()) {
-                write_json(&disk.image, &blocks).expect("the folder of the disks exists");
+            for disk in &disks {
+                let Some((manifest, _)) = &disk.create else { continue };
+                let image = Image { layout: ImageLayout::of(manifest), blocks: blocks.clone() };
+                image.write(&disk.image).expect("the folder of the disks exists");
             }
             Ok(ExportGuard::new(()))
         };

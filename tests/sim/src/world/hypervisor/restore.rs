@@ -1,102 +1,29 @@
-//! Defines VMs from the files that a restore has written, and removes those that it replaces.
+//! The calls of a restore.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskInfo, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, DiskToReplace, HypervisorError, InventoryEvent, NewDisk, NewVm, RestoreTarget,
-    RetryHint, VmDisk, VmToReplace,
+    DefinedVm, DiskFiles, DiskToReplace, HypervisorError, NewDisk, NewVm, PlannedVms,
+    RestoreTarget, SharedDisk, StateKind, VmDisk, VmFiles, VmToReplace, files_among,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
-use serde::de::DeserializeOwned;
 
 use super::disk::{OpenDisk, RestoredDisk, size};
-use super::{Host, SLOT};
-use crate::world::vms::{DEFINITION_FILE, Definition, HOSTS, Instance, Side, write_json};
+use super::registration::load;
+use super::{Host, SLOT, refusal};
+use crate::world::vms::{DEFINITION_FILE, Image, ImageLayout, Instance, Role};
 
-const STANDBY_INFIX: &str = "-outrider-standby-";
-
-fn refusal(reason: String) -> HypervisorError {
-    HypervisorError::Refused {
-        doing: "define a VM".to_owned(),
-        code: 1,
-        reason,
-        remedy: "check the host",
-        retry: RetryHint::Never,
-        guest_failure: false,
-    }
-}
-
-pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, HypervisorError> {
-    let value = std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    value.map_err(|error| refusal(format!("{}: {error}", path.display())))
-}
-
-/// The VM that the files describe. The hypervisor keeps its definition in the VM's own folder.
-fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
-    let definition: Definition = read_json(&new.definition)?;
-    let (file, image) =
-        (new.folder.join("Virtual Machines").join(DEFINITION_FILE), new.disks[0].1.clone());
-    let vm = Instance::new(new.name.clone(), (definition, file), (read_json(&image)?, image));
-    Ok(Instance { is_running: false, ..vm })
-}
+/// The name of an administrator's checkpoint.
+const CHECKPOINT_NAME: &str = "Before the update";
 
 impl Host {
-    fn define(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
-        let mut vm = load(new)?;
-        if !new.keep_guid {
-            if self.name == HOSTS[2] {
-                return Ok(self.define_standby(vm, new.takes_over));
-            }
-            self.recorder.reach("a VM was replaced under a new id");
-            vm.definition.guid = VmGuid::random();
-        }
-        // In a year, only the oracle decides which instances are one VM.
-        if self.vms.year.is_some() && !new.from_own_files {
-            vm.definition.identity = self.vms.instances.lock().len();
-        }
-        if new.name.contains(STANDBY_INFIX) {
-            vm.side = Side::Idle;
-        }
-        let Definition { identity, guid, .. } = vm.definition;
-        if self.place_of(guid).is_ok() || self.owner(guid).is_some() {
-            return Err(refusal(format!("VM {guid} exists")));
-        }
-        write_json(&vm.definition_file, &vm.definition)
-            .map_err(|error| refusal(error.to_string()))?;
-        if new.from_own_files {
-            self.recorder.reach("a replaced VM was brought back");
-        } else if vm.side != Side::Idle && !new.takes_over {
-            self.claims.check_disk(self.points.lock()[&lease.job()], &vm.disk);
-            self.recorder.reach("a point was restored");
-        }
-        let mut instances = self.vms.instances.lock();
-        for old in instances.iter_mut().filter(|old| old.definition.guid == guid) {
-            old.is_being_replaced = false;
-        }
-        // Nothing keeps a QEMU VM from existing on two hosts.
-        let place = if instances.get(identity).is_some_and(|old| old.host.is_none()) {
-            instances[identity] = vm;
-            identity
-        } else {
-            instances.push(vm);
-            instances.len() - 1
-        };
-        drop(instances);
-        self.vms.place(place, Some(&self.name));
-        Ok(DefinedVm { vm: guid, adjustments: Vec::new() })
-    }
-
     fn set_power(&self, vm: VmGuid, is_running: bool) -> Result<(), HypervisorError> {
-        let mut vm = self.instance(vm)?;
-        vm.is_running = is_running;
-        self.vms.report(
-            &self.name,
-            InventoryEvent::VmChanged(Box::new(self.vms.summary(&vm, &self.name))),
-        );
+        self.vms.edit(self.place_of(vm)?, |vm| vm.is_running = is_running);
         Ok(())
     }
 }
@@ -106,13 +33,21 @@ impl RestoreTarget for Host {
     fn create_disk(
         &self,
         path: &Path,
-        _disk: &DiskManifest,
+        disk: &DiskManifest,
         _keep_disk_id: bool,
     ) -> Result<Box<dyn NewDisk>, DiskError> {
         self.vms.migrate_during_restore();
+        let created = if self.vms.refuses_call() {
+            Err(io::ErrorKind::PermissionDenied.into())
+        } else {
+            std::fs::File::create_new(path)
+        };
+        self.vms.count_call();
+
         let path = path.to_owned();
-        match std::fs::File::create_new(&path) {
-            Ok(_) => Ok(Box::new(RestoredDisk { path, blocks: Vec::new() })),
+        let image = Image { layout: ImageLayout::of(disk), blocks: Vec::new() };
+        match created {
+            Ok(_) => Ok(Box::new(RestoredDisk { path, image })),
             Err(source) => Err(DiskError::Io { path, op: "create", source }),
         }
     }
@@ -122,20 +57,17 @@ impl RestoreTarget for Host {
     }
 
     fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
-        // That of a standby, which need not be registered.
-        if disk.size == 0 {
-            let blocks: Vec<u64> = read_json(disk.path.as_ref()).ok()?;
-            return Some(Box::new(OpenDisk {
-                image: disk.path.clone().into(),
-                info: DiskInfo::raw(size(blocks.len())),
-                blocks,
-                checkpoint: None,
-            }));
-        }
+        let path = PathBuf::from(&disk.path);
         let instances = self.vms.instances.lock();
-        let vm = instances.iter().find(|vm| vm.image == Path::new(&disk.path))?;
-        let (image, blocks) = (vm.image.clone(), vm.disk.clone());
-        Some(Box::new(OpenDisk { image, info: DiskInfo::raw(disk.size), blocks, checkpoint: None }))
+        let mut existing_vms = instances.iter().filter(|vm| vm.host.is_some());
+        let owner = existing_vms.find(|vm| vm.image == path || vm.attached_file() == path);
+
+        // A disk without a size is that of a standby, which need not be registered.
+        let blocks = match owner.filter(|_| disk.size > 0) {
+            Some(vm) => vm.disk.clone(),
+            None => Image::read(&path).ok()?.blocks,
+        };
+        Some(Box::new(OpenDisk::new(path, DiskInfo::raw(size(blocks.len())), blocks)))
     }
 
     fn disk_extension(&self, _disk: &DiskManifest) -> &'static str {
@@ -146,12 +78,70 @@ impl RestoreTarget for Host {
         file.ends_with(DEFINITION_FILE)
     }
 
+    async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        let vm = self.instance(vm)?;
+        let summary = self.vms.summary(&vm, &self.name);
+        let own_disk = DiskFiles {
+            image: vm.image.clone(),
+            children: vm.checkpoint_file.iter().cloned().collect(),
+            ..(&summary.disks[0]).into()
+        };
+        let shared_disks =
+            summary.disks[1..].iter().map(|disk| DiskFiles { shared: true, ..disk.into() });
+
+        Ok(VmFiles {
+            disks: std::iter::once(own_disk).chain(shared_disks).collect(),
+            state: vec![(vm.definition_file.clone(), StateKind::Definition)],
+        })
+    }
+
+    async fn files_in_use(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        if self.vms.year.is_none() {
+            return Ok(files.to_vec());
+        }
+
+        let mut used_files = Vec::new();
+        let is_other = |vm: &&Instance| vm.is_on(&self.name) && Some(vm.definition.guid) != except;
+        for vm in self.vms.instances.lock().iter().filter(is_other) {
+            used_files.push(vm.image.clone());
+            used_files.extend(vm.checkpoint_file.clone());
+            used_files.extend(vm.definition.shared_disks.values().cloned());
+        }
+        Ok(files_among(files, &used_files))
+    }
+
+    async fn shared_disks(
+        &self,
+        old_vm: VmGuid,
+        _new: &NewVm,
+    ) -> Result<Vec<SharedDisk>, HypervisorError> {
+        let disks = self.instance(old_vm)?.definition.shared_disks.clone().into_iter();
+        let shared_disks = disks.map(|(slot, path)| SharedDisk {
+            slot,
+            path: path.display().to_string(),
+            settings: String::new(),
+        });
+        Ok(shared_disks.collect())
+    }
+
+    async fn other_role_resources(&self, vm: VmGuid) -> Result<Vec<String>, HypervisorError> {
+        Ok(self.place_of(vm).map(|place| self.vms.other_role_resources(place)).unwrap_or_default())
+    }
+
     async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
         self.mutate(lease, || load(new).map(drop)).await
     }
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
-        self.mutate(lease, || self.define(lease, new)).await
+        let defined = self.mutate(lease, || self.realize(lease, new)).await?;
+        if self.vms.year.is_some() {
+            self.finish_vm(lease, defined.vm, new).await?;
+        }
+        Ok(defined)
     }
 
     async fn prepare_replacement(
@@ -166,20 +156,50 @@ impl RestoreTarget for Host {
         vm.checkpoints.clear();
         let disk = DiskToReplace {
             slot: SLOT.to_owned(),
-            file: vm.image.clone(),
+            file: vm.attached_file().to_owned(),
             id: Some(vm.definition.disk_id),
         };
+        let chain = vm.checkpoint_file.clone().map(|child| vec![child, vm.image.clone()]);
+
         Ok(VmToReplace {
             config: vec![vm.definition_file.clone()],
             was_running,
             disks: vec![disk],
             name: vm.name.clone(),
-            ..VmToReplace::default()
+            group: vm.role.as_ref().map(Role::group),
+            role: vm.role.as_ref().map(Role::settings).unwrap_or_default(),
+            checkpoints: chain.iter().map(|_| CHECKPOINT_NAME.to_owned()).collect(),
+            chains: chain.into_iter().collect(),
         })
+    }
+
+    async fn merge_checkpoints(&self, _lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.instance(vm)?.checkpoint_file.is_some() {
+            self.vms.edit(self.place_of(vm)?, Instance::merge_checkpoint);
+        }
+        Ok(())
+    }
+
+    async fn ensure_role(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        if self.vms.year.is_some() && new.clustered && !new.exported {
+            let group = new.group.as_ref();
+            let add_role =
+                || self.place_of(vm).map(|place| self.vms.ensure_role(place, group, &new.role));
+            self.call(lease, add_role).await?;
+        }
+        Ok(Vec::new())
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.mutate(lease, || {
+            if let Some(obstacle) = self.instance(vm)?.start_obstacle() {
+                return Err(refusal("start a VM", obstacle));
+            }
             self.admit_start(self.place_of(vm)?)?;
             self.judge_start(self.place_of(vm)?);
             self.set_power(vm, true)
@@ -192,14 +212,13 @@ impl RestoreTarget for Host {
     }
 
     async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.instance(vm).is_ok_and(|vm| vm.role.is_some()) {
+            let destroy_role = || self.place_of(vm).map(|place| self.vms.set_role(place, None));
+            self.mutate(lease, destroy_role).await?;
+        }
+
         let remove = || {
-            let Ok(place) = self.place_of(vm) else { return Ok(()) };
-            let vm = self.vms.get(place);
-            self.judge_removal(&vm);
-            vm.flush();
-            std::fs::remove_file(&vm.definition_file).expect("a VM has its definition");
-            self.vms.instances.lock()[place].is_being_replaced = vm.side == Side::Original;
-            self.vms.place(place, None);
+            self.remove_definition(vm);
             Ok(())
         };
         self.mutate(lease, remove).await

@@ -9,17 +9,16 @@ use outrider_disk::{DiskError, DiskInfo, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest,
-    HypervisorError, NewDisk, RestoreTarget, RetryHint, StandbyHost,
+    HypervisorError, NewDisk, RestoreTarget, StandbyHost,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::StandbyOperation;
 
 use super::disk::{OpenDisk, offset_of, size};
-use super::restore::read_json;
-use super::{Host, SLOT};
+use super::{Host, SLOT, refusal};
 use crate::storage::backup::{CHUNK_SIZE, content_of};
 use crate::world::recorder::Recorder;
-use crate::world::vms::{Instance, Side, Vms, write_json};
+use crate::world::vms::{Image, Instance, Side, Vms};
 
 const KEPT: &str = "what a guest wrote is overwritten only after a backup or a resync";
 
@@ -41,7 +40,7 @@ impl Host {
         }
         let guid = VmGuid::random();
         (vm.definition.guid, vm.side) = (guid, if takes_over { Side::Active } else { Side::Idle });
-        write_json(&vm.definition_file, &vm.definition).expect("written");
+        vm.save_definition();
         let place = self.vms.instances.lock().len();
         self.vms.instances.lock().push(vm);
         self.vms.place(place, Some(&self.name));
@@ -55,14 +54,7 @@ impl Host {
             return Ok(());
         }
 
-        Err(HypervisorError::Refused {
-            doing: "start a VM".to_owned(),
-            code: 1,
-            reason: "not enough memory".to_owned(),
-            remedy: "check the host",
-            retry: RetryHint::Never,
-            guest_failure: false,
-        })
+        Err(refusal("start a VM", "not enough memory".to_owned()))
     }
 
     pub(super) fn judge_start(&self, place: usize) {
@@ -152,8 +144,8 @@ impl StandbyHost for Host {
             );
         }
         let mut facts = self.vms.facts();
-        let blocks: Vec<u64> = read_json(path).expect("a standby has its disk");
-        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == blocks);
+        let image = Image::read(path).expect("a standby has its disk");
+        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == image.blocks);
         match facts.unsaved.remove(path).filter(|_| !is_saved) {
             Some(vm) if facts.may_have_ordered(vm, StandbyOperation::Resync) => {
                 self.recorder.reach("a changed standby was resynced");
@@ -163,7 +155,7 @@ impl StandbyHost for Host {
         }
         Ok(Box::new(UpdatedDisk {
             path: path.to_owned(),
-            blocks,
+            image,
             tears: std::mem::take(&mut facts.tears).then(|| self.recorder.clone()),
         }))
     }
@@ -213,9 +205,13 @@ impl BootTest for Host {
         _check: &BootCheck,
     ) -> Result<BootReport, HypervisorError> {
         self.start_vm(lease, vm).await?;
-        self.instance(vm)?.write();
-        self.recorder.reach("a standby was tested");
-        Ok(BootReport { evidence: Some(BootEvidence::Heartbeat), ..BootReport::default() })
+        if self.vms.year.is_none() {
+            self.instance(vm)?.write();
+            self.recorder.reach("a standby was tested");
+        }
+
+        let evidence = self.vms.boots_in_time().then_some(BootEvidence::Heartbeat);
+        Ok(BootReport { evidence, ..BootReport::default() })
     }
 
     async fn save_screenshot(&self, _vm: VmGuid, _stem: &Path) -> Option<PathBuf> {
@@ -235,7 +231,7 @@ impl DiskAccess for OriginalDisk {
     fn read(&self) -> Result<Box<dyn ReadDisk>, DiskError> {
         let Instance { image, disk: blocks, .. } = self.vms.get(self.place);
         let info = DiskInfo::raw(size(blocks.len()));
-        Ok(Box::new(OpenDisk { image, info, blocks, checkpoint: None }))
+        Ok(Box::new(OpenDisk::new(image, info, blocks)))
     }
 
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
@@ -266,16 +262,17 @@ impl NewDisk for OriginalDisk {
 
 struct UpdatedDisk {
     path: PathBuf,
-    blocks: Vec<u64>,
+    image: Image,
     tears: Option<Arc<Recorder>>,
 }
 
 impl NewDisk for UpdatedDisk {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let first = (0..self.blocks.len()).find(|it| offset_of(*it) == offset).expect("a block");
+        let first =
+            (0..self.image.blocks.len()).find(|it| offset_of(*it) == offset).expect("a block");
         for (block, chunk) in (first..).zip(bytes.chunks(CHUNK_SIZE as usize)) {
-            self.blocks[block] = content_of(chunk);
-            write_json(&self.path, &self.blocks).expect("written");
+            self.image.blocks[block] = content_of(chunk);
+            self.image.write(&self.path).expect("written");
             if let Some(recorder) = &self.tears {
                 recorder.reach("an update was torn");
                 return Err(DiskError::Io {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Staff;
 use crate::runtime;
+use crate::year::story::hosts_of;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -22,6 +23,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_TIME: Duration = Duration::from_millis(40);
 /// How long people wait for a job, or for members to connect.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// How long they wait for a restore, which may need several attempts.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Staff {
     pub(super) async fn begin_first_day(&mut self) {
@@ -78,6 +81,20 @@ impl Staff {
         }
     }
 
+    /// Waits until the leader has given up the sessions of these agents.
+    pub(super) async fn wait_for_silence(&self, place: &str) {
+        let is_attached = |host| {
+            let server = self.world.coordinators.leader(|_| true);
+            server.is_some_and(|server| server.leader.live().attached.contains_key(host))
+        };
+
+        let deadline = Instant::now() + PATIENCE;
+        while hosts_of(place).any(is_attached) {
+            assert!(Instant::now() < deadline, "the leader does not miss {place}");
+            pass_round().await;
+        }
+    }
+
     fn are_members_attached(&self) -> bool {
         self.world.coordinators.leader(|_| true).is_some_and(|server| {
             let live = server.leader.live();
@@ -98,6 +115,23 @@ impl Staff {
             }
             had_work = has_work;
         }
+    }
+
+    pub(super) async fn wait_for_restores(&self) {
+        let deadline = Instant::now() + RESTORE_TIMEOUT;
+        while !self.restoring_hosts().is_empty() && Instant::now() < deadline {
+            pass_round().await;
+        }
+    }
+
+    /// The hosts of the restores that have not ended.
+    pub(super) fn restoring_hosts(&self) -> BTreeSet<String> {
+        let state = self.world.coordinators.state().unwrap_or_default();
+        let hosts = state.jobs.unfinished().filter_map(|job| match &job.work {
+            Work::Restore(restore) => Some(restore.host.clone()),
+            _ => None,
+        });
+        hosts.collect()
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -131,7 +165,7 @@ impl Staff {
 }
 
 /// Lets the fabric do what it can at once, and then run each periodic task once.
-async fn pass_round() {
+pub(super) async fn pass_round() {
     runtime::oversleep(ROUND_INTERVAL).await;
     sleep(ROUND_TIME).await;
 }

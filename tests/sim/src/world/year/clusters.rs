@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use outrider_hypervisor::cluster_role::RoleSettings;
 use outrider_hypervisor::{InventoryEvent, ReplicaRole};
-use outrider_proto::ids::{DiskId, VmGuid, VmKey, VmRole};
+use outrider_proto::ids::{CheckpointId, DiskId, VmGuid, VmKey, VmRole};
 use parking_lot::MutexGuard;
 
 use super::Staff;
 use crate::storage::backup::{CHUNK_SIZE, PATCHABLE};
-use crate::world::vms::{self, Side, Vms, write_json};
+use crate::world::vms::{self, Side, Vms};
 use crate::year::oracle::{ENCRYPTED, Instance, Origin, VmNumber, is_encrypted};
-use crate::year::story::{cluster_of, hosts_of};
+use crate::year::story::{BackupStage, cluster_of, hosts_of};
 
 /// How long it takes people to notice that hosts have failed.
 const REACTION_TIME: Duration = Duration::from_secs(600);
@@ -26,6 +27,16 @@ pub(in crate::world) struct ClusterFacts {
     pub(super) are_volumes_full: bool,
     /// The instance that migrates as soon as a restore creates a disk.
     pub(super) migrates_in_restore: Option<usize>,
+    /// Where that instance went.
+    pub(super) host_after_migration: Option<String>,
+    /// The number of calls after which the hypervisor refuses one.
+    pub(super) refuses_after: Option<u64>,
+    /// Whether the next guest whose boot is checked is too slow.
+    pub(super) has_slow_guest: bool,
+    /// Backups get no further than this.
+    pub(super) backup_delay: Option<BackupStage>,
+    /// The VMs as they were at each checkpoint of a backup.
+    pub(super) checkpointed_vms: BTreeMap<CheckpointId, vms::Instance>,
     /// Of all guests together.
     writes: u64,
     /// Of all hypervisors together. Only those count that change something.
@@ -44,6 +55,18 @@ pub(super) enum Hydration {
     Complete,
 }
 
+/// What an export or a replication takes along.
+struct Content {
+    disk: Vec<u64>,
+    notes: String,
+}
+
+impl Content {
+    fn of(vm: &vms::Instance) -> Self {
+        Self { disk: vm.disk.clone(), notes: vm.definition.notes.clone() }
+    }
+}
+
 impl Vms {
     pub(in crate::world) fn is_down(&self, node: &str) -> bool {
         let host = node.to_lowercase();
@@ -59,12 +82,35 @@ impl Vms {
         let serial = self.year.as_ref().and_then(|facts| facts.lock().migrates_in_restore.take());
         if let Some(serial) = serial {
             self.migrate(serial);
+            let host = self.get(serial).host;
+            self.cluster_facts().host_after_migration = host;
         }
     }
 
     pub(in crate::world) fn count_call(&self) {
         if let Some(facts) = &self.year {
             facts.lock().calls += 1;
+        }
+    }
+
+    pub(in crate::world) fn refuses_call(&self) -> bool {
+        self.year.as_ref().is_some_and(|facts| {
+            let facts = &mut *facts.lock();
+            facts.refuses_after.take_if(|calls| *calls <= facts.calls).is_some()
+        })
+    }
+
+    pub(in crate::world) fn boots_in_time(&self) -> bool {
+        self.year.as_ref().is_none_or(|facts| !std::mem::take(&mut facts.lock().has_slow_guest))
+    }
+
+    pub(in crate::world) fn backup_delay(&self) -> Option<BackupStage> {
+        self.year.as_ref()?.lock().backup_delay
+    }
+
+    pub(in crate::world) fn record_for_point(&self, id: CheckpointId, vm: &vms::Instance) {
+        if let Some(facts) = &self.year {
+            facts.lock().checkpointed_vms.insert(id, vm.clone());
         }
     }
 
@@ -85,13 +131,37 @@ impl Vms {
         self.year.as_ref().expect("the story is a year").lock()
     }
 
-    /// Moves an instance to the other host of its cluster, if that works.
+    /// Moves an instance and its role to the other host of its cluster, if that works.
     pub(super) fn migrate(&self, serial: usize) -> Option<()> {
         let host = self.get(serial).host?;
         let mut members = self.cluster(&host).into_iter();
         let other = members.find(|other| *other != host && !self.is_down(other))?;
-        self.place(serial, Some(&other));
+        for member in self.role_members(serial) {
+            self.place(member, Some(&other));
+        }
         Some(())
+    }
+
+    /// Administrators give each VM the access rights and the role that it lacks. Returns whether one did.
+    pub(super) fn complete_registrations(&self) -> bool {
+        let mut has_changed = false;
+        let instances = self.instances.lock().clone();
+        for (serial, vm) in instances.iter().enumerate() {
+            let is_in_service = vm.host.is_some() && vm.side != Side::Idle;
+            if is_in_service && (vm.role.is_none() || !vm.has_access) {
+                self.instances.lock()[serial].has_access = true;
+                self.ensure_role(serial, None, &RoleSettings::default());
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Brings the files up to date, so that only a later write changes them.
+    pub(super) fn flush_disks(&self) {
+        for vm in self.instances.lock().iter().filter(|vm| vm.host.is_some()) {
+            vm.flush();
+        }
     }
 
     pub(super) fn let_guests_write(&self) {
@@ -133,22 +203,27 @@ impl Vms {
         name: String,
         host: &str,
         ids: (VmGuid, DiskId),
-        disk: Vec<u64>,
+        content: Content,
     ) -> Option<usize> {
-        let serial = self.prepare_new(name, host, ids, disk)?;
-        self.place(serial, Some(host));
+        let serial = self.prepare_new(name, host, ids, content)?;
+        self.register(serial, host);
         Some(serial)
     }
 
+    fn register(&self, serial: usize, host: &str) {
+        self.place(serial, Some(host));
+        self.ensure_role(serial, None, &RoleSettings::default());
+    }
+
     /// Creates the receiving side of a replication.
-    fn add_replica(&self, primary: vms::Instance, host: &str) -> Option<usize> {
+    fn add_replica(&self, primary: &vms::Instance, host: &str) -> Option<usize> {
         let ids = (primary.definition.guid, primary.definition.disk_id);
-        let serial = self.prepare_new(primary.name, host, ids, primary.disk)?;
+        let serial = self.prepare_new(primary.name.clone(), host, ids, Content::of(primary))?;
         self.edit(serial, |vm| {
             vm.replica = ReplicaRole::Replica;
             vm.is_running = false;
         });
-        self.place(serial, Some(host));
+        self.register(serial, host);
         Some(serial)
     }
 
@@ -158,7 +233,7 @@ impl Vms {
         name: String,
         host: &str,
         (guid, disk_id): (VmGuid, DiskId),
-        disk: Vec<u64>,
+        content: Content,
     ) -> Option<usize> {
         let has_guid = self.cluster(host).iter().any(|member| self.find(member, guid).is_some());
         if has_guid || self.is_down(host) {
@@ -167,22 +242,14 @@ impl Vms {
 
         // The first name is that of the folder, which namesakes cannot share.
         let folder = format!("vm{}", self.instances.lock().len());
-        let serial = self.add(folder, guid, disk);
+        let serial = self.add(folder, guid, content.disk);
         self.edit(serial, |vm| {
             vm.name = name;
             vm.definition.disk_id = disk_id;
-            write_json(&vm.definition_file, &vm.definition).expect("written");
+            vm.definition.notes = content.notes;
+            vm.save_definition();
         });
         Some(serial)
-    }
-
-    /// Changes an instance, and tells its agent.
-    fn edit(&self, serial: usize, change: impl FnOnce(&mut vms::Instance)) {
-        change(&mut self.instances.lock()[serial]);
-        let vm = self.get(serial);
-        if let Some(host) = &vm.host {
-            self.report(host, InventoryEvent::VmChanged(Box::new(self.summary(&vm, host))));
-        }
     }
 }
 
@@ -214,6 +281,8 @@ impl Staff {
             serial,
             id: VmKey { role, ..vms.key_on(host, vm.definition.guid) }.to_string(),
             name: vm.name.clone(),
+            notes: vm.definition.notes.clone(),
+            image: vm.image.display().to_string(),
             data: data_of(&vm.disk),
             is_running: vm.is_running,
             has_checkpoint: !vm.checkpoints.is_empty(),
@@ -227,8 +296,8 @@ impl Staff {
         }
 
         let vms = &self.world.vms;
-        let instance =
-            self.instance(vms.start_new(name, host, new_ids(), vec![vms.new_block()])?)?;
+        let content = Content { disk: vec![vms.new_block()], notes: String::new() };
+        let instance = self.instance(vms.start_new(name, host, new_ids(), content)?)?;
         self.tell(format!("it is the new VM {vm}, {}", instance.id));
         self.oracle.add_vm(vm, instance, Origin::Created, None);
         Some(())
@@ -255,9 +324,17 @@ impl Staff {
         Some(())
     }
 
-    pub(super) fn delete(&self, vm: VmNumber) -> Option<()> {
+    pub(super) fn delete(&self, vm: VmNumber, with_files: bool) -> Option<()> {
         self.world.skip(DELETION_DELAY);
-        self.world.vms.place(self.oracle.instance(vm)?.serial, None);
+        let serial = self.oracle.instance(vm)?.serial;
+        self.world.vms.place(serial, None);
+
+        let vm = &mut self.world.vms.instances.lock()[serial];
+        vm.merge_checkpoint();
+        std::fs::remove_file(&vm.definition_file).expect("a VM has its definition");
+        if with_files {
+            std::fs::remove_file(&vm.image).expect("a VM has its disk");
+        }
         Some(())
     }
 
@@ -286,7 +363,7 @@ impl Staff {
             return None;
         }
 
-        let instance = self.instance(vms.start_new(name, host, ids, original.disk)?)?;
+        let instance = self.instance(vms.start_new(name, host, ids, Content::of(&original))?)?;
         self.tell(format!("it is VM {copy}, a clone of VM {vm}, {}", instance.id));
         self.oracle.add_vm(copy, instance, Origin::Imported, Some(vm));
         Some(())
@@ -301,7 +378,8 @@ impl Staff {
             return None;
         }
 
-        let instance = self.instance(vms.start_new(old.name, host, ids, old.disk)?)?;
+        let instance =
+            self.instance(vms.start_new(old.name.clone(), host, ids, Content::of(&old))?)?;
 
         self.tell(format!("it is VM {vm}, imported as {}; the old one is off", instance.id));
         vms.edit(serial, |old| old.is_running = false);
@@ -321,12 +399,14 @@ impl Staff {
 
     pub(super) fn replicate(&mut self, vm: VmNumber, host: &str) -> Option<()> {
         let vms = &self.world.vms;
-        let primary = vms.get(self.oracle.instance(vm)?.serial);
+        let serial = self.oracle.instance(vm)?.serial;
+        let primary = vms.get(serial);
         if self.would_impersonate(vm, host, primary.definition.guid) {
             return None;
         }
 
-        let replica = self.instance(vms.add_replica(primary, host)?)?;
+        let replica = self.instance(vms.add_replica(&primary, host)?)?;
+        vms.edit(serial, |vm| vm.is_replicated = true);
 
         self.tell(format!("it is the replica of VM {vm}, {}", replica.id));
         self.oracle.add_leftover(replica, Some(vm));
@@ -337,7 +417,7 @@ impl Staff {
     pub(super) fn fail_over_replica(&mut self, vm: VmNumber) -> Option<()> {
         let vms = &self.world.vms;
         let current = self.oracle.undeleted_instance(vm)?;
-        let old = vms.get(current.serial);
+        let old = Some(vms.get(current.serial)).filter(|old| old.is_replicated)?;
         let ids = (old.definition.guid, old.definition.disk_id);
         let is_own_replica = |instance: &Instance| {
             let other = vms.get(instance.serial);
@@ -352,10 +432,12 @@ impl Staff {
         if current.is_reachable {
             vms.edit(current.serial, |old| old.is_running = false);
             vms.place(current.serial, None);
-            reversed = old.host.as_ref().and_then(|host| vms.add_replica(old.clone(), host));
+            reversed = old.host.as_ref().and_then(|host| vms.add_replica(&old, host));
         }
         vms.place(replica.serial, None);
-        let instance = self.instance(vms.start_new(old.name, &new_host, ids, old.disk)?)?;
+        let serial = vms.start_new(old.name.clone(), &new_host, ids, Content::of(&old))?;
+        vms.edit(serial, |vm| vm.is_replicated = reversed.is_some());
+        let instance = self.instance(serial)?;
         self.world.recorder.reach("a replica took over");
 
         self.oracle.see_instances(&self.instances());
@@ -403,6 +485,23 @@ impl Staff {
 
         self.settle().await;
         self.pass(REACTION_TIME).await;
+    }
+
+    /// Cuts the agents off. Their hosts and VMs go on running.
+    pub(super) async fn silence(&mut self, place: &str) {
+        self.tell(format!("the agents of {place} are cut off"));
+        for host in hosts_of(place) {
+            self.world.network.isolate(host.to_owned());
+        }
+        self.wait_for_silence(place).await;
+        self.pass(REACTION_TIME).await;
+    }
+
+    pub(super) async fn end_silence(&self) {
+        self.tell("the agents can be reached again".to_owned());
+        self.world.network.heal();
+        self.wait_for_members().await;
+        self.wait_for_jobs().await;
     }
 
     pub(super) async fn regain(&mut self, place: &str) {

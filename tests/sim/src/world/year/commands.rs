@@ -10,7 +10,9 @@ use tonic::Status;
 use super::Staff;
 use crate::oracle::retention::KeepRule;
 use crate::world::rpc::method;
-use crate::year::oracle::{Alarm, Gap, KEEP_LAST, Order, ReportRow, VmNumber, is_encrypted};
+use crate::year::oracle::{
+    Alarm, Gap, KEEP_LAST, Order, ReportRow, Selector, VmNumber, is_encrypted,
+};
 use crate::year::story::{GROUPS, PointChoice, Restore};
 
 const FIRST_RUN_HOUR: u8 = 22;
@@ -21,13 +23,18 @@ fn texts(text: String) -> Option<rpc::Texts> {
 
 impl Staff {
     pub(super) async fn create_groups(&mut self) {
-        let mut pattern = self.shape.pattern.prefix().map(|prefix| format!("{prefix}*"));
+        let mut selector = self.shape.pattern.selector();
         for group in GROUPS.map(str::to_owned) {
-            let changes = rpc::GroupChanges {
+            let mut changes = self.schedule_changes(FIRST_RUN_HOUR);
+            match selector.take() {
+                Some(Selector::NamePrefix(prefix)) => {
+                    changes.name_patterns = texts(format!("{prefix}*"));
+                }
+                Some(Selector::Label(label)) => changes.label_patterns = texts(label.to_owned()),
+                Some(Selector::Folder(name)) => changes.folder_patterns = texts(name.to_owned()),
                 // A new group must have a pattern or a VM.
-                name_patterns: texts(pattern.take().unwrap_or_else(|| "no-such-vm".to_owned())),
-                ..self.schedule_changes(FIRST_RUN_HOUR)
-            };
+                None => changes.name_patterns = texts("no-such-vm".to_owned()),
+            }
             self.world.create_or_edit_group(group.clone(), changes).await.expect("a group");
 
             let keep = KeepRule { last: KEEP_LAST, daily: 0, monthly: 0 };

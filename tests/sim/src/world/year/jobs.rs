@@ -1,4 +1,4 @@
-//! Jobs that operators watch, cancel or discard.
+//! Jobs that operators watch, cancel or discard, and what else happens while they run.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use outrider_proto::rpc::operator_client::OperatorClient;
 use tokio::time::{Instant, sleep};
 
 use super::Staff;
-use super::calendar::PATIENCE;
+use super::calendar::{PATIENCE, pass_round};
 use super::clusters::{ClusterFacts, Hydration};
 use crate::world::rpc::method;
-use crate::year::oracle::{Interruption, VmNumber};
-use crate::year::story::Course;
+use crate::year::oracle::{Instance, Interruption, VmNumber};
+use crate::year::story::{BackupStage, Course};
 
 /// Shorter than a call of the hypervisor usually takes.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,6 +31,65 @@ impl Staff {
         Some(())
     }
 
+    /// Starts a backup, which stays at this stage until [`Self::end_circumstances`].
+    pub(super) async fn begin_endless_backup(
+        &self,
+        vm: &Instance,
+        stage: BackupStage,
+    ) -> Option<()> {
+        self.tell(format!("operator: backup run --vm {}, which stays {stage:?}", vm.id));
+        self.world.vms.cluster_facts().backup_delay = Some(stage);
+        let request = rpc::RunBackupRequest { vm: vm.id.clone(), ..Default::default() };
+        let reply = self.world.ask(method!(OperatorClient::run_backup), request).await;
+        let job_id = reply.ok()?.jobs.pop()?.job_id;
+
+        let deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline {
+            let job = self.job(job_id.clone()).await;
+            let is_reached = match stage {
+                BackupStage::Queued => job.state == "pending" && !job.attempts.is_empty(),
+                BackupStage::Running => !self.world.vms.get(vm.serial).checkpoints.is_empty(),
+            };
+            if is_reached {
+                self.world.recorder.reach("a restore met a backup");
+                return Some(());
+            }
+            if job.ended_unix_ms > 0 {
+                break;
+            }
+            pass_round().await;
+        }
+        None
+    }
+
+    /// Arranges what the hypervisor does to the next restore.
+    pub(super) fn prepare_course(&self, course: Course, migrant: Option<&Instance>) {
+        let mut facts = self.world.vms.cluster_facts();
+        facts.hydration = Hydration::Awaited;
+        facts.migrates_in_restore = migrant.map(|vm| vm.serial);
+        facts.has_slow_guest = course == Course::SlowBoot;
+        if let Course::RefusedAfter(calls) = course {
+            facts.refuses_after = Some(facts.calls + u64::from(calls));
+        }
+    }
+
+    /// Waits for the jobs of a restore, and lets the hypervisor behave again.
+    pub(super) async fn end_circumstances(&self) {
+        self.wait_for_restores().await;
+
+        let had_backup = {
+            let mut facts = self.world.vms.cluster_facts();
+            facts.migrates_in_restore = None;
+            facts.refuses_after = None;
+            facts.has_slow_guest = false;
+            facts.backup_delay.take().is_some()
+        };
+        if had_backup {
+            self.tell("backups can finish".to_owned());
+        }
+        self.wait_for_jobs().await;
+    }
+
     /// Does what the story has planned for the jobs of a restore that has just begun.
     pub(super) async fn accompany(
         &self,
@@ -42,6 +101,22 @@ impl Staff {
             Course::CancelledAfter(calls) => {
                 self.wait_for_calls(calls).await;
                 (Interruption::Cancel, "a restore was cancelled")
+            }
+            Course::RefusedAfter(_) => {
+                self.wait_until(|facts| facts.refuses_after.is_none()).await?;
+                self.tell("the hypervisor has refused a call".to_owned());
+                self.world.recorder.reach("a restore was refused a call");
+                return Some(Interruption::Fault);
+            }
+            Course::SlowBoot => {
+                self.wait_until(|facts| !facts.has_slow_guest).await?;
+                self.world.recorder.reach("a guest booted too slowly");
+                return Some(Interruption::Fault);
+            }
+            Course::AgentKilledAfter(calls) => {
+                self.wait_for_calls(calls).await;
+                self.restart_agents().await;
+                return None;
             }
             Course::InstantFinished => {
                 self.wait_for_hydration().await?;
@@ -61,6 +136,19 @@ impl Staff {
         }
         self.world.recorder.reach(state);
         Some(interruption)
+    }
+
+    /// Kills the agents that work on restores, and starts them again.
+    async fn restart_agents(&self) {
+        for host in self.restoring_hosts() {
+            if self.world.agents.borrow().contains_key(&host) {
+                self.tell(format!("the agent of {host} is killed, and starts again"));
+                self.world.stop_agent(&host);
+                sleep(POLL_INTERVAL).await;
+                self.world.start_agent(&host);
+                self.world.recorder.reach("an agent was killed in a restore");
+            }
+        }
     }
 
     /// Returns whether that was accepted for any of the jobs.

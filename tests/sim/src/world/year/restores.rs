@@ -1,5 +1,6 @@
 //! `outrider restore`, with the calls that the command line makes for it.
 
+use outrider_footprint::Ending;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::plans_client::PlansClient;
@@ -7,31 +8,21 @@ use outrider_proto::rpc::restores_client::RestoresClient;
 use tonic::Status;
 
 use super::Staff;
-use super::clusters::Hydration;
+use super::footprints::ending;
+use super::plans::{Plan, command_line, single_request};
 use crate::world::rpc::method;
-use crate::year::oracle::{Intent, RestoreResult, Wish};
-use crate::year::story::{Course, PointChoice, Purpose, Restore};
+use crate::year::oracle::{Instance, Intent, Interruption, RestoreResult, Wish};
+use crate::year::story::{Course, PointChoice, Purpose, Restore, YEAR_HOSTS};
 
-/// What the operator reads in a dry run.
+/// What a command has set in motion.
 #[derive(Default)]
-struct Plan {
-    obstacles: Vec<String>,
-    /// Whether a restored VM continues the history of its original.
-    passes_history: bool,
-}
-
-impl Plan {
-    fn add(
-        &mut self,
-        obstacles: Vec<String>,
-        remarks: Vec<String>,
-        outline: Option<rpc::RestoreOutline>,
-    ) {
-        self.obstacles.extend(obstacles);
-        // The operator wants the VM itself back, and this warning announces a mere copy.
-        self.obstacles.extend(remarks.into_iter().filter(|text| text.contains("is in a failover")));
-        self.passes_history |= outline.is_some_and(|outline| !outline.continues.is_empty());
-    }
+struct StartedCommand {
+    /// The jobs that it has created.
+    new_jobs: Vec<rpc::Job>,
+    /// The jobs that it follows, of which some may have ended before it.
+    followed_jobs: Vec<rpc::Job>,
+    /// Why it was refused, or has left a VM out.
+    refusal: Option<String>,
 }
 
 /// What an operator does about a refused restore.
@@ -40,16 +31,24 @@ enum Remedy {
     UseIds,
     FreeSpace,
     ChooseName,
+    NameHost,
 }
 
 impl Remedy {
-    fn advised_by(refusal: &str, purpose: Purpose) -> Option<Self> {
+    fn advised_by(refusal: &str, restore: &Restore) -> Option<Self> {
+        let purpose = restore.purpose;
         if refusal.contains("instead of the name") {
             Some(Self::UseIds)
         } else if refusal.contains("free space there") {
             Some(Self::FreeSpace)
         } else if refusal.contains("--name") && matches!(purpose, Purpose::Copy(_)) {
             Some(Self::ChooseName)
+        } else if refusal.contains("--to-host")
+            && restore.silent.is_none()
+            && restore.host.is_none()
+            && purpose == Purpose::Recover
+        {
+            Some(Self::NameHost)
         } else {
             None
         }
@@ -57,7 +56,16 @@ impl Remedy {
 }
 
 impl Staff {
-    pub(super) async fn restore(&mut self, mut restore: Restore) -> Option<()> {
+    pub(super) async fn restore(&mut self, restore: Restore) -> Option<()> {
+        let Some(place) = restore.silent.clone() else { return self.fulfil(restore).await };
+
+        self.silence(&place).await;
+        self.fulfil(restore).await;
+        self.end_silence().await;
+        Some(())
+    }
+
+    async fn fulfil(&mut self, mut restore: Restore) -> Option<()> {
         if restore.vms.len() != 1 {
             restore.point = PointChoice::Newest;
         }
@@ -73,33 +81,63 @@ impl Staff {
                 self.world.vms.let_guest_write(self.oracle.instance(wish.vm)?.serial);
             }
         }
-        let first = self.oracle.instance(wishes[0].vm).filter(|_| restore.migrates);
-        self.world.vms.cluster_facts().migrates_in_restore = first.map(|vm| vm.serial);
 
         let (command, plan) = self.accepted_command(&mut restore, &wishes).await?;
         if let Intent::Copy(_, name) = &mut intent {
             name.clone_from(&restore.name);
         }
-        if plan.passes_history && matches!(intent, Intent::Copy(..)) {
+        if plan.passes_history() && matches!(intent, Intent::Copy(..)) {
             self.tell("  the plan says that it continues the history".to_owned());
             intent = Intent::RecoverDisconnected;
         }
+        if restore.silent.is_some() {
+            self.world.recorder.reach("a group was restored beside silent hosts");
+        }
 
-        let result = self.run(&command, restore.course).await;
-        self.has_given_up = !self.oracle.judge_restore(&intent, &wishes, &result);
-        if !restore.twice || !result.has_succeeded || self.has_given_up {
+        let first_vm = self.oracle.instance(wishes[0].vm);
+        let Some(result) = self.run(&command, plan, &restore, first_vm.as_ref()).await else {
             return Some(());
+        };
+        self.has_given_up = !self.oracle.judge_restore(&intent, &wishes, &result);
+
+        if restore.twice && !self.has_given_up {
+            let course = if restore.course.is_instant() { restore.course } else { Course::Awaited };
+            self.repeat(&command, course, (&intent, &wishes), &result).await;
+        }
+        Some(())
+    }
+
+    /// Gives the same command again.
+    async fn repeat(
+        &mut self,
+        command: &rpc::RestoresRequest,
+        course: Course,
+        (intent, wishes): (&Intent, &[Wish]),
+        first: &RestoreResult,
+    ) -> Option<()> {
+        if !first.has_succeeded && first.is_for_one_vm {
+            return None;
         }
 
-        // A VM may be overwritten again. Nothing else may happen twice.
-        if self.dry_run(&command).await.is_ok() {
-            let result = self.run(&command, restore.course).await;
-            self.has_given_up = if intent == Intent::Overwrite {
-                !self.oracle.judge_restore(&intent, &wishes, &result)
-            } else {
-                !self.oracle.judge_repetition(&result)
-            };
+        // A script repeats a command that has failed, whatever its plan says.
+        let plan = self.dry_run(command).await;
+        if first.has_succeeded && plan.refusal().is_some() {
+            return None;
         }
+        let second =
+            self.run(command, plan, &Restore { course, ..Restore::default() }, None).await?;
+
+        // After a success, a VM may be overwritten again. Nothing else may happen twice.
+        let is_clear = if !first.has_succeeded {
+            self.world.recorder.reach("a failed command was repeated");
+            self.oracle.judge_resumption(first, &second)
+                && self.oracle.judge_restore(intent, wishes, &second)
+        } else if *intent == Intent::Overwrite {
+            self.oracle.judge_restore(intent, wishes, &second)
+        } else {
+            self.oracle.judge_repetition(&second)
+        };
+        self.has_given_up = !is_clear;
         Some(())
     }
 
@@ -132,15 +170,18 @@ impl Staff {
         let mut tried_remedies = Vec::new();
         loop {
             let command = command_line(restore, wishes, arguments.clone());
-            let refusal = match self.dry_run(&command).await {
-                Ok(plan) => return Some((command, plan)),
-                Err(refusal) => refusal,
+            let plan = self.dry_run(&command).await;
+            // The operator expects that silent hosts block their VMs, and wants the others back.
+            let is_partial =
+                restore.silent.is_some() && !plan.obstacles.is_empty() && !plan.vms.is_empty();
+            let Some(refusal) = plan.refusal().filter(|_| !is_partial) else {
+                return Some((command, plan));
             };
 
             let ids: Vec<_> = wishes.iter().map(|wish| self.oracle.id(wish.vm)).collect();
             // Without any advice, the operator still suspects the names.
             let fallback = (arguments != ids).then_some(Remedy::UseIds);
-            let remedy = Remedy::advised_by(&refusal, restore.purpose).or(fallback)?;
+            let remedy = Remedy::advised_by(&refusal, restore).or(fallback)?;
             if tried_remedies.contains(&remedy) {
                 self.oracle.judge_repeated_refusal(refusal);
                 return None;
@@ -150,6 +191,11 @@ impl Staff {
             match remedy {
                 Remedy::UseIds => arguments = ids,
                 Remedy::FreeSpace => self.fill_volumes(false),
+                Remedy::NameHost => {
+                    let mut hosts = YEAR_HOSTS.into_iter();
+                    restore.host =
+                        Some(hosts.find(|host| !self.world.vms.is_down(host))?.to_owned());
+                }
                 Remedy::ChooseName => {
                     restore.name = Some(format!("drill-{}", self.world.vms.instances.lock().len()));
                 }
@@ -157,178 +203,128 @@ impl Staff {
         }
     }
 
-    /// The error is the text of the refusal, or of the plan's obstacles.
-    async fn dry_run(&self, command: &rpc::RestoresRequest) -> Result<Plan, String> {
-        self.tell(format!("operator: {}", describe(command)));
-        let refusal = match self.plan(command).await {
-            Ok(plan) if plan.obstacles.is_empty() => return Ok(plan),
-            Ok(plan) => plan.obstacles.join("; "),
-            Err(refusal) => refusal.message().to_owned(),
-        };
-
-        self.tell(format!("  refused: {refusal}"));
-        Err(refusal)
-    }
-
-    async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
-        let mut plan = Plan::default();
-        if let Some(request) = single_request(command) {
-            let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
-            plan.add(vm.obstacles, vm.remarks, vm.outline);
-        } else {
-            let request = command.clone();
-            let all = self.world.ask(method!(RestoresClient::plan_restores), request).await?;
-            for vm in all.restores {
-                plan.add(vm.obstacles, vm.remarks, vm.outline);
-            }
-        }
-        Ok(plan)
-    }
-
-    /// Runs the command with `--wait`.
-    async fn run(&self, command: &rpc::RestoresRequest, course: Course) -> RestoreResult {
+    /// Runs the command with `--wait`, and compares what it changes with its plan. `None` if a backup of
+    /// `first_vm` keeps it from running.
+    async fn run(
+        &mut self,
+        command: &rpc::RestoresRequest,
+        mut plan: Plan,
+        restore: &Restore,
+        first_vm: Option<&Instance>,
+    ) -> Option<RestoreResult> {
         let before = self.instances();
-        self.world.vms.cluster_facts().hydration = Hydration::Awaited;
-        let started = self.start(command).await;
-        let interruption = self.accompany(started.as_deref().unwrap_or_default(), course).await;
-        self.wait_for_jobs().await;
-        self.world.vms.cluster_facts().migrates_in_restore = None;
+        self.world.vms.flush_disks();
+        let mut snapshot = self.snapshot().await;
 
-        let mut job_failure = started.as_ref().err().map(|refusal| refusal.message().to_owned());
-        let mut has_succeeded = started.is_ok();
-        let mut advises_start = false;
-        for job in started.unwrap_or_default() {
-            let job = self.job(job.job_id).await;
-            if job.state.starts_with("completed") && job.error_code.is_empty() {
-                continue;
-            }
-
-            has_succeeded = false;
-            let text = format!("its job is {}: {}", job.state, job.reason);
-            if interruption.is_some() && job.state.starts_with("cancel") {
-                self.tell(format!("  {text} {:?}", job.warnings));
-                advises_start |= job.warnings.iter().any(|warning| warning.contains("start it"));
-            } else {
-                job_failure = Some(text);
+        if let Some((vm, stage)) = first_vm.zip(restore.during_backup)
+            && self.begin_endless_backup(vm, stage).await.is_some()
+        {
+            plan = self.dry_run(command).await;
+            let refusal = plan.refusal();
+            self.oracle.judge_plan_during_backup(refusal.clone().map_or(Ok(plan.warnings()), Err));
+            if refusal.is_some() {
+                self.end_circumstances().await;
+                return None;
             }
         }
 
-        let outcome = if has_succeeded { "the command succeeds" } else { "the command fails" };
-        self.tell(format!("  {}", job_failure.as_deref().unwrap_or(outcome)));
-        let was_volume_full = self.world.vms.cluster_facts().are_volumes_full;
-        RestoreResult {
+        let migrant = first_vm.filter(|_| restore.migrates);
+        self.prepare_course(restore.course, migrant);
+        let started = self.start(command).await.unwrap_or_else(|refusal| StartedCommand {
+            refusal: Some(refusal.message().to_owned()),
+            ..StartedCommand::default()
+        });
+        let interruption = self.accompany(&started.new_jobs, restore.course).await;
+        self.end_circumstances().await;
+
+        let new_host = self.world.vms.cluster_facts().host_after_migration.take();
+        if let Some((vm, host)) = migrant.zip(new_host) {
+            snapshot.follow_migration(&vm.id, &host);
+            plan.follow_migration(&vm.id, &host);
+        }
+        let mut planned_jobs = Vec::new();
+        for job in &started.new_jobs {
+            let job = self.job(job.job_id.clone()).await;
+            let vm_plan = plan.vms.iter().find(|vm| vm.point.point_id == job.point_id);
+            planned_jobs.extend(vm_plan.map(|vm_plan| (vm_plan.clone(), job)));
+        }
+
+        let mut result = RestoreResult {
             interruption,
-            has_succeeded,
-            advises_start,
-            job_failure,
+            has_succeeded: started.refusal.is_none(),
+            advises_start: false,
+            job_failure: started.refusal.filter(|_| plan.obstacles.is_empty()),
             before,
             after: self.instances(),
-            was_volume_full,
+            was_volume_full: self.world.vms.cluster_facts().are_volumes_full,
             is_for_one_vm: command.vms.len() == 1,
+        };
+        for job in started.followed_jobs {
+            let is_new = started.new_jobs.contains(&job);
+            self.add_job_result(&self.job(job.job_id).await, is_new, &mut result);
+        }
+
+        let outcome = if result.has_succeeded { "succeeds" } else { "fails" };
+        self.tell(format!("  the command {outcome}"));
+        self.judge_footprint(snapshot, &planned_jobs).await;
+        Some(result)
+    }
+
+    fn add_job_result(&self, job: &rpc::Job, is_new: bool, result: &mut RestoreResult) {
+        let ending = ending(job);
+        if ending == Ending::Completed {
+            return;
+        }
+
+        result.has_succeeded = false;
+        let text = format!("its job is {}: {}", job.state, job.reason);
+        self.tell(format!("  {text} {:?}", job.warnings));
+
+        let is_expected = match result.interruption {
+            Some(Interruption::Cancel | Interruption::Discard) => ending == Ending::Cancelled,
+            Some(Interruption::Fault) => job.ended_unix_ms > 0,
+            None => !is_new,
+        };
+        if is_expected {
+            let advises_start = job.warnings.iter().any(|warning| warning.contains("start it"));
+            result.advises_start |= advises_start || ending == Ending::Failed;
+        } else {
+            result.job_failure = Some(text);
         }
     }
 
-    /// Returns the jobs that the command follows.
-    async fn start(&self, command: &rpc::RestoresRequest) -> Result<Vec<rpc::Job>, Status> {
+    async fn start(&self, command: &rpc::RestoresRequest) -> Result<StartedCommand, Status> {
         let world = &self.world;
         if let Some(mut request) = single_request(command) {
             let question = rpc::RestoreRequest { skip_preview: true, ..request.clone() };
             let plan = world.ask(method!(PlansClient::plan_restore), question).await?;
             request.point_id = plan.point.unwrap_or_default().point_id;
-            return Ok(vec![world.ask(method!(OperatorClient::restore), request).await?]);
+
+            let jobs = vec![world.ask(method!(OperatorClient::restore), request).await?];
+            return Ok(StartedCommand {
+                new_jobs: jobs.clone(),
+                followed_jobs: jobs,
+                refusal: None,
+            });
         }
 
         let plan = world.ask(method!(RestoresClient::start_restores), command.clone()).await?;
-        let mut jobs = Vec::new();
+        let mut started = StartedCommand::default();
         for planned in plan.restores {
             self.tell(format!("  {}: {}", planned.vm_name, planned.state));
-            if planned.state == "blocked" {
-                return Err(Status::failed_precondition(planned.obstacles.join("; ")));
+            match planned.state.as_str() {
+                "blocked" => started.refusal = Some(planned.obstacles.join("; ")),
+                "started" => started.new_jobs.extend(planned.job.clone()),
+                _ => {}
             }
-            jobs.extend(planned.job);
+            started.followed_jobs.extend(planned.job);
         }
-        Ok(jobs)
+        Ok(started)
     }
 
-    async fn job(&self, job_id: String) -> rpc::Job {
+    pub(super) async fn job(&self, job_id: String) -> rpc::Job {
         let request = rpc::ListJobsRequest { job_id, ..Default::default() };
         let listing = self.world.ask(method!(OperatorClient::list_jobs), request).await;
         listing.expect("the coordinator runs").jobs.pop().expect("the job is listed")
     }
-}
-
-/// All that the operator types. `arguments` has a name or an id for each wish.
-fn command_line(
-    restore: &Restore,
-    wishes: &[Wish],
-    arguments: Vec<String>,
-) -> rpc::RestoresRequest {
-    let is_copy = matches!(restore.purpose, Purpose::Copy(_));
-    let options = rpc::RestoreRequest {
-        new_name: restore.name.clone().unwrap_or_default(),
-        overwrite: restore.purpose == Purpose::Overwrite,
-        keep_guid: restore.keep_guid,
-        power_on: !is_copy,
-        disconnect: is_copy,
-        instant: restore.course.is_instant(),
-        ..Default::default()
-    };
-    let mut command = rpc::RestoresRequest {
-        hosts: restore.host.iter().cloned().collect(),
-        before_change: restore.point == PointChoice::BeforeChange,
-        options: Some(options),
-        ..Default::default()
-    };
-
-    let point = &wishes[0].point;
-    if let Some(group) = &restore.group {
-        command.group.clone_from(group);
-    } else if let PointChoice::Id(_) = restore.point {
-        command.vms.push(rpc::WantedVm { point_id: point.id.clone(), ..Default::default() });
-    } else {
-        let wanted = arguments.into_iter().map(|vm| rpc::WantedVm { vm, ..Default::default() });
-        command.vms.extend(wanted);
-    }
-    if let PointChoice::Before(_) = restore.point {
-        command.before_unix_ms = point.taken_ms + 1;
-    }
-    command
-}
-
-/// The newest point of one VM, or one point, is requested by a call of its own. Both calls lead to the
-/// same planner.
-fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
-    let [wanted] = &command.vms[..] else { return None };
-    (command.before_unix_ms == 0 && !command.before_change).then(|| rpc::RestoreRequest {
-        vm: wanted.vm.clone(),
-        point_id: wanted.point_id.clone(),
-        to_host: command.hosts.first().cloned().unwrap_or_default(),
-        ..command.options.clone().unwrap_or_default()
-    })
-}
-
-fn describe(command: &rpc::RestoresRequest) -> String {
-    let options = command.options.clone().unwrap_or_default();
-    let mut values = vec![("--group", &command.group)];
-    for wanted in &command.vms {
-        values.extend([("--vm", &wanted.vm), ("--point", &wanted.point_id)]);
-    }
-    values.extend(command.hosts.iter().map(|host| ("--to-host", host)));
-    values.push(("--name", &options.new_name));
-    let flags = [
-        ("--before TIME", command.before_unix_ms > 0),
-        ("--before-change", command.before_change),
-        ("--instant", options.instant),
-        ("--overwrite", options.overwrite),
-        ("--keep-guid", options.keep_guid),
-        ("--power-on", options.power_on),
-        ("--disconnect", options.disconnect),
-    ];
-
-    let mut words = vec!["restore"];
-    for (flag, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
-        words.extend([flag, value]);
-    }
-    words.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));
-    words.join(" ")
 }

@@ -46,16 +46,21 @@ impl Oracle {
         }
     }
 
-    /// Whether all of this time lies between an idle night of the VM and its next backup.
+    /// Whether all of this time lies between an idle night of the VM, or a backup that has left a disk
+    /// out, and its next whole backup.
     fn lacked_backup(&self, number: VmNumber, time_ms: &Range<u64>) -> bool {
-        let mut evenings = self.vms[&number].idle_nights.iter().map(|night| night.time_ms.start);
-        let Some(evening_ms) = evenings.rfind(|evening_ms| *evening_ms <= time_ms.start) else {
+        let own_points = self.points.iter().filter(|known| known.vm == number);
+        let (partial_points, whole_points): (Vec<_>, Vec<_>) =
+            own_points.map(|known| &known.point).partition(|point| point.lacks_disk);
+
+        let evenings = self.vms[&number].idle_nights.iter().map(|night| night.time_ms.start);
+        let lapses = evenings.chain(partial_points.iter().map(|point| point.taken_ms));
+        let Some(lapse_ms) = lapses.filter(|lapse_ms| *lapse_ms <= time_ms.start).max() else {
             return false;
         };
 
-        let without_backup = evening_ms..time_ms.end - MAX_NOTICE_DELAY_MS;
-        let mut own_points = self.points.iter().filter(|known| known.vm == number);
-        own_points.all(|known| !without_backup.contains(&known.point.taken_ms))
+        let without_backup = lapse_ms..time_ms.end - MAX_NOTICE_DELAY_MS;
+        whole_points.iter().all(|point| !without_backup.contains(&point.taken_ms))
     }
 
     /// The first night in which the VM has missed a backup, and has no gap.

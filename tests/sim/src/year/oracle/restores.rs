@@ -19,22 +19,24 @@ pub(crate) struct Wish {
     pub(crate) point: Point,
 }
 
-/// How an operator has stopped a restore.
+/// How a restore was stopped.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Interruption {
     /// It may come too late to have an effect.
     Cancel,
     /// Of an instant recovery.
     Discard,
+    /// The hypervisor has refused a call, or a guest has booted too slowly.
+    Fault,
 }
 
 /// What a command has said and done.
 pub(crate) struct RestoreResult {
-    /// Set if the product has accepted it.
+    /// Set if the product has accepted it, or if the fault has occurred.
     pub(crate) interruption: Option<Interruption>,
     /// Whether it has exited with 0.
     pub(crate) has_succeeded: bool,
-    /// Whether a cancelled job has warned that its VM exists, and has to be started.
+    /// Whether a job has said that its VM has to be started, or could not be.
     pub(crate) advises_start: bool,
     /// Why a job has failed although its dry run had shown no obstacle.
     pub(crate) job_failure: Option<String>,
@@ -166,9 +168,11 @@ impl Oracle {
 
         // A group also brings back members that nobody has missed.
         for new in new_instances {
-            match self.lost_owner(&new) {
-                Some(number) => self.continue_vm(number, new, self.vms[&number].origin),
-                None => self.add_leftover(new, None),
+            if let Some(number) = self.lost_owner(&new) {
+                self.continue_restored_vm(number, new, self.vms[&number].origin);
+            } else {
+                self.judge_twin(&new);
+                self.add_leftover(new, None);
             }
         }
         self.violations.len() == harmless
@@ -176,8 +180,57 @@ impl Oracle {
 
     /// The lost VM that has a point with the data of this instance.
     fn lost_owner(&self, instance: &Instance) -> Option<VmNumber> {
+        self.owners(instance).find(|number| !self.vms[number].is_there())
+    }
+
+    fn owners(&self, instance: &Instance) -> impl Iterator<Item = VmNumber> {
         let with_data = self.points.iter().rev().filter(|known| known.point.data == instance.data);
-        with_data.map(|known| self.last_heir(known.vm)).find(|number| !self.vms[number].is_there())
+        with_data.map(|known| self.last_heir(known.vm))
+    }
+
+    /// No restore starts a VM that runs already.
+    fn judge_twin(&mut self, new: &Instance) {
+        let original = self.owners(new).find(|number| self.vms[number].current().is_running);
+        if let Some(number) = original.filter(|_| new.is_running) {
+            let text = format!("{} runs, and {} was started, too", self.label(number), new.id);
+            self.violate("restore-starts-running-vm", text);
+        }
+    }
+
+    /// A restored VM stays in its group, even if the group's pattern no longer matches it.
+    fn continue_restored_vm(&mut self, number: VmNumber, new: Instance, origin: Origin) {
+        let former_group = self.group(number).map(str::to_owned);
+        self.continue_vm(number, new, origin);
+        if self.group(number).is_none() {
+            self.vm_mut(number).group = former_group;
+        }
+    }
+
+    /// A command for several VMs has failed, and was repeated. Returns whether the VMs that it had
+    /// restored are still there.
+    pub(crate) fn judge_resumption(
+        &mut self,
+        failed: &RestoreResult,
+        repeated: &RestoreResult,
+    ) -> bool {
+        let is_gone = |old: &Instance| repeated.after.iter().all(|vm| vm.serial != old.serial);
+        let Some(vm) = failed.new_instances().into_iter().find(is_gone) else { return true };
+
+        let text = format!("{} ({}) has lost what it wrote after its restore", vm.name, vm.id);
+        self.violate("repetition-replaces-restored-vm", text);
+        false
+    }
+
+    /// A restore in place comes before backups, and says so.
+    pub(crate) fn judge_plan_during_backup(&mut self, warnings: Result<Vec<String>, String>) {
+        let announces = |warning: &String| warning.contains("backup") && warning.contains("cancel");
+        match warnings {
+            Err(refusal) => self.violate("backup-blocks-restore", refusal),
+            Ok(warnings) if !warnings.iter().any(announces) => {
+                self.violate("plan-hides-cancelled-backup", format!("it has {warnings:?}"));
+            }
+            Ok(_) => {}
+        }
     }
 
     /// The command was repeated at once. Returns whether the VMs are as they were.
@@ -228,7 +281,7 @@ impl Oracle {
         } else if must_run && !new.is_running {
             self.violate("restore-leaves-vm-off", format!("{label} was not started"));
         }
-        self.continue_vm(number, new, origin);
+        self.continue_restored_vm(number, new, origin);
     }
 
     /// No new instance has the requested data.
@@ -266,6 +319,7 @@ impl Oracle {
             match intent {
                 Intent::Overwrite if has_data(current) || finishes_earlier => return,
                 Intent::Overwrite => ("overwrite-does-nothing", "still has its damaged data"),
+                Intent::Recover if self.vms[&wish.vm].is_there() => return,
                 // The instance that a move has left behind has all that was ever backed up.
                 Intent::Recover if !result.is_for_one_vm && result.after.iter().any(is_source) => {
                     return;

@@ -1,0 +1,130 @@
+//! What the replaced VM has besides the content of the recovery point. The restored VM takes it over,
+//! or the plan names the loss. If the loss would touch anything but that VM, the restore is refused.
+
+use outrider_hypervisor::facts::ReplicaSide;
+use outrider_hypervisor::{DiskFiles, NewVm, SharedDisk};
+use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::rpc::{DiskConversion, RestorePreview};
+
+use super::former_paths::counterparts;
+use super::inputs::RestoreInputs;
+use crate::job::JobError;
+
+pub(crate) struct Belongings {
+    /// The restored VM gets these.
+    pub(crate) shared_disks: Vec<SharedDisk>,
+    /// Whether the VM is the primary of a Hyper-V Replica. The replication ends with it.
+    pub(crate) is_replicated: bool,
+}
+
+impl RestoreInputs<'_> {
+    pub(crate) async fn belongings(
+        self,
+        old_vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Belongings, JobError> {
+        let relationships = match self.hypervisor.vm(old_vm).await {
+            Ok(state) => state.facts.replication,
+            // Some hypervisors report no state for a VM that is off.
+            Err(error) if error.is_absent() => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+
+        Ok(Belongings {
+            shared_disks: self.hypervisor.shared_disks(old_vm, new).await?,
+            is_replicated: relationships.iter().any(|link| link.side == ReplicaSide::Primary),
+        })
+    }
+
+    /// Refuses if the restore would remove a cluster role that holds more than its VM.
+    pub(crate) async fn check_role(self, new: &NewVm) -> Result<(), JobError> {
+        let original = self.manifest.vm.guid;
+        let takes_lost_role = new.keep_guid || new.clustered && new.name == self.manifest.vm_name;
+
+        let vm = match new.replaces {
+            Some(old_vm) => old_vm,
+            None if !takes_lost_role => return Ok(()),
+            None => match self.hypervisor.role_of_lost_vm(original).await {
+                Ok(Some(_)) => original,
+                Ok(None) | Err(_) => return Ok(()),
+            },
+        };
+
+        let resources = self.hypervisor.other_role_resources(vm).await?;
+        if resources.is_empty() {
+            return Ok(());
+        }
+        Err(JobError::TargetTaken(format!(
+            "the cluster role of VM {:?} also holds {}, which would be removed with it: move them \
+             to another role with Move-ClusterResource, or restore a copy with --name and \
+             without --keep-guid, or restore only a disk with `outrider disk restore`",
+            new.name,
+            Vec::from_iter(resources.iter().map(|name| format!("{name:?}"))).join(", ")
+        )))
+    }
+
+    /// Whether a disk is excluded from backups, and not in the recovery point. The restored VM gets it.
+    pub(crate) fn is_left_out(self, id: DiskId) -> bool {
+        let is_excluded = self.request.excluded_disks.contains(&id.to_string())
+            || self.manifest.excluded_disks.iter().any(|disk| disk.disk_id == id);
+
+        is_excluded && self.manifest.disks.iter().all(|disk| disk.disk_id != id)
+    }
+}
+
+impl Belongings {
+    /// Adds a line for each belonging to a plan. `used_elsewhere` says why another host needs a file.
+    pub(super) fn describe<'a>(
+        &self,
+        inputs: RestoreInputs<'_>,
+        old_disks: &[DiskFiles],
+        used_elsewhere: impl Fn(&str) -> Option<&'a String>,
+        preview: &mut RestorePreview,
+    ) {
+        if self.is_replicated {
+            preview.warnings.push(format!("The VM's {REPLICATION_ENDS}."));
+        }
+
+        let counterparts = counterparts(inputs.manifest, old_disks);
+        for disk in old_disks {
+            let path = disk.image.display().to_string();
+
+            if counterparts.values().any(|counterpart| *counterpart == disk) {
+                preview.warnings.extend(used_elsewhere(&path).map(|why| stale_user(&path, why)));
+                let conversions = &mut preview.effects.get_or_insert_default().conversions;
+                conversions.extend(flattening(disk));
+            } else if self.shared_disks.iter().any(|shared| shared.slot == disk.slot)
+                || disk.id.is_some_and(|id| inputs.is_left_out(id))
+            {
+                preview.remarks.push(format!("The restored VM gets {path} as it is now."));
+            } else {
+                preview.warnings.push(format!(
+                    "The disk {path} is detached: the recovery point does not hold it, and the \
+                     restored VM starts without it. Its data stays; attach it again if it is needed."
+                ));
+            }
+        }
+    }
+}
+
+/// Follows "its", or "the VM's".
+pub(crate) const REPLICATION_ENDS: &str = "replication by Hyper-V Replica ends when the VM is \
+    removed; run Remove-VMReplication for its replica, and then Enable-VMReplication for the VM";
+
+fn stale_user(path: &str, why: &str) -> String {
+    format!(
+        "{path} keeps its present data, because {why}. If that is a second definition of this VM, \
+         remove it first, or it will start from the disk that was replaced."
+    )
+}
+
+/// A recovery point has all data of a disk, and does not refer to the files below it.
+fn flattening(disk: &DiskFiles) -> Option<DiskConversion> {
+    let parent = disk.backing.first()?;
+
+    Some(DiskConversion {
+        disk: disk.image.display().to_string(),
+        from: format!("differencing disk on {}", parent.display()),
+        to: "disk that needs no other file".to_owned(),
+    })
+}

@@ -1,0 +1,215 @@
+//! Records the whole world around a restore, so that each difference can be compared with its plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use outrider_footprint as footprint;
+use outrider_hypervisor::ReplicaRole;
+use outrider_proto::ids::{JobId, VmKey, VmRole};
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_state::jobs::Work;
+
+use super::Staff;
+use super::alterations::junction_targets;
+use super::plans::VmPlan;
+use crate::world::hypervisor::{SLOT, disk_size};
+use crate::world::rpc::method;
+use crate::world::vms::{self, Instance, Role, Side};
+
+/// The world at one moment.
+pub(super) struct Snapshot {
+    world: footprint::World,
+    /// As `outrider vm list` shows them, with the lost ones.
+    workloads: Vec<rpc::Vm>,
+    /// The jobs that have worked on standbys so far.
+    standby_jobs: BTreeSet<JobId>,
+}
+
+impl Snapshot {
+    /// Administrators have moved the VM with this id, which is not the restore's doing.
+    pub(super) fn follow_migration(&mut self, id: &str, host: &str) {
+        for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id) {
+            host.clone_into(&mut vm.host);
+        }
+    }
+
+    /// Leaves out the VM that has this folder, and all that is in it.
+    fn leave_out(&mut self, folder: &Path) {
+        self.world.vms.retain(|vm| vm.folder.as_deref() != Some(folder));
+        self.world.files.0.retain(|path, _| !path.starts_with(folder));
+    }
+}
+
+impl Staff {
+    /// Of a lost cluster, only the files are recorded.
+    pub(super) async fn snapshot(&self) -> Snapshot {
+        let request = rpc::ListVmsRequest::default();
+        let listing = self.world.ask(method!(OperatorClient::list_vms), request).await;
+        let workloads = listing.expect("the coordinator runs").vms;
+
+        let mut world = footprint::World { orphans: self.orphans().await, ..Default::default() };
+        for folder in [vms::volume(), junction_targets()].iter().filter(|folder| folder.exists()) {
+            world.files.record(folder).expect("the volumes can be read");
+        }
+
+        for instance in self.world.vms.instances.lock().iter() {
+            let host = instance.host.as_ref().filter(|host| !self.world.vms.is_down(host));
+            let Some(host) = host else { continue };
+
+            let mut vm = self.describe(instance);
+            if let Some(workload) = workloads.iter().find(|workload| id_of(workload) == vm.guid) {
+                add_protection(&mut vm, workload);
+            }
+            if let Some(role) = &instance.role {
+                let name = format!("{}/{}", self.world.vms.realm(host), role.name);
+                let recorded_role = world.roles.entry(name).or_insert_with(|| describe_role(role));
+                recorded_role.vms.insert(vm.guid.clone());
+            }
+            world.vms.push(vm);
+        }
+
+        let state = self.world.coordinators.state().unwrap_or_default();
+        let standby_jobs = state.jobs.iter().filter(|job| matches!(job.work, Work::Standby(_)));
+        Snapshot { world, workloads, standby_jobs: standby_jobs.map(|job| job.id).collect() }
+    }
+
+    /// Demands that the world differs from `before` only by the plans of these jobs.
+    pub(super) async fn judge_footprint(
+        &mut self,
+        mut before: Snapshot,
+        jobs: &[(VmPlan, rpc::Job)],
+    ) {
+        let mut after = self.snapshot().await;
+
+        // A standby catches up when its VM is back, in a job of its own.
+        if !after.standby_jobs.is_subset(&before.standby_jobs) {
+            let instances = self.world.vms.instances.lock();
+            for standby in instances.iter().filter(|vm| vm.side == Side::Idle) {
+                before.leave_out(standby.folder());
+                after.leave_out(standby.folder());
+            }
+        }
+
+        let restores = Vec::from_iter(jobs.iter().map(|(plan, job)| footprint::Restore {
+            point: self.vm_of_point(plan, &before, &after, job),
+            plan: plan.lines(self.world.vms.realm(&plan.host)),
+            ending: ending(job),
+        }));
+        for violation in footprint::check(&before.world, &after.world, &restores) {
+            self.oracle.violate(violation.kind.name(), violation.detail);
+        }
+    }
+
+    /// The VM as it was backed up, with the protection that its workload had before the restore.
+    fn vm_of_point(
+        &self,
+        plan: &VmPlan,
+        before: &Snapshot,
+        after: &Snapshot,
+        job: &rpc::Job,
+    ) -> footprint::Vm {
+        let checkpoint = plan.point.checkpoint_id.parse().expect("a checkpoint");
+        let instance = self.world.vms.cluster_facts().checkpointed_vms[&checkpoint].clone();
+        // The replication of a lost VM has ended with its loss.
+        let mut vm = self.describe(&Instance { is_replicated: false, ..instance });
+
+        let continues = &plan.outline.continues;
+        let is_continued = |workload: &&rpc::Vm| {
+            id_of(workload) == *continues || workload.instances.contains(continues)
+        };
+        // A workload that was forgotten has no protection to keep.
+        let is_restored = |workload: &&rpc::Vm| workload.key == job.restored_vm;
+        let workload = before.workloads.iter().find(is_continued);
+        if let Some(workload) = workload.or_else(|| after.workloads.iter().find(is_restored)) {
+            add_protection(&mut vm, workload);
+        }
+        vm
+    }
+
+    /// What the hypervisor knows of a VM. Its id stands for its GUID, which both clusters may have.
+    fn describe(&self, vm: &Instance) -> footprint::Vm {
+        let host = vm.host.clone().expect("the VM exists");
+        let role = if vm.replica == ReplicaRole::None { VmRole::Primary } else { VmRole::Replica };
+        let id = VmKey { role, ..self.world.vms.key_on(&host, vm.definition.guid) };
+
+        let mut relations = footprint::Properties::new();
+        if vm.is_replicated {
+            relations.insert("replication".to_owned(), "on".to_owned());
+        }
+
+        footprint::Vm {
+            guid: id.to_string(),
+            name: vm.name.clone(),
+            host,
+            is_running: vm.is_running,
+            start_obstacle: vm.start_obstacle(),
+            settings: [("notes".to_owned(), vm.definition.notes.clone())].into(),
+            relations,
+            group: None,
+            disks: describe_disks(vm),
+            checkpoints: vm.checkpoint_file.iter().map(|file| file.display().to_string()).collect(),
+            folder: Some(vm.folder().to_owned()),
+            files: vm.checkpoint_file.iter().chain([&vm.definition_file]).cloned().collect(),
+        }
+    }
+
+    /// The files and folders that `outrider host orphans` lists.
+    async fn orphans(&self) -> Vec<PathBuf> {
+        let request = rpc::ListOrphansRequest::default();
+        let listing = self.world.ask(method!(OperatorClient::list_orphans), request).await;
+        let orphans = listing.expect("the coordinator runs").orphans.into_iter();
+
+        let names = orphans.flat_map(|orphan| orphan.chain.into_iter().chain([orphan.name]));
+        names.map(PathBuf::from).filter(|path| path.has_root()).collect()
+    }
+}
+
+fn id_of(workload: &rpc::Vm) -> String {
+    let key = workload.key.as_ref().and_then(|key| VmKey::try_from(key).ok());
+    key.expect("a VM has a key").to_string()
+}
+
+fn add_protection(vm: &mut footprint::Vm, workload: &rpc::Vm) {
+    vm.group = Some(workload.group_name.clone()).filter(|name| !name.is_empty());
+    if !workload.standby_host.is_empty() {
+        vm.relations.insert("standby".to_owned(), workload.standby_host.clone());
+    }
+}
+
+fn describe_disks(vm: &Instance) -> BTreeMap<String, footprint::Disk> {
+    let own_disk = footprint::Disk {
+        path: vm.image.clone(),
+        kind: if vm.layout.is_fixed { "fixed" } else { "dynamic" }.to_owned(),
+        block_bytes: vm.layout.block_bytes.into(),
+        size_bytes: disk_size(vm.disk.len()),
+        is_captured: true,
+    };
+
+    let mut disks = BTreeMap::from([(SLOT.to_owned(), own_disk)]);
+    for (slot, path) in &vm.definition.shared_disks {
+        disks.insert(slot.clone(), footprint::Disk { path: path.clone(), ..Default::default() });
+    }
+    disks
+}
+
+fn describe_role(role: &Role) -> footprint::Role {
+    let mut properties = footprint::Properties::from([
+        ("priority".to_owned(), role.priority.to_string()),
+        ("cluster disk".to_owned(), format!("{:?}", role.cluster_disk)),
+    ]);
+    for property in &role.properties {
+        properties.insert(property.name.clone(), format!("{:?}", property.value));
+    }
+    footprint::Role { properties, ..Default::default() }
+}
+
+pub(super) fn ending(job: &rpc::Job) -> footprint::Ending {
+    if job.state.starts_with("completed") && job.error_code.is_empty() {
+        footprint::Ending::Completed
+    } else if job.state.starts_with("cancel") {
+        footprint::Ending::Cancelled
+    } else {
+        footprint::Ending::Failed
+    }
+}

@@ -1,0 +1,233 @@
+//! `outrider restore --dry-run`: what the operator types, and what the plan shows.
+
+use std::path::PathBuf;
+
+use outrider_footprint::{self as footprint, FileAction, Intent, PlannedDisk, RolePlan};
+use outrider_proto::rpc;
+use outrider_proto::rpc::plans_client::PlansClient;
+use outrider_proto::rpc::restores_client::RestoresClient;
+use tonic::Status;
+
+use super::Staff;
+use crate::world::rpc::method;
+use crate::year::oracle::Wish;
+use crate::year::story::{Course, PointChoice, Purpose, Restore};
+
+/// What the operator reads in a dry run.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) obstacles: Vec<String>,
+    /// The VMs that get a job.
+    pub(super) vms: Vec<VmPlan>,
+}
+
+/// What a plan says about one VM.
+#[derive(Clone)]
+pub(super) struct VmPlan {
+    pub(super) point: rpc::Point,
+    pub(super) host: String,
+    name: String,
+    pub(super) outline: rpc::RestoreOutline,
+    effects: rpc::RestoreEffects,
+    warnings: Vec<String>,
+}
+
+impl Plan {
+    /// The operator wants the VM itself back, and stops at the warning that announces a mere copy.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let copies = self.warnings().into_iter().filter(|text| text.contains("is in a failover"));
+        let reasons = Vec::from_iter(self.obstacles.iter().cloned().chain(copies));
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.vms.iter().flat_map(|vm| vm.warnings.clone()).collect()
+    }
+
+    /// A restore in place follows its VM to another host.
+    pub(super) fn follow_migration(&mut self, id: &str, host: &str) {
+        let is_of_vm = |guid: &str| !guid.is_empty() && id.ends_with(guid);
+        for vm in self.vms.iter_mut().filter(|vm| is_of_vm(&vm.outline.replaces)) {
+            host.clone_into(&mut vm.host);
+        }
+    }
+
+    /// Whether a restored VM continues the history of its original.
+    pub(super) fn passes_history(&self) -> bool {
+        self.vms.iter().any(|vm| !vm.outline.continues.is_empty())
+    }
+}
+
+impl VmPlan {
+    /// GUIDs become the ids of the VMs in this cluster.
+    pub(super) fn lines(&self, cluster: &str) -> footprint::Plan {
+        let Self { outline, effects, .. } = self;
+        let id = |guid: &String| (!guid.is_empty()).then(|| format!("{cluster}/{guid}"));
+
+        let intent = match id(&outline.replaces) {
+            Some(old_vm) => Intent::Replace(old_vm),
+            None if outline.intent == "recover" => Intent::Recover,
+            None => Intent::Copy,
+        };
+        let role = match outline.cluster_role.as_str() {
+            "keep" => RolePlan::Keep,
+            "create" => RolePlan::Create,
+            _ => RolePlan::None,
+        };
+        let disks = outline
+            .disks
+            .iter()
+            .map(|disk| PlannedDisk { path: disk.path.clone().into(), ..PlannedDisk::default() });
+        let files = effects.files.iter().map(|file| {
+            let action = match file.action.as_str() {
+                "delete" => FileAction::Delete,
+                "replace" => FileAction::Replace,
+                _ => FileAction::Keep,
+            };
+            (PathBuf::from(&file.path), action)
+        });
+
+        footprint::Plan {
+            intent,
+            name: self.name.clone(),
+            guid: id(&outline.guid),
+            host: self.host.clone(),
+            folder: (!outline.folder.is_empty()).then(|| outline.folder.clone().into()),
+            disks: disks.collect(),
+            role,
+            starts: outline.starts,
+            files: files.collect(),
+            warnings: self.warnings.clone(),
+            ..footprint::Plan::default()
+        }
+    }
+}
+
+impl Staff {
+    /// A refusal is the plan's only obstacle.
+    pub(super) async fn dry_run(&self, command: &rpc::RestoresRequest) -> Plan {
+        self.tell(format!("operator: {}", describe(command)));
+        let plan = self.plan(command).await.unwrap_or_else(|refusal| Plan {
+            obstacles: vec![refusal.message().to_owned()],
+            vms: Vec::new(),
+        });
+
+        if let Some(refusal) = plan.refusal() {
+            self.tell(format!("  refused: {refusal}"));
+        }
+        for warning in plan.warnings() {
+            self.tell(format!("  warning: {warning}"));
+        }
+        plan
+    }
+
+    async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
+        if let Some(request) = single_request(command) {
+            let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
+            let vm_plan = VmPlan {
+                point: vm.point.unwrap_or_default(),
+                host: vm.host,
+                name: vm.name,
+                outline: vm.outline.unwrap_or_default(),
+                effects: vm.effects.unwrap_or_default(),
+                warnings: vm.remarks,
+            };
+            return Ok(Plan { obstacles: vm.obstacles, vms: vec![vm_plan] });
+        }
+
+        let all = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await?;
+        let mut plan = Plan::default();
+        for vm in all.restores {
+            plan.obstacles.extend(vm.obstacles);
+            if vm.state == "restore" {
+                plan.vms.push(VmPlan {
+                    point: vm.point.unwrap_or_default(),
+                    host: vm.host,
+                    name: vm.name,
+                    outline: vm.outline.unwrap_or_default(),
+                    effects: vm.effects.unwrap_or_default(),
+                    warnings: vm.warnings,
+                });
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// All that the operator types. `arguments` has a name or an id for each wish.
+pub(super) fn command_line(
+    restore: &Restore,
+    wishes: &[Wish],
+    arguments: Vec<String>,
+) -> rpc::RestoresRequest {
+    let is_copy = matches!(restore.purpose, Purpose::Copy(_));
+    let options = rpc::RestoreRequest {
+        new_name: restore.name.clone().unwrap_or_default(),
+        overwrite: restore.purpose == Purpose::Overwrite,
+        keep_guid: restore.keep_guid,
+        power_on: !is_copy,
+        disconnect: is_copy,
+        instant: restore.course.is_instant(),
+        boot_check: (restore.course == Course::SlowBoot).then(rpc::BootCheck::default),
+        ..Default::default()
+    };
+    let mut command = rpc::RestoresRequest {
+        hosts: restore.host.iter().cloned().collect(),
+        before_change: restore.point == PointChoice::BeforeChange,
+        options: Some(options),
+        ..Default::default()
+    };
+
+    let point = &wishes[0].point;
+    if let Some(group) = &restore.group {
+        command.group.clone_from(group);
+    } else if let PointChoice::Id(_) = restore.point {
+        command.vms.push(rpc::WantedVm { point_id: point.id.clone(), ..Default::default() });
+    } else {
+        let wanted = arguments.into_iter().map(|vm| rpc::WantedVm { vm, ..Default::default() });
+        command.vms.extend(wanted);
+    }
+    if let PointChoice::Before(_) = restore.point {
+        command.before_unix_ms = point.taken_ms + 1;
+    }
+    command
+}
+
+/// The newest point of one VM, or one point, is requested by a call of its own. Both calls lead to the
+/// same planner.
+pub(super) fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
+    let [wanted] = &command.vms[..] else { return None };
+    (command.before_unix_ms == 0 && !command.before_change).then(|| rpc::RestoreRequest {
+        vm: wanted.vm.clone(),
+        point_id: wanted.point_id.clone(),
+        to_host: command.hosts.first().cloned().unwrap_or_default(),
+        ..command.options.clone().unwrap_or_default()
+    })
+}
+
+fn describe(command: &rpc::RestoresRequest) -> String {
+    let options = command.options.clone().unwrap_or_default();
+    let mut values = vec![("--group", &command.group)];
+    for wanted in &command.vms {
+        values.extend([("--vm", &wanted.vm), ("--point", &wanted.point_id)]);
+    }
+    values.extend(command.hosts.iter().map(|host| ("--to-host", host)));
+    values.push(("--name", &options.new_name));
+    let flags = [
+        ("--before TIME", command.before_unix_ms > 0),
+        ("--before-change", command.before_change),
+        ("--instant", options.instant),
+        ("--overwrite", options.overwrite),
+        ("--keep-guid", options.keep_guid),
+        ("--power-on", options.power_on),
+        ("--boot-check", options.boot_check.is_some()),
+        ("--disconnect", options.disconnect),
+    ];
+
+    let mut words = vec!["restore"];
+    for (flag, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
+        words.extend([flag, value]);
+    }
+    words.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag));
+    words.join(" ")
+}
