@@ -5,6 +5,7 @@ mod administration;
 mod boot_disk;
 mod daemon;
 pub(crate) mod fixture;
+mod footprint;
 mod hyperv_points;
 mod in_place;
 mod kills;

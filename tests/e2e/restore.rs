@@ -6,10 +6,12 @@ mod deletions;
 pub(crate) mod failures;
 pub(crate) mod files;
 pub(crate) mod files_by_hosts;
+mod footprint;
 pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
 mod kept_disks;
 mod neighbours;
+mod planning;
 mod priority;
 mod replacement;
 #[cfg(target_os = "linux")]

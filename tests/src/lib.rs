@@ -27,6 +27,7 @@
 //! | [`soak`] | random operation, verified against what VMs had on their disks |
 //! | [`qemu`] | a fabric with real VMs: QEMU instead of the simulated cluster |
 //! | [`restores`] | restore requests and their results |
+//! | [`footprint`] | checks that a restore changes only what its plan says |
 //! | [`corruption`] | power cuts and bit rot in a storage node's files |
 //! | [`small_disk`] | a file system that a test can fill |
 //! | [`otlp`] | an OTLP receiver |
@@ -41,6 +42,7 @@ pub mod config;
 pub mod coordinator_loss;
 pub mod corruption;
 pub mod fabric;
+pub mod footprint;
 pub mod http;
 pub mod https;
 pub mod idle_vm;

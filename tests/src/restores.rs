@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use outrider_lab::GroupSetup;
 use outrider_proto::rpc;
 
-use crate::Fabric;
+use crate::operator::Operator;
+use crate::process::Process;
+use crate::{Fabric, eventually};
 
 /// A request for a running copy of the VM on this host, under another name.
 #[must_use]
@@ -41,6 +43,18 @@ pub async fn report(fabric: &Fabric, request: rpc::RestoreRequest) -> String {
     let job = restored(fabric, request).await;
     assert!(job.state.starts_with("completed") && job.error_code.is_empty(), "{job:?}");
     job.warnings.join("\n")
+}
+
+/// Cancels a job, and waits until the agent that runs it knows.
+pub async fn cancel_on(agent: &Process, operator: &Operator, job_id: &str) {
+    operator.cancel(job_id).await.expect("cancelled");
+
+    eventually("the agent has lost its lease", async || {
+        let log = std::fs::read_to_string(agent.log()).expect("a log");
+        let is_notice = |line: &str| line.contains(job_id) && line.contains("was ended");
+        log.lines().any(is_notice).then_some(()).ok_or_else(|| "it has logged nothing".to_owned())
+    })
+    .await;
 }
 
 /// All files below the volumes that a restore could have written.

@@ -97,6 +97,11 @@ impl Daemon {
         format!("qemu+unix:///system?socket={}/run/libvirt/libvirt-sock", self.dir.display())
     }
 
+    /// The folder in which the test sees this host's files.
+    pub(crate) fn root(&self) -> PathBuf {
+        format!("/proc/{}/root", self.keeper.id()).into()
+    }
+
     /// Runs a program with this host's files, and with the test's network.
     pub(crate) fn runner(&self) -> Vec<OsString> {
         ["nsenter", "--mount", "--uts", "--target", &self.keeper.id().to_string()]

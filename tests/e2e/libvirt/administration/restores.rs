@@ -6,26 +6,29 @@ use super::site::Site;
 use crate::libvirt::fixture::HOSTS;
 
 impl Site<'_> {
-    /// Restores one of the last points. Exactly the files that the dry run names are removed.
+    /// Restores one of the last points. It changes exactly what the dry run names.
     pub(super) async fn restore_in_place(&mut self, options: &str) {
         let (fabric, host, old) = (self.vm.fabric, self.vm.host, self.top());
         let point = &self.points[self.vm.random.random_range(0..self.points.len())];
-        let command = format!(
-            "restore --point {} --to-host {} --overwrite --keep-guid {options}",
+        let options = format!(
+            "--point {} --to-host {} --overwrite --keep-guid {options}",
             point.id, HOSTS[host]
         );
-        let dry_run: Vec<&str> =
-            command.split_whitespace().chain(["--dry-run", "--json"]).collect();
-        let plan = fabric.operator().cli(&dry_run);
-        assert_eq!(plan.code, Some(0), "{plan:?}");
-        let removed = removed_files(&plan.json());
+        let planned = self.audit.plan(&options).await;
+        let plan = planned.dry_run.clone();
+        let removed = removed_files(&plan);
         // QEMU writes to its image when it ends.
         let written = self.vm.is_running().then(|| old.clone());
         assert_eq!(self.ledger.settle(fabric, written.as_slice(), &[]), [""; 0]);
         assert!(!removed.iter().any(|file| self.shared.contains(file)), "{plan:?}");
         assert!(point.lineage == self.lineage || !removed.contains(&old), "{plan:?}");
 
-        let output = fabric.outrider(&format!("{command} --wait"));
+        let job_ids = self.audit.start(&planned);
+        let jobs = self.audit.verify(planned, &job_ids, "").await;
+        assert!(matches!(&jobs[..], [job] if job.state.starts_with("completed")), "{jobs:?}");
+        assert!(!self.audit.has_violations(), "the restore has changed more than its plan says");
+
+        let output = jobs[0].warnings.join("\n");
         self.ledger.settle(fabric, written.as_slice(), &removed);
         if !removed.contains(&old) {
             assert!(output.contains(&old), "a kept image is named: {output}");

@@ -3,13 +3,14 @@
 
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::eventually;
+use outrider_tests::footprint::RestoreAudit;
 use rand::Rng;
 use serde_json::Value;
 
 use super::Operation;
 use super::ledger::FileLedger;
 use crate::libvirt::daemon::IMAGES;
-use crate::libvirt::fixture::HOSTS;
+use crate::libvirt::fixture::{HOSTS, LibvirtFabric};
 use crate::libvirt::tracked_vm::TrackedVm;
 
 /// The disk never gets smaller than this, bytes.
@@ -60,6 +61,7 @@ pub(super) struct KnownPoint {
 pub(super) struct Site<'a> {
     pub(super) vm: TrackedVm<'a>,
     pub(super) ledger: FileLedger,
+    pub(super) audit: RestoreAudit<'a, LibvirtFabric>,
     pub(super) points: Vec<KnownPoint>,
     /// The same for an image, its overlays and its restores.
     pub(super) lineage: usize,
@@ -91,6 +93,7 @@ impl<'a> Site<'a> {
         });
         let ledger = FileLedger::read(vm.fabric);
         Self {
+            audit: RestoreAudit::new(vm.fabric),
             vm,
             ledger,
             points: Vec::new(),
@@ -152,6 +155,7 @@ impl<'a> Site<'a> {
         );
         let written = Some(self.top()).filter(|top| !self.shared.contains(top));
         assert_eq!(self.ledger.settle(self.vm.fabric, written.as_slice(), &[]), [""; 0]);
+        self.audit.remember(&point).await;
         let (id, content) = (point.point_id.clone(), self.vm.content.clone());
         self.points.insert(0, KnownPoint { id, content, lineage: self.lineage });
         self.points.truncate(MAX_POINTS);

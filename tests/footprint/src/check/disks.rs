@@ -1,6 +1,6 @@
 //! The rules for the disks of a restored VM.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Outcome;
 use crate::ViolationKind::{DiskAttached, DiskConverted, DiskDetached, DiskMoved, PlanNotFollowed};
@@ -13,7 +13,7 @@ pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
 
     for (slot, original) in point.disks.iter().filter(|(_, disk)| disk.is_captured) {
         if let Some(disk) = restored.disks.get(slot) {
-            violations.extend(check_written_disk(outcome, slot, original, disk));
+            violations.extend(check_written_disk(outcome, restored, slot, original, disk));
         } else {
             let path = original.path.display();
             let detail = format!("{} lacks {path} of its recovery point", restored.name);
@@ -28,6 +28,7 @@ pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
 /// `disk` was written from `original`, which the point has in the same slot.
 fn check_written_disk(
     outcome: &Outcome,
+    restored: &Vm,
     slot: &str,
     original: &Disk,
     disk: &Disk,
@@ -36,7 +37,11 @@ fn check_written_disk(
     let path = disk.path.display();
     let mut violations = Vec::new();
 
-    let planned_disk = plan.disks.iter().find(|planned_disk| planned_disk.path == disk.path);
+    // Of a disk with checkpoints, the plan names the differencing disk that the VM writes to.
+    let is_beside =
+        |file: &PathBuf| restored.files.contains(file) && file.parent() == disk.path.parent();
+    let planned_disk =
+        plan.disks.iter().find(|line| line.path == disk.path || is_beside(&line.path));
     if planned_disk.is_none() {
         violations.push(PlanNotFollowed.with(format!("the plan has no disk {path}")));
     }

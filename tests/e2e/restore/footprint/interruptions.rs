@@ -1,0 +1,110 @@
+//! A restore in place is cancelled, or fails, at each call that changes something.
+
+use outrider_lab::{DiskSource, Fault, FaultKind, HoldSpec, WaitFor, When};
+use outrider_tests::Fabric;
+use outrider_tests::footprint::RestoreAudit;
+use outrider_tests::restores::cancel_on;
+use outrider_tests::wait::DEADLINE;
+
+use super::{accept_incomplete_points, create_production_vm, production_setup, start_fabric};
+
+const VM: &str = "web";
+const WBEM_E_ACCESS_DENIED: u32 = 0x8004_1003;
+
+#[derive(Debug, Clone, Copy)]
+enum Incident {
+    Cancellation,
+    Failure,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancellation_at_any_step_leaves_a_usable_vm() {
+    interrupt_each_step(Incident::Cancellation, "--keep-guid").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancellation_at_any_step_leaves_a_usable_vm_under_either_guid() {
+    interrupt_each_step(Incident::Cancellation, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_at_any_step_leaves_a_usable_vm() {
+    interrupt_each_step(Incident::Failure, "--keep-guid").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_at_any_step_leaves_a_usable_vm_under_either_guid() {
+    interrupt_each_step(Incident::Failure, "").await;
+}
+
+/// The steps are those of an undisturbed restore, so a new step is covered without a change here.
+async fn interrupt_each_step(incident: Incident, options: &str) {
+    let fabric = start_fabric().await;
+    create_production_vm(&fabric, VM).await;
+    fabric.lab.add_disk(VM, DiskSource::PassThrough).await.expect("added");
+    accept_incomplete_points(&fabric);
+
+    let mut audit = RestoreAudit::new(&fabric);
+    audit.back_up(VM).await;
+    let command = format!("--vm {VM} --overwrite --power-on {options}");
+
+    let planned = audit.plan(&command).await;
+    let earlier_calls = mutating_calls(&fabric).await.len();
+    let job_ids = audit.start(&planned);
+    audit.verify(planned, &job_ids, "").await;
+    let steps = mutating_calls(&fabric).await.split_off(earlier_calls);
+    assert!(steps.iter().any(|method| method == "DestroySystem"), "{steps:?}");
+
+    for (position, method) in steps.iter().enumerate() {
+        let planned = audit.plan(&command).await;
+        let repetitions = steps[..position].iter().filter(|earlier| *earlier == method).count();
+
+        let mut hold = hold_next_call(&fabric, method, incident).await;
+        let job_ids = audit.start(&planned);
+        let [job_id] = &job_ids[..] else { panic!("one job: {}", planned.dry_run) };
+        for _ in 0..repetitions {
+            wait_until_held(&fabric, hold).await;
+            let next_hold = hold_next_call(&fabric, method, incident).await;
+            fabric.lab.release(hold).await.expect("released");
+            hold = next_hold;
+        }
+        wait_until_held(&fabric, hold).await;
+
+        match incident {
+            Incident::Cancellation => cancel_on(&fabric.agents[0], &fabric.operator, job_id).await,
+            Incident::Failure => {
+                let kind =
+                    FaultKind::CallFails { method: method.clone(), code: WBEM_E_ACCESS_DENIED };
+                fabric.lab.set_fault(Fault::new(kind).times(1)).await.expect("in force");
+            }
+        }
+        fabric.lab.release(hold).await.expect("released");
+
+        let description = format!("({incident:?} at call {} of {method})", repetitions + 1);
+        audit.verify(planned, &job_ids, &description).await;
+
+        // The next round has the same steps only if it begins like the first.
+        assert!(fabric.seen(VM).await.group.is_some(), "the VM has its role {description}");
+        fabric.lab.set_up_vm(VM, production_setup()).await.expect("set up");
+        fabric.lab.start_vm(VM).await.expect("started");
+    }
+}
+
+async fn mutating_calls(fabric: &Fabric) -> Vec<String> {
+    let calls = fabric.lab.call_log(None).await.expect("the lab answers");
+    let methods = calls.into_iter().map(|call| call.method);
+    methods.filter(|method| !method.starts_with("Get")).collect()
+}
+
+async fn hold_next_call(fabric: &Fabric, method: &str, incident: Incident) -> u64 {
+    let when = match incident {
+        Incident::Cancellation => When::After,
+        Incident::Failure => When::Before,
+    };
+    let spec = HoldSpec { method: method.into(), vm: None, host: None, when };
+    fabric.lab.hold(spec).await.expect("a hold")
+}
+
+async fn wait_until_held(fabric: &Fabric, hold: u64) {
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the restore gets there");
+}
