@@ -17,8 +17,10 @@ use crate::{Ending, Intent, Properties, Restore, Violation, Vm, World};
 pub fn check(before: &World, after: &World, restores: &[Restore]) -> Vec<Violation> {
     let mut others =
         OtherVms { before: before.vms.iter().collect(), after: after.vms.iter().collect() };
-    let outcomes: Vec<Outcome> =
-        restores.iter().map(|restore| others.take_outcome(restore, before, after)).collect();
+    let outcomes: Vec<Outcome> = restores
+        .iter()
+        .map(|restore| others.take_outcome(restore, restores, before, after))
+        .collect();
 
     let mut violations = Vec::new();
     for outcome in &outcomes {
@@ -77,6 +79,20 @@ impl<'a> Outcome<'a> {
     }
 }
 
+impl Restore {
+    /// How many disks of `vm` have a planned path, and how many are where the point had one.
+    fn resemblance(&self, vm: &Vm) -> (usize, usize) {
+        let paths = || vm.disks.values().map(|disk| &disk.path);
+        let former_folders = || self.point.disks.values().filter_map(|disk| disk.path.parent());
+
+        let planned_paths =
+            paths().filter(|path| self.plan.disks.iter().any(|line| line.path == **path));
+        let nearby_paths =
+            paths().filter(|path| former_folders().any(|folder| path.starts_with(folder)));
+        (planned_paths.count(), nearby_paths.count())
+    }
+}
+
 /// The VMs that no restore has claimed.
 struct OtherVms<'a> {
     before: Vec<&'a Vm>,
@@ -84,7 +100,13 @@ struct OtherVms<'a> {
 }
 
 impl<'a> OtherVms<'a> {
-    fn take_outcome(&mut self, restore: &'a Restore, before: &World, after: &World) -> Outcome<'a> {
+    fn take_outcome(
+        &mut self,
+        restore: &'a Restore,
+        all_restores: &[Restore],
+        before: &World,
+        after: &World,
+    ) -> Outcome<'a> {
         let plan = &restore.plan;
         let old = match &plan.intent {
             Intent::Replace(guid) => take(&mut self.before, &plan.host, |vm| vm.guid == *guid),
@@ -108,7 +130,14 @@ impl<'a> OtherVms<'a> {
                 old.guid == vm.guid && !is_replaced && !has_new_disk(vm)
             });
             let is_planned = vm.name == plan.name || Some(&vm.guid) == plan.guid.as_ref();
-            is_planned && !is_other_vm && !is_old_vm
+
+            // Two VMs of one name may both get new GUIDs.
+            let resembles_more = |other: &Restore| other.resemblance(vm) > restore.resemblance(vm);
+            let is_of_namesake = plan.guid.is_none()
+                && all_restores
+                    .iter()
+                    .any(|other| other.plan.name == plan.name && resembles_more(other));
+            is_planned && !is_other_vm && !is_old_vm && !is_of_namesake
         };
         let restored = take(&mut self.after, &plan.host, is_restored);
 

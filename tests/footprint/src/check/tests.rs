@@ -1,4 +1,4 @@
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::ViolationKind::{
     self, CannotStart, DiskAttached, DiskConverted, DiskDetached, DiskMoved, FileChanged,
@@ -178,4 +178,30 @@ fn a_vm_under_a_new_guid_takes_over_the_role() {
 
     case.after.roles.get_mut("web").expect("it has a role").vms = ["3".into()].into();
     assert_eq!(case.kinds(), []);
+}
+
+#[test]
+fn namesakes_under_new_guids_are_told_apart_by_their_disks() {
+    let mut before = World::default();
+    let mut after = World::default();
+    let mut restores = Vec::new();
+
+    for (old_guid, new_guid) in [("1", "3"), ("2", "4")] {
+        let path = PathBuf::from(format!("/v/{old_guid}/os.vhdx"));
+        let disk = Disk { path: path.clone(), is_captured: true, ..Disk::default() };
+        let disks = [("0".into(), disk)].into();
+        let old = Vm { guid: old_guid.into(), name: "web".into(), disks, ..Vm::default() };
+
+        before.vms.push(old.clone());
+        after.vms.insert(0, Vm { guid: new_guid.into(), ..old.clone() });
+        let plan = Plan {
+            intent: Intent::Replace(old_guid.into()),
+            name: "web".into(),
+            disks: vec![PlannedDisk { path, ..PlannedDisk::default() }],
+            ..Plan::default()
+        };
+        restores.push(Restore { point: old, plan, ending: Ending::Completed });
+    }
+
+    assert_eq!(check(&before, &after, &restores), []);
 }
