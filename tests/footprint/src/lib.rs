@@ -21,7 +21,9 @@
 //! - A VM that is replaced loses its checkpoints and [the hypervisor's files](Vm::files), even if
 //!   it is brought back. The hypervisor may merge those checkpoints into its disks.
 //! - A VM that runs writes to its own files.
-//! - A restore may use up the orphans that an earlier one has left, unless a VM has them.
+//! - A restore may use up the orphans that an earlier one has left, unless a VM has them, and
+//!   remove a folder that held nothing else.
+//! - A folder `NAME (restored)`, which an earlier restore has made for a disk, counts as its parent.
 //! - After a failure or a cancellation, the restored VM may be off.
 //!
 //! # Every end

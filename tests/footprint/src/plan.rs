@@ -50,8 +50,8 @@ pub struct Plan {
     pub prevents_start: bool,
     /// What happens to existing files and folders.
     pub files: BTreeMap<PathBuf, FileAction>,
-    /// Its warnings, and its lines about changed or missing resources. Not its remarks, which an
-    /// operator need not read.
+    /// Its warnings, and its lines about changed or missing resources. An operator need not read
+    /// its remarks, so they count only for a copy, which takes nothing away.
     pub warnings: Vec<String>,
 }
 

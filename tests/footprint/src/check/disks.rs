@@ -61,7 +61,7 @@ fn check_written_disk(
             former.file_name() == disk.path.file_name()
                 || is_converted && former.file_stem() == disk.path.file_stem()
         });
-        let mut former_folders = former_paths.iter().filter_map(|former| former.parent());
+        let mut former_folders = former_paths.iter().filter_map(|former| home_folder(former));
 
         if !has_name || !former_folders.any(|folder| disk.path.starts_with(folder)) {
             let detail = format!("{} came back as {path}", former_paths[1].display());
@@ -69,6 +69,13 @@ fn check_written_disk(
         }
     }
     violations
+}
+
+/// The folder of a disk, without the one that an earlier restore has made for it there.
+fn home_folder(disk: &Path) -> Option<&Path> {
+    let folder = disk.parent()?;
+    let is_of_restore = folder.file_name()?.to_string_lossy().contains(" (restored");
+    if is_of_restore { folder.parent() } else { Some(folder) }
 }
 
 /// The disks that the point does not hold are those of the predecessor, in any slot.

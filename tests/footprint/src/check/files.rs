@@ -57,14 +57,8 @@ impl ExplainedPaths {
         let running_vms = before.vms.iter().chain(&after.vms).filter(|vm| vm.is_running);
         paths.writable.extend(running_vms.flat_map(Vm::paths).map(resolve));
 
-        let former_orphans: Vec<PathBuf> = before.orphans.iter().map(resolve).collect();
-        let is_former_orphan =
-            |path: &&PathBuf| former_orphans.iter().any(|orphan| path.starts_with(orphan));
-        let used_files: BTreeSet<PathBuf> =
-            before.vms.iter().flat_map(Vm::paths).map(resolve).collect();
-        let kept_files = before.files.0.keys().filter(is_former_orphan);
         if !outcomes.is_empty() {
-            paths.removable.extend(kept_files.filter(|path| !used_files.contains(*path)).cloned());
+            paths.removable.extend(unused_orphans(before));
         }
 
         for outcome in outcomes {
@@ -147,4 +141,23 @@ impl ExplainedPaths {
         }
         violations
     }
+}
+
+/// The listed orphans that no VM has, and each folder that holds nothing else.
+fn unused_orphans(world: &World) -> BTreeSet<PathBuf> {
+    let resolve = |path: &PathBuf| world.files.resolve(path);
+    let listed_paths: Vec<PathBuf> = world.orphans.iter().map(resolve).collect();
+    let used_files: BTreeSet<PathBuf> = world.vms.iter().flat_map(Vm::paths).map(resolve).collect();
+
+    let (mut orphans, others): (BTreeSet<&PathBuf>, BTreeSet<&PathBuf>) =
+        world.files.0.keys().partition(|path| {
+            listed_paths.iter().any(|listed| path.starts_with(listed))
+                && !used_files.contains(*path)
+        });
+
+    let other_parents: BTreeSet<&Path> = others.iter().filter_map(|path| path.parent()).collect();
+    let parents: BTreeSet<&Path> = orphans.iter().filter_map(|path| path.parent()).collect();
+    let emptied_folders: BTreeSet<&Path> = parents.difference(&other_parents).copied().collect();
+    orphans.extend(others.iter().filter(|path| emptied_folders.contains(path.as_path())));
+    orphans.into_iter().cloned().collect()
 }

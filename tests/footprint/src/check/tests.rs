@@ -165,8 +165,14 @@ fn what_a_failed_job_leaves_must_be_listed() {
     case.put("/v/new/web.vmcx", file(10));
     assert_eq!(case.kinds(), [UnlistedOrphan]);
 
-    case.after.orphans.push("/v/new".into());
+    case.after.orphans.push("/v/new/web.vmcx".into());
     assert_eq!(case.kinds(), []);
+
+    // The next job may use it up.
+    std::mem::swap(&mut case.before, &mut case.after);
+    assert_eq!(case.kinds(), []);
+    case.before.orphans.clear();
+    assert_eq!(case.kinds(), [FileRemoved, FileRemoved]);
 }
 
 #[test]
