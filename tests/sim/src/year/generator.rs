@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::oracle::VmNumber;
 use super::story::{
     Alteration, BackupStage, CLUSTERS, Course, Folder, GROUPS, Pattern, PointChoice, Purpose,
-    Restore, YEAR_HOSTS, YearShape, YearStep, cluster_of,
+    Restore, YEAR_HOSTS, YearShape, YearStep, cluster_of, hosts_of,
 };
 use crate::story::{Shape, Step, Story};
 
@@ -360,7 +360,10 @@ impl Generator {
         if self.one_in(8) {
             return self.push(YearStep::DeleteLeftovers { vm });
         }
+        self.remove(vm)
+    }
 
+    fn remove(&mut self, vm: VmNumber) -> Option<()> {
         self.vm(vm).cluster = None;
         let with_files = self.one_in(2);
         self.push(YearStep::Delete { vm, with_files })
@@ -535,22 +538,30 @@ impl Generator {
     }
 
     fn recover_group(&mut self) -> Option<()> {
-        self.recover_lost_members(None)
-    }
-
-    /// The agents of a VM that runs are cut off while another one is recovered.
-    fn recover_group_in_silence(&mut self) -> Option<()> {
-        let host = self.working_host()?;
-        let place = if self.one_in(3) { host } else { cluster_of(host)? };
-        if self.deleted_vm().is_none() {
-            self.delete()?;
-        }
-        self.recover_lost_members(Some(place.to_owned()))
-    }
-
-    fn recover_lost_members(&mut self, silent: Option<String>) -> Option<()> {
         self.pick(|own, vm| !own.is_there(vm))?;
-        let group = Some(self.group());
+        let group = self.group();
+        self.recover_members(group, None)
+    }
+
+    /// One member of a group is deleted, and the agents of another one are cut off while it runs.
+    fn recover_group_in_silence(&mut self) -> Option<()> {
+        let lost_vm = self.existing_vm()?;
+        let running_vm = self.existing_vm().filter(|vm| *vm != lost_vm)?;
+        let cluster = self.vm(running_vm).cluster?;
+        let place =
+            if self.one_in(3) { self.any(&Vec::from_iter(hosts_of(cluster))) } else { cluster };
+
+        let group = self.group();
+        for vm in [lost_vm, running_vm] {
+            self.push(YearStep::Protect { vm, group: group.clone() });
+        }
+        self.push(YearStep::Night);
+        self.remove(lost_vm);
+        self.recover_members(group, Some(place.to_owned()))
+    }
+
+    fn recover_members(&mut self, group: String, silent: Option<String>) -> Option<()> {
+        let group = Some(group);
         let keep_guid = self.one_in(2);
         let purpose = Purpose::Recover;
         self.restore(Restore { purpose, group, keep_guid, silent, ..Restore::default() })

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::FIRST_SEED;
@@ -43,13 +44,27 @@ fn no_fault_that_a_year_has_found_returns() {
 
 #[test]
 fn each_way_to_recover_is_carried_out_and_meets_all_demands() {
-    let story = include_str!("../../stories/a-year-with-every-way-to-recover.jsonl");
-    let run = StoryRun::of(story.parse().unwrap());
+    let stories = [
+        include_str!("../../stories/a-year-with-every-way-to-recover.jsonl"),
+        include_str!("../../stories/a-year-with-untidy-vms.jsonl"),
+    ];
 
-    assert!(run.report.failure.is_none(), "{run}");
-    for state in YEAR_STATES {
-        assert!(run.report.reached.contains(*state), "not reached: {state}\n{run}");
+    let mut reached = BTreeSet::new();
+    for run in stories.map(|story| StoryRun::of(story.parse().unwrap())) {
+        assert!(run.report.failure.is_none(), "{run}");
+        reached.extend(run.report.reached);
     }
+    for state in YEAR_STATES {
+        assert!(reached.contains(*state), "no story has reached this: {state}");
+    }
+}
+
+#[test]
+fn a_year_with_real_files_replays_exactly() {
+    let story = include_str!("../../stories/a-year-with-untidy-vms.jsonl");
+    let [first, second] = [story; 2].map(|story| StoryRun::of(story.parse().unwrap()));
+
+    assert_eq!(first.report, second.report);
 }
 
 #[test]

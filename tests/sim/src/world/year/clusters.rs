@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_hypervisor::cluster_role::RoleSettings;
@@ -11,7 +12,7 @@ use parking_lot::MutexGuard;
 
 use super::Staff;
 use crate::storage::backup::{CHUNK_SIZE, PATCHABLE};
-use crate::world::vms::{self, Side, Vms};
+use crate::world::vms::{self, Definition, Side, Vms};
 use crate::year::oracle::{ENCRYPTED, Instance, Origin, VmNumber, is_encrypted};
 use crate::year::story::{BackupStage, cluster_of, hosts_of};
 
@@ -56,14 +57,17 @@ pub(super) enum Hydration {
 }
 
 /// What an export or a replication takes along.
+#[derive(Default)]
 struct Content {
     disk: Vec<u64>,
     notes: String,
+    shared_disks: BTreeMap<String, PathBuf>,
 }
 
 impl Content {
     fn of(vm: &vms::Instance) -> Self {
-        Self { disk: vm.disk.clone(), notes: vm.definition.notes.clone() }
+        let Definition { notes, shared_disks, .. } = vm.definition.clone();
+        Self { disk: vm.disk.clone(), notes, shared_disks }
     }
 }
 
@@ -247,6 +251,7 @@ impl Vms {
             vm.name = name;
             vm.definition.disk_id = disk_id;
             vm.definition.notes = content.notes;
+            vm.definition.shared_disks = content.shared_disks;
             vm.save_definition();
         });
         Some(serial)
@@ -296,7 +301,7 @@ impl Staff {
         }
 
         let vms = &self.world.vms;
-        let content = Content { disk: vec![vms.new_block()], notes: String::new() };
+        let content = Content { disk: vec![vms.new_block()], ..Content::default() };
         let instance = self.instance(vms.start_new(name, host, new_ids(), content)?)?;
         self.tell(format!("it is the new VM {vm}, {}", instance.id));
         self.oracle.add_vm(vm, instance, Origin::Created, None);

@@ -17,6 +17,8 @@ use crate::world::hypervisor::{SLOT, disk_size};
 use crate::world::rpc::method;
 use crate::world::vms::{self, Instance, Role, Side};
 
+const STANDBY: &str = "standby";
+
 /// The world at one moment.
 pub(super) struct Snapshot {
     world: footprint::World,
@@ -31,6 +33,32 @@ impl Snapshot {
     pub(super) fn follow_migration(&mut self, id: &str, host: &str) {
         for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id) {
             host.clone_into(&mut vm.host);
+        }
+    }
+
+    /// Leaves out the standbys of workloads that had none in `earlier`.
+    fn leave_out_new_standbys(&mut self, earlier: &Self) {
+        for workload in &self.workloads {
+            let is_same = |old: &&rpc::Vm| has_instance(workload, &id_of(old));
+            let mut old_workloads = earlier.workloads.iter().filter(is_same);
+            if old_workloads.all(|old| old.standby_host.is_empty()) {
+                for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id_of(workload)) {
+                    vm.relations.remove(STANDBY);
+                }
+            }
+        }
+    }
+
+    /// A duplicate is in no group. It joins one when its twin gets a new GUID.
+    fn leave_out_groups_of_former_duplicates(&mut self, earlier: &Self) {
+        for workload in self.workloads.iter().filter(|workload| !workload.duplicate) {
+            let was_duplicate =
+                |old: &rpc::Vm| old.key == workload.key && old.duplicate && group_of(old).is_none();
+            if earlier.workloads.iter().any(was_duplicate) {
+                for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id_of(workload)) {
+                    vm.group = None;
+                }
+            }
         }
     }
 
@@ -81,8 +109,10 @@ impl Staff {
         jobs: &[(VmPlan, rpc::Job)],
     ) {
         let mut after = self.snapshot().await;
+        after.leave_out_groups_of_former_duplicates(&before);
 
-        // A standby catches up when its VM is back, in a job of its own.
+        // A standby is made or catches up when its VM is back, in a job of its own.
+        after.leave_out_new_standbys(&before);
         if !after.standby_jobs.is_subset(&before.standby_jobs) {
             let instances = self.world.vms.instances.lock();
             for standby in instances.iter().filter(|vm| vm.side == Side::Idle) {
@@ -91,11 +121,13 @@ impl Staff {
             }
         }
 
-        let restores = Vec::from_iter(jobs.iter().map(|(plan, job)| footprint::Restore {
+        let mut restores = Vec::from_iter(jobs.iter().map(|(plan, job)| footprint::Restore {
             point: self.vm_of_point(plan, &before, &after, job),
             plan: plan.lines(self.world.vms.realm(&plan.host)),
             ending: ending(job),
         }));
+        renumber_folders(&mut restores, jobs, &after);
+
         for violation in footprint::check(&before.world, &after.world, &restores) {
             self.oracle.violate(violation.kind.name(), violation.detail);
         }
@@ -114,15 +146,21 @@ impl Staff {
         // The replication of a lost VM has ended with its loss.
         let mut vm = self.describe(&Instance { is_replicated: false, ..instance });
 
-        let continues = &plan.outline.continues;
-        let is_continued = |workload: &&rpc::Vm| {
-            id_of(workload) == *continues || workload.instances.contains(continues)
-        };
-        // A workload that was forgotten has no protection to keep.
+        let is_continued = |workload: &&rpc::Vm| has_instance(workload, &plan.outline.continues);
         let is_restored = |workload: &&rpc::Vm| workload.key == job.restored_vm;
-        let workload = before.workloads.iter().find(is_continued);
-        if let Some(workload) = workload.or_else(|| after.workloads.iter().find(is_restored)) {
+        // Former instances are listed, too, as long as they exist.
+        let is_current = |workload: &&rpc::Vm| {
+            workload.instances.last().is_none_or(|current| *current == id_of(workload))
+        };
+        if let Some(workload) = before.workloads.iter().filter(is_current).find(is_continued) {
             add_protection(&mut vm, workload);
+            // The point may be of an earlier instance, which may still exist and have a role.
+            if plan.outline.intent == "recover" {
+                vm.guid = id_of(workload);
+            }
+        } else {
+            // A workload that was forgotten has no protection to keep.
+            vm.group = after.workloads.iter().find(is_restored).and_then(group_of);
         }
         vm
     }
@@ -165,15 +203,59 @@ impl Staff {
     }
 }
 
+/// Namesakes in one command plan the same new folder. The later job then takes the next number.
+fn renumber_folders(
+    restores: &mut [footprint::Restore],
+    jobs: &[(VmPlan, rpc::Job)],
+    after: &Snapshot,
+) {
+    for (restore, (_, job)) in restores.iter_mut().zip(jobs) {
+        let plan = &mut restore.plan;
+        let id = job.restored_vm.as_ref().map(id_of_key);
+        let vm = after.world.vms.iter().find(|vm| Some(&vm.guid) == id.as_ref());
+        let namesakes = jobs.iter().filter(|(other, _)| other.name == plan.name);
+        let Some(vm) = vm.filter(|_| namesakes.count() > 1) else { continue };
+
+        let pairs = plan.disks.iter_mut().map(|disk| (&mut disk.path, &vm.disks[SLOT].path));
+        for (planned, found) in pairs.chain(plan.folder.iter_mut().zip(&vm.folder)) {
+            if without_folder_numbers(planned) == without_folder_numbers(found) {
+                planned.clone_from(found);
+            }
+        }
+    }
+}
+
+/// Turns `web (2)` into `web`, and `web (restored 2)` into `web (restored)`.
+fn without_folder_numbers(path: &Path) -> PathBuf {
+    let names = path.iter().map(|name| {
+        let name = name.to_string_lossy();
+        let Some(open_name) = name.strip_suffix(')') else { return name.into_owned() };
+        let stem = open_name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+        stem.strip_suffix(" (").map_or_else(|| format!("{})", stem.trim_end()), str::to_owned)
+    });
+    names.collect()
+}
+
+fn id_of_key(key: &rpc::VmKey) -> String {
+    VmKey::try_from(key).expect("a valid key").to_string()
+}
+
 fn id_of(workload: &rpc::Vm) -> String {
-    let key = workload.key.as_ref().and_then(|key| VmKey::try_from(key).ok());
-    key.expect("a VM has a key").to_string()
+    id_of_key(workload.key.as_ref().expect("a VM has a key"))
+}
+
+fn has_instance(workload: &rpc::Vm, id: &str) -> bool {
+    id_of(workload) == id || workload.instances.iter().any(|instance| instance == id)
+}
+
+fn group_of(workload: &rpc::Vm) -> Option<String> {
+    Some(workload.group_name.clone()).filter(|name| !name.is_empty())
 }
 
 fn add_protection(vm: &mut footprint::Vm, workload: &rpc::Vm) {
-    vm.group = Some(workload.group_name.clone()).filter(|name| !name.is_empty());
+    vm.group = group_of(workload);
     if !workload.standby_host.is_empty() {
-        vm.relations.insert("standby".to_owned(), workload.standby_host.clone());
+        vm.relations.insert(STANDBY.to_owned(), workload.standby_host.clone());
     }
 }
 

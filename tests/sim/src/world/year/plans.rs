@@ -26,7 +26,7 @@ pub(super) struct Plan {
 pub(super) struct VmPlan {
     pub(super) point: rpc::Point,
     pub(super) host: String,
-    name: String,
+    pub(super) name: String,
     pub(super) outline: rpc::RestoreOutline,
     effects: rpc::RestoreEffects,
     warnings: Vec<String>,
@@ -122,22 +122,24 @@ impl Staff {
     }
 
     async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
+        let all = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await;
         if let Some(request) = single_request(command) {
             let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
+            // This answer does not tell its warnings from its remarks, which explain no change.
+            let warnings = all?.restores.into_iter().flat_map(|row| row.warnings);
             let vm_plan = VmPlan {
                 point: vm.point.unwrap_or_default(),
                 host: vm.host,
                 name: vm.name,
                 outline: vm.outline.unwrap_or_default(),
                 effects: vm.effects.unwrap_or_default(),
-                warnings: vm.remarks,
+                warnings: warnings.filter(|text| vm.remarks.contains(text)).collect(),
             };
             return Ok(Plan { obstacles: vm.obstacles, vms: vec![vm_plan] });
         }
 
-        let all = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await?;
         let mut plan = Plan::default();
-        for vm in all.restores {
+        for vm in all?.restores {
             plan.obstacles.extend(vm.obstacles);
             if vm.state == "restore" {
                 plan.vms.push(VmPlan {
