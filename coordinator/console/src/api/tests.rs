@@ -103,7 +103,8 @@ fn user(role: UserRole) -> Caller {
 fn each_role_below_admin_may_make_these_changes_and_no_others() {
     let own = "DELETE /second-factor, DELETE /session, POST /failures/seen, POST /password, POST /retention/preview, POST /second-factor";
     let restores = "DELETE /orphans/kept-disks/{job}, \
-                    POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, POST /restores/bulk/plan, \
+                    POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, \
+                    POST /restores/bulk/confirm, POST /restores/bulk/plan, \
                     POST /restores/disk, POST /restores/plan, POST /standbys/operations, \
                     POST /standbys/plan, POST /targets/{target}/retrieve, POST /vms/{vm}/start";
     let mut before = BTreeSet::new();
@@ -143,6 +144,7 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
             "POST /alarms/acknowledge",
             "POST /points/{point}/verify",
             "POST /restores/bulk",
+            "POST /restores/bulk/confirm",
             "POST /restores/bulk/plan",
             "POST /retention/preview",
             "POST /standbys/operations",

@@ -282,7 +282,7 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
 
 /// A VM called erp with a recovery point, a minute after all that came before.
 fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
+    w.apply(Change::RaiseLevel { level: levels::HOLDS });
     w.now += 60_000;
     let vm = w.vm(n, "hv1");
     w.apply(Change::VmSeen(Box::new(sighting(&vm, "erp"))));
@@ -445,7 +445,7 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
 fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     let mut w = World::new();
     let (former, point) = erp(&mut w, 1, 1);
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+    w.apply(Change::RaiseLevel { level: levels::LEVEL });
     w.apply(Change::VmGone { vm: former.clone() });
 
     let manifest = w.state.points.get(&point).expect("committed").manifest;
