@@ -69,6 +69,7 @@ impl Planner<'_> {
             role_of_copy(state, restore),
             changed_guid(intent, restore),
             changed_addresses(intent, restore),
+            regained_group(state, intent, restore),
             lasting_writes(state, intent, restore),
         ];
         vm.findings.warnings.extend(warnings.into_iter().flatten());
@@ -391,6 +392,23 @@ fn changed_addresses(intent: &RestoreIntent, restore: &Restore) -> Option<String
                 .to_owned()
         },
     )
+}
+
+/// A VM gets the notes of its point, and a lost one its former folders, which may match a group that it
+/// has left since.
+fn regained_group(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+    let group = state.groups.get(&intent.point.group?)?;
+    let may_match = !group.only.labels.is_empty()
+        || intent.purpose == RestorePurpose::Recover && !group.only.folders.is_empty();
+    let continues = matches!(restore.options.continues, Continuation::Workload(_));
+
+    (may_match && continues && state.group_of(&intent.instance).is_none()).then(|| {
+        format!(
+            "The VM is in no protection group. With the labels and folders of the recovery point, \
+             it may return to its group {:?}.",
+            group.name
+        )
+    })
 }
 
 /// Only the VM's definition has its start action, and no host reads that for a plan.
