@@ -4,13 +4,13 @@ use super::{Outcome, differences};
 use crate::ViolationKind::{
     CannotStart, GroupChanged, OldVmChanged, PlanNotFollowed, RelationChanged, SettingChanged,
 };
-use crate::{Properties, Violation, Vm};
+use crate::{Plan, Properties, Violation, Vm};
 
 pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
     let mut violations = Vec::new();
 
     if let (Some(old), Some(surviving)) = (outcome.old, outcome.surviving) {
-        violations.extend(check_surviving(old, surviving));
+        violations.extend(check_surviving(&outcome.restore.plan, old, surviving));
     }
     if let Some(restored) = outcome.restored {
         violations.extend(check_outline(outcome, restored));
@@ -19,12 +19,16 @@ pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
     violations
 }
 
-fn check_surviving(old: &Vm, surviving: &Vm) -> Vec<Violation> {
+fn check_surviving(plan: &Plan, old: &Vm, surviving: &Vm) -> Vec<Violation> {
     // A VM that was removed and brought back has lost its checkpoints, and is defined anew.
     let mut expected = Vm { folder: surviving.folder.clone(), ..old.clone() };
     if surviving.checkpoints.is_empty() {
         expected.checkpoints.clear();
     }
+    // Its replication has ended with its removal, too, if the plan has said so.
+    expected
+        .relations
+        .retain(|key, _| surviving.relations.contains_key(key) || !plan.warns_of(key));
 
     let changes = differences(&describe(&expected), &describe(surviving));
     changes
