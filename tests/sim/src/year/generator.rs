@@ -520,6 +520,7 @@ impl Generator {
             0 => restore.migrates = true,
             1 => restore.during_backup = Some(BackupStage::Queued),
             2 => restore.during_backup = Some(BackupStage::Running),
+            3 => restore.keep_replaced = true,
             _ => {}
         }
         self.restore(restore)
@@ -588,6 +589,12 @@ impl Generator {
     fn restore(&mut self, mut restore: Restore) -> Option<()> {
         restore.point = self.point();
         restore.course = self.course(&restore);
+        if self.one_in(5) {
+            // What follows another event has fewer calls than a whole restore.
+            let is_whole = restore.course == Course::Awaited;
+            let max_calls = if is_whole { CALLS_PER_RESTORE } else { CALLS_PER_RESTORE / 2 };
+            restore.agent_killed_after = Some(self.rng.random_range(0..=max_calls));
+        }
         let may_stay_unfinished = restore.vms.len() != 1 && restore.course != Course::Awaited;
         restore.twice = if may_stay_unfinished { !self.one_in(4) } else { self.one_in(6) };
         self.push(YearStep::Restore(restore.clone()));
@@ -604,6 +611,7 @@ impl Generator {
 
         restore.point = self.point();
         restore.course = Course::Awaited;
+        restore.agent_killed_after = None;
         self.push(YearStep::Restore(restore))
     }
 
@@ -616,14 +624,13 @@ impl Generator {
 
         let max_calls = if is_for_one_vm { CALLS_PER_RESTORE } else { 2 * CALLS_PER_RESTORE };
         let calls = self.rng.random_range(0..=max_calls);
-        match self.rng.random_range(0..14) {
+        match self.rng.random_range(0..13) {
             0 | 1 => Course::CancelledAfter(calls),
             2 | 3 if can_be_refused => Course::RefusedAfter(calls),
-            4 => Course::AgentKilledAfter(calls),
-            5 if starts_vms => Course::SlowBoot,
-            6 if can_be_instant => Course::InstantFinished,
-            7 if can_be_instant => Course::InstantDiscarded,
-            6 | 7 if !is_for_one_vm => Course::SlowBoot,
+            4 if starts_vms => Course::SlowBoot,
+            5 if can_be_instant => Course::InstantFinished,
+            6 if can_be_instant => Course::InstantDiscarded,
+            5 | 6 if !is_for_one_vm => Course::SlowBoot,
             _ => Course::Awaited,
         }
     }

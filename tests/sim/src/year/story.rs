@@ -199,6 +199,9 @@ pub struct Restore {
     /// `--keep-guid`.
     #[serde(skip_serializing_if = "is_default")]
     pub keep_guid: bool,
+    /// `--keep-replaced`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keep_replaced: bool,
     /// Whether the operator repeats the command at once. One for a single VM is repeated only if it has
     /// succeeded.
     #[serde(skip_serializing_if = "is_default")]
@@ -215,6 +218,10 @@ pub struct Restore {
     /// How it runs and ends.
     #[serde(skip_serializing_if = "is_default")]
     pub course: Course,
+    /// The agents are killed and start again, so many calls of the hypervisor after the event of its
+    /// course, or after its start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent_killed_after: Option<u8>,
 }
 
 /// How far a backup has got.
@@ -238,8 +245,6 @@ pub enum Course {
     CancelledAfter(u8),
     /// The hypervisor refuses the call that follows so many others.
     RefusedAfter(u8),
-    /// The agents are killed after so many calls of the hypervisor, and start again.
-    AgentKilledAfter(u8),
     /// `--boot-check`, and the guest that starts first is too slow.
     SlowBoot,
     /// `--instant`, and `outrider instant finish`.

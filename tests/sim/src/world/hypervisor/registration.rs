@@ -27,7 +27,7 @@ fn read_definition(path: &Path) -> Result<Definition, HypervisorError> {
 /// The VM that the files describe. The hypervisor keeps its definition in the VM's own folder.
 pub(super) fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
     let mut definition = read_definition(&new.definition)?;
-    if !new.from_own_files {
+    if !new.from_own_files || new.shared_disks.is_some() {
         // Those of the definition may have been superseded, or belong to another host.
         let shared_disks = new.shared_disks.iter().flatten();
         definition.shared_disks =
@@ -44,7 +44,7 @@ pub(super) fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
 impl Host {
     pub(super) fn realize(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         let mut vm = load(new)?;
-        vm.has_access = self.vms.year.is_none() || new.from_own_files;
+        vm.has_access = self.vms.year.is_none();
         if !new.keep_guid {
             if self.name == HOSTS[2] {
                 return Ok(self.define_standby(vm, new.takes_over));

@@ -113,11 +113,6 @@ impl Staff {
                 self.world.recorder.reach("a guest booted too slowly");
                 return Some(Interruption::Fault);
             }
-            Course::AgentKilledAfter(calls) => {
-                self.wait_for_calls(calls).await;
-                self.restart_agents().await;
-                return None;
-            }
             Course::InstantFinished => {
                 self.wait_for_hydration().await?;
                 self.tell("operator: instant finish".to_owned());
@@ -138,8 +133,9 @@ impl Staff {
         Some(interruption)
     }
 
-    /// Kills the agents that work on restores, and starts them again.
-    async fn restart_agents(&self) {
+    /// Kills the agents that work on restores after so many calls, and starts them again.
+    pub(super) async fn restart_agents(&self, after_calls: u8) {
+        self.wait_for_calls(after_calls).await;
         for host in self.restoring_hosts() {
             if self.world.agents.borrow().contains_key(&host) {
                 self.tell(format!("the agent of {host} is killed, and starts again"));

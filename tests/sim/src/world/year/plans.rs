@@ -115,6 +115,9 @@ impl Staff {
         if let Some(refusal) = plan.refusal() {
             self.tell(format!("  refused: {refusal}"));
         }
+        for disk in plan.vms.iter().flat_map(|vm| &vm.outline.disks) {
+            self.tell(format!("  disk: {}", disk.path));
+        }
         for warning in plan.warnings() {
             self.tell(format!("  warning: {warning}"));
         }
@@ -167,6 +170,7 @@ pub(super) fn command_line(
         new_name: restore.name.clone().unwrap_or_default(),
         overwrite: restore.purpose == Purpose::Overwrite,
         keep_guid: restore.keep_guid,
+        keep_replaced: restore.keep_replaced,
         power_on: !is_copy,
         disconnect: is_copy,
         instant: restore.course.is_instant(),
@@ -221,6 +225,7 @@ fn describe(command: &rpc::RestoresRequest) -> String {
         ("--instant", options.instant),
         ("--overwrite", options.overwrite),
         ("--keep-guid", options.keep_guid),
+        ("--keep-replaced", options.keep_replaced),
         ("--power-on", options.power_on),
         ("--boot-check", options.boot_check.is_some()),
         ("--disconnect", options.disconnect),

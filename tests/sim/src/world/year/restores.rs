@@ -235,6 +235,9 @@ impl Staff {
             ..StartedCommand::default()
         });
         let interruption = self.accompany(&started.new_jobs, restore.course).await;
+        if let Some(calls) = restore.agent_killed_after {
+            self.restart_agents(calls).await;
+        }
         self.end_circumstances().await;
 
         let new_host = self.world.vms.cluster_facts().host_after_migration.take();

@@ -199,7 +199,8 @@ impl Oracle {
 
     /// A restored VM stays in its group, even if the group's pattern no longer matches it.
     fn continue_restored_vm(&mut self, number: VmNumber, new: Instance, origin: Origin) {
-        let former_group = self.group(number).map(str::to_owned);
+        let is_forgotten = self.vms[&number].is_forgotten;
+        let former_group = self.group(number).filter(|_| !is_forgotten).map(str::to_owned);
         self.continue_vm(number, new, origin);
         if self.group(number).is_none() {
             self.vm_mut(number).group = former_group;
