@@ -4,7 +4,7 @@
 //! machine's root is a drive (`Z:`). The simulated cluster stores its files under Unix paths, so
 //! paths from hosts are accepted in either form.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The local path that a host's path refers to.
 pub(crate) fn host_path(text: &str) -> PathBuf {
@@ -18,6 +18,11 @@ pub(crate) fn host_path(text: &str) -> PathBuf {
         && matches!(letters.next(), Some('\\' | '/'));
     let plain = if drive { &plain[2..] } else { plain };
     PathBuf::from(plain.replace('\\', "/"))
+}
+
+/// Whether a file is in or below a canonical folder, also if its path leads through a link.
+pub(crate) fn is_within(file: &Path, folder: &Path) -> bool {
+    file.starts_with(folder) || file.canonicalize().is_ok_and(|file| file.starts_with(folder))
 }
 
 #[cfg(all(test, unix))]

@@ -18,7 +18,7 @@ use crate::commands;
 use crate::config::LabConfig;
 use crate::control::FaultKind;
 use crate::error::LabError;
-use crate::host_path::host_path;
+use crate::host_path::{host_path, is_within};
 use crate::model::{Event, State};
 use crate::virtdisk;
 use crate::wmi::methods::{Args, Call};
@@ -411,7 +411,7 @@ impl Session {
                                 .disks
                                 .iter()
                                 .flat_map(|it| &it.chain)
-                                .any(|it| it.starts_with(&folder));
+                                .any(|it| is_within(it, &folder));
                         });
                     }
                 });

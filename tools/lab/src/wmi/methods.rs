@@ -31,6 +31,7 @@ use uuid::Uuid;
 use crate::cluster::Cluster;
 use crate::control::Quirk;
 use crate::control::{CallRecord, FaultKind, When};
+use crate::host_path::is_within;
 use crate::model::guid;
 use crate::wmi::jobs;
 use crate::wmi::jobs::StartedJob;
@@ -346,7 +347,7 @@ pub(crate) fn grant(cluster: &Cluster, vm: &str, folder: &Path) -> Result<(), Re
 
         let vm = s.vm_mut(id).map_err(|e| invalid("grant", &e.to_string()))?;
         let mut files = vm.disks.iter().flat_map(|disk| &disk.chain);
-        vm.rights |= files.all(|file| open_folders.iter().any(|folder| file.starts_with(folder)));
+        vm.rights |= files.all(|file| open_folders.iter().any(|folder| is_within(file, folder)));
         Ok(())
     })
 }
