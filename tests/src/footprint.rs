@@ -91,7 +91,11 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
         let before = self.record().await;
         let dry_run = self.run(&arguments, &["--dry-run"]).json();
 
-        PlannedRestore { arguments, before, plans: dry_run::plans(&dry_run), dry_run }
+        let plans = dry_run::plans(&dry_run);
+        let mut planned_disks = plans.values().flat_map(|plan| &plan.disks);
+        let is_checked = planned_disks.all(|disk| disk.path.is_absolute());
+        assert!(is_checked, "a host has not checked its plan: {dry_run}");
+        PlannedRestore { arguments, before, plans, dry_run }
     }
 
     /// Starts the jobs of a restore, and returns their ids. A refused restore has none.

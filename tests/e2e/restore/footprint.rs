@@ -7,7 +7,7 @@ mod untidy_vms;
 use std::path::{Path, PathBuf};
 
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
-use outrider_lab::{DiskSource, Fault, FaultKind, NicSetup, VmSetup, VmShape};
+use outrider_lab::{DiskConfiguration, DiskSource, Fault, FaultKind, NicSetup, VmSetup, VmShape};
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::footprint::RestoreAudit;
@@ -96,15 +96,10 @@ async fn a_lost_vm_returns_to_its_role_and_its_group() {
         fabric.vm_with(name, "alpha", vec![create_disk(&disk, DiskKind::Dynamic)]).await;
         audit.back_up(name).await;
 
-        fabric.lab.lose_vm(name).await.expect("lost");
+        lose_vm(&fabric, name).await;
         if loses_disks {
             std::fs::remove_dir_all(folder.join(name)).expect("removed");
         }
-        eventually("the VM is known to be lost", async || {
-            let vm = fabric.operator.vm(name).await.map_err(|error| error.to_string())?;
-            (vm.state == "gone").then_some(()).ok_or(vm.state)
-        })
-        .await;
 
         audit.restore(&format!("--vm {name} {options} --power-on")).await;
     }
@@ -147,28 +142,49 @@ async fn create_production_vm(fabric: &Fabric, name: &str) {
         disk("Volume2/Data", "data.vhdx"),
     ];
     fabric.vm_with(name, "alpha", disks).await;
-    fabric.lab.set_up_vm(name, production_setup()).await.expect("set up");
-}
 
-fn production_setup() -> VmSetup {
     let static_nic = NicSetup {
         name: "Licence".into(),
         static_mac: Some("00155D0A0B0C".into()),
         ..NicSetup::on("External")
     };
-    VmSetup {
+    let setup = VmSetup {
         processors: Some(4),
         nics: vec![NicSetup::on("External"), static_nic],
         tpm: true,
         start_action: Some(4),
         group: Some(group()),
         ..VmSetup::default()
-    }
+    };
+    fabric.lab.set_up_vm(name, setup).await.expect("set up");
+}
+
+/// Its failed role and its disks remain.
+async fn lose_vm(fabric: &Fabric, name: &str) {
+    fabric.lab.lose_vm(name).await.expect("lost");
+    eventually("the VM is known to be lost", async || {
+        let vm = fabric.operator.vm(name).await.map_err(|error| error.to_string())?;
+        (vm.state == "gone").then_some(()).ok_or(vm.state)
+    })
+    .await;
 }
 
 /// Only a group backs up a VM without some of its disks.
 fn accept_incomplete_points(fabric: &Fabric) {
     done(fabric, &["group", "create", "all", "--every", "0s", "--match", "*"]);
+}
+
+/// The lab only names the files of shared disks.
+async fn create_shared_files(fabric: &Fabric) {
+    let vms = fabric.lab.configuration().await.expect("the lab answers").vms;
+    for disk in vms.iter().flat_map(|vm| vm.disks.values()) {
+        if let DiskConfiguration::Device { path, .. } = disk
+            && path.is_absolute()
+            && !path.exists()
+        {
+            create_disk(path, DiskKind::Dynamic);
+        }
+    }
 }
 
 /// Its block size is not a default one.

@@ -73,6 +73,9 @@ fn warnings(restore: &Value) -> Vec<String> {
     let outline = &restore["outline"];
     let mut warnings: Vec<String> = items(&restore["warnings"]).map(text).collect();
 
+    if outline["intent"] == "copy" {
+        warnings.extend(items(&restore["remarks"]).map(text));
+    }
     for line in items(&restore["effects"]["missing"]) {
         warnings.push(["kind", "name", "remedy"].map(|key| text(&line[key])).join(" "));
     }

@@ -102,15 +102,19 @@ fn record_disk(daemon: &Daemon, disk: Node) -> Disk {
 
 /// Adds each attribute and text below `element`, except what the VM and its disks have as fields.
 fn record_settings(element: Node, place: &str, settings: &mut Properties) {
-    let subject = match element.tag_name().name() {
-        "mac" => "MAC address",
-        "source" if place.contains("/interface") => "switch",
-        _ => "definition",
-    };
-    let attributes = element.attributes().map(|it| format!("{}={}", it.name(), it.value()));
-    let text = element.text().unwrap_or_default().trim().to_owned();
-    let value: Vec<String> = attributes.chain([text]).collect();
-    settings.insert(format!("{subject}/{place}"), value.join(" "));
+    let text = element.text().unwrap_or_default().trim();
+    settings.insert(format!("XML element/{place}"), text.to_owned());
+
+    for attribute in element.attributes() {
+        let subject = match (element.tag_name().name(), attribute.name()) {
+            ("mac", "address") => "MAC address",
+            ("source", _) if place.contains("/interface") => "switch",
+            ("driver", "error_policy" | "rerror_policy") => "error_policy",
+            _ => "XML attribute",
+        };
+        let key = format!("{subject}/{place}@{}", attribute.name());
+        settings.insert(key, attribute.value().to_owned());
+    }
 
     let mut counts = BTreeMap::new();
     for node in element.children().filter(Node::is_element) {

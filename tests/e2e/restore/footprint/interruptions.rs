@@ -6,7 +6,9 @@ use outrider_tests::footprint::RestoreAudit;
 use outrider_tests::restores::cancel_on;
 use outrider_tests::wait::DEADLINE;
 
-use super::{accept_incomplete_points, create_production_vm, production_setup, start_fabric};
+use super::{
+    DISK_BYTES, accept_incomplete_points, create_production_vm, create_shared_files, start_fabric,
+};
 
 const VM: &str = "web";
 const WBEM_E_ACCESS_DENIED: u32 = 0x8004_1003;
@@ -19,29 +21,30 @@ enum Incident {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_at_any_step_leaves_a_usable_vm() {
-    interrupt_each_step(Incident::Cancellation, "--keep-guid").await;
+    interrupt_each_step(Incident::Cancellation, DiskSource::PassThrough, "--keep-guid").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_at_any_step_leaves_a_usable_vm_under_either_guid() {
-    interrupt_each_step(Incident::Cancellation, "").await;
+    interrupt_each_step(Incident::Cancellation, DiskSource::VhdSet { size: DISK_BYTES }, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failure_at_any_step_leaves_a_usable_vm() {
-    interrupt_each_step(Incident::Failure, "--keep-guid").await;
+    interrupt_each_step(Incident::Failure, DiskSource::PassThrough, "--keep-guid").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failure_at_any_step_leaves_a_usable_vm_under_either_guid() {
-    interrupt_each_step(Incident::Failure, "").await;
+    interrupt_each_step(Incident::Failure, DiskSource::VhdSet { size: DISK_BYTES }, "").await;
 }
 
 /// The steps are those of an undisturbed restore, so a new step is covered without a change here.
-async fn interrupt_each_step(incident: Incident, options: &str) {
+async fn interrupt_each_step(incident: Incident, uncaptured_disk: DiskSource, options: &str) {
     let fabric = start_fabric().await;
     create_production_vm(&fabric, VM).await;
-    fabric.lab.add_disk(VM, DiskSource::PassThrough).await.expect("added");
+    fabric.lab.add_disk(VM, uncaptured_disk).await.expect("added");
+    create_shared_files(&fabric).await;
     accept_incomplete_points(&fabric);
 
     let mut audit = RestoreAudit::new(&fabric);
@@ -84,8 +87,7 @@ async fn interrupt_each_step(incident: Incident, options: &str) {
         audit.verify(planned, &job_ids, &description).await;
 
         // The next round has the same steps only if it begins like the first.
-        assert!(fabric.seen(VM).await.group.is_some(), "the VM has its role {description}");
-        fabric.lab.set_up_vm(VM, production_setup()).await.expect("set up");
+        assert!(!audit.has_violations(), "the VM is not as it was {description}");
         fabric.lab.start_vm(VM).await.expect("started");
     }
 }

@@ -3,14 +3,15 @@
 use std::process::Command;
 
 use outrider_disk::DiskKind;
-use outrider_lab::{DiskConfiguration, DiskSource, Quirk, Relation, RoleResource, VmShape};
-use outrider_tests::Fabric;
+use outrider_lab::{DiskSource, Quirk, Relation, RoleResource, VmShape};
 use outrider_tests::binary::Program;
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::footprint::RestoreAudit;
 
-use super::{DISK_BYTES, accept_incomplete_points, create_disk, start_fabric};
+use super::{
+    DISK_BYTES, accept_incomplete_points, create_disk, create_shared_files, lose_vm, start_fabric,
+};
 
 const OWN_DISK: DiskSource = DiskSource::Empty { size: DISK_BYTES, block_size: 1 << 20 };
 const SHARED_DISK: DiskSource = DiskSource::Shared { size: DISK_BYTES };
@@ -44,6 +45,11 @@ async fn shared_and_pass_through_disks_are_those_of_the_replaced_vm() {
             audit.restore(&format!("--vm {name} --overwrite {options}")).await;
         }
     }
+
+    // Of a lost VM, only the point knows such disks.
+    audit.back_up("unchanged").await;
+    lose_vm(&fabric, "unchanged").await;
+    audit.restore("--vm unchanged --keep-guid --power-on").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +92,7 @@ async fn no_replication_and_no_other_resource_of_a_role_ends_unannounced() {
 
     fabric.lab.add_to_role("web", RoleResource::Vm("db".into())).await.expect("joined");
     fabric.lab.add_to_role("archive", RoleResource::Disk("LUN 7".into())).await.expect("added");
-    for (name, other_resource) in [("db", "web"), ("web", "db"), ("archive", "LUN 7")] {
+    for (name, other_resource) in [("archive", "LUN 7"), ("db", "web"), ("web", "db")] {
         let planned = audit.plan(&format!("--vm {name} --overwrite --keep-guid --power-on")).await;
         let obstacles = planned.dry_run["plan"]["obstacles"].to_string();
 
@@ -142,18 +148,5 @@ async fn a_junction_stays_although_windows_would_remove_it_like_an_empty_folder(
 
         audit.restore(&format!("--vm {name} --overwrite --keep-guid --power-on")).await;
         audit.restore(&format!("--vm {name} --overwrite --power-on")).await;
-    }
-}
-
-/// The lab only names the files of shared disks.
-async fn create_shared_files(fabric: &Fabric) {
-    let vms = fabric.lab.configuration().await.expect("the lab answers").vms;
-    for disk in vms.iter().flat_map(|vm| vm.disks.values()) {
-        if let DiskConfiguration::Device { path, .. } = disk
-            && path.is_absolute()
-            && !path.exists()
-        {
-            create_disk(path, DiskKind::Dynamic);
-        }
     }
 }
