@@ -10,6 +10,7 @@ mod footprint;
 pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
 mod kept_disks;
+mod left_files;
 mod neighbours;
 mod planning;
 mod priority;

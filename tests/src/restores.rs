@@ -1,6 +1,7 @@
 //! Restore requests and their results.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use outrider_lab::GroupSetup;
 use outrider_proto::rpc;
@@ -74,6 +75,54 @@ pub fn files_of_restores(fabric: &Fabric) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+/// A file that exists now. A restore may put another one at its path.
+#[derive(Debug)]
+pub struct OldFile {
+    path: PathBuf,
+    identity: FileIdentity,
+}
+
+/// The inode and the time of creation, as far as the system has them.
+type FileIdentity = (u64, Option<SystemTime>);
+
+impl OldFile {
+    /// Panics if there is no such file.
+    #[must_use]
+    pub fn at(path: impl AsRef<Path>) -> Self {
+        let path = path.as_ref().to_owned();
+        Self { identity: identity(&path).expect("the file exists"), path }
+    }
+
+    /// Where it was found.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether it is neither at its path, nor where it waits for its deletion.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        let path = self.path();
+        let neighbours =
+            path.parent().and_then(|folder| folder.read_dir().ok()).into_iter().flatten();
+        let name = path.file_name().unwrap_or_default();
+        let waiting_paths =
+            neighbours.flatten().map(|entry| entry.path().join("Replaced VM").join(name));
+
+        waiting_paths.chain([path.to_owned()]).all(|path| identity(&path) != Some(self.identity))
+    }
+}
+
+fn identity(path: &Path) -> Option<FileIdentity> {
+    let metadata = path.metadata().ok()?;
+
+    #[cfg(unix)]
+    let inode = std::os::unix::fs::MetadataExt::ino(&metadata);
+    #[cfg(not(unix))]
+    let inode = 0;
+    Some((inode, metadata.created().ok()))
 }
 
 /// Planned VMs of the simulated cluster, as host and name.

@@ -95,7 +95,7 @@ impl SweptHost for LibvirtHost {
         if matches!(victim, Victim::Agent | Victim::Libvirtd) {
             assert_eq!(daemon.virsh(&format!("domstate {name}")), "running");
         }
-        assert!(!vm.original.exists(), "the replaced disk is removed");
+        assert!(vm.old_disk.is_deleted(), "the replaced disk is removed");
         vm.assert_restored_to(&self.fabric.image(&daemon.disk(name, "vda"))).await;
         eventually("it is removed", async || daemon.try_virsh(&format!("undefine {name}"))).await;
     }

@@ -8,6 +8,7 @@ use outrider_proto::rpc::{BackupKind, Consistency};
 use outrider_qemulab::{Format, Guest, image};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
+use outrider_tests::restores::OldFile;
 
 use super::boot_disk;
 use super::daemon::IMAGES;
@@ -97,10 +98,13 @@ async fn a_domain_is_restored_as_new_elsewhere_instantly_in_place_and_for_a_test
     assert_eq!(first.virsh("list --all --name"), domains, "the test VM is removed");
 
     // The original has written more since the point.
+    let old_disk = OldFile::at(fabric.image("data.img"));
     assert_boots(&fabric, "--vm web --overwrite --keep-guid", &verified);
     assert_eq!((first.virsh("domuuid web"), mac_address(&fabric, 0, "web")), (uuid, mac));
     assert_eq!(first.virsh("list --autostart --name"), "web");
-    assert!(!fabric.image("data.img").exists() && fabric.image("template.raw").exists());
+    assert!(
+        old_disk.is_deleted() && old_disk.path().exists() && fabric.image("template.raw").exists()
+    );
     let verdict = guest.verified().await.expect("it checks its journal");
     assert_eq!((verdict.bad, verdict.errors), (0, 0), "{verdict:?}");
     fabric.operator().backed_up("web", BackupKind::Incremental).await;

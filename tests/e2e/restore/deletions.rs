@@ -6,7 +6,7 @@ use outrider_lab::DiskSource;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
-use outrider_tests::restores::{files_of_restores, in_place, report};
+use outrider_tests::restores::{OldFile, files_of_restores, in_place, report};
 use outrider_tests::{Fabric, Plan};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,12 +33,13 @@ async fn a_copy_with_the_path_and_id_of_a_disk_stays_and_no_file_goes_unannounce
         effects["files"].as_array().expect("files").iter().filter(|file| file["action"] != "keep");
     let mut announced: Vec<PathBuf> =
         files.map(|file| file["path"].as_str().expect("a path").into()).collect();
+    announced.retain(|file| !file.is_dir());
     announced.sort();
 
-    let mut gone = files_of_restores(&fabric);
+    let old_files = Vec::from_iter(files_of_restores(&fabric).into_iter().map(OldFile::at));
     let notes = report(&fabric, in_place(&point)).await;
-    gone.retain(|file| !file.exists());
-    assert_eq!(gone, announced);
-    assert!(!own.exists() && exchanged.exists(), "{notes}");
+    let deleted_files = old_files.iter().filter(|file| file.is_deleted());
+    assert_eq!(Vec::from_iter(deleted_files.map(OldFile::path)), announced);
+    assert!(announced.contains(&own) && !announced.contains(&exchanged), "{notes}");
     assert!(notes.contains(&format!("{} was kept", exchanged.display())), "{notes}");
 }

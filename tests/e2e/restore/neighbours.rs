@@ -7,7 +7,7 @@ use outrider_lab::{
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
-use outrider_tests::restores::{copy_to, in_place, report};
+use outrider_tests::restores::{OldFile, copy_to, in_place, report};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -71,8 +71,9 @@ async fn a_replaced_disk_stays_if_a_stopped_vm_on_another_node_has_it() {
     fabric.lab.create_vm(heir).await.expect("created");
     plan_says(&fabric, &["--overwrite"], &format!("keep      {}", shared_disk.display())).await;
 
+    let [own_disk, shared_disk] = [own_disk, shared_disk].map(OldFile::at);
     let notes = report(&fabric, in_place(&point)).await;
-    assert!(shared_disk.exists() && !own_disk.exists(), "{notes}");
+    assert!(!shared_disk.is_deleted() && own_disk.is_deleted(), "{notes}");
     assert!(notes.contains("a VM on host beta"), "{notes}");
 }
 
@@ -184,8 +185,9 @@ async fn a_disk_in_the_same_folder_keeps_a_replaced_one_only_while_its_host_does
 
     fabric.agent("beta").restart();
     plan_says(&fabric, &["--overwrite"], &format!("delete    {}", old_disk.display())).await;
+    let old_disk = OldFile::at(old_disk);
     let notes = report(&fabric, in_place(&point)).await;
-    assert!(other_disk.exists() && !old_disk.exists(), "{notes}");
+    assert!(other_disk.exists() && old_disk.is_deleted(), "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,9 @@ use outrider_lab::{
 };
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
-use outrider_tests::restores::{copy_to, files_of_restores, group, in_place, report, restored};
+use outrider_tests::restores::{
+    OldFile, copy_to, files_of_restores, group, in_place, report, restored,
+};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan};
 
@@ -30,7 +32,8 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
     for fault in [Fault::new(FaultKind::StuckMerge), Quirk::RemovalMergesCheckpoints.into()] {
         fabric.lab.user_checkpoint(VM, "before the upgrade").await.expect("made");
         fabric.write(VM, MIB, 91).await;
-        let old_files = disk_files(&fabric.seen(VM).await);
+        let old_files =
+            Vec::from_iter(disk_files(&fabric.seen(VM).await).into_iter().map(OldFile::at));
         let fault = fabric.lab.set_fault(fault).await.expect("in force");
 
         let reported = report(&fabric, started_in_place(&point)).await;
@@ -39,7 +42,7 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
             reported.contains("before the upgrade") && !reported.contains("kept"),
             "{reported}"
         );
-        assert!(old_files.iter().all(|file| !file.exists()), "{old_files:?}");
+        assert!(old_files.iter().all(OldFile::is_deleted), "{old_files:?}");
         fabric.lab.clear_fault(fault).await.expect("cleared");
     }
 

@@ -8,7 +8,7 @@ use outrider_proto::error_code::LOW_SPACE;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::MIB;
-use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
+use outrider_tests::restores::{OldFile, copy_to, files_of_restores, in_place, restored};
 use outrider_tests::small_disk::SmallDisk;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -41,6 +41,7 @@ async fn in_place_each_disk_returns_to_its_volume_and_a_flawless_restore_has_no_
     fabric.lab.set_up_vm(VM, adapter).await.expect("set up");
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
+    let old_disk = OldFile::at(&data_disk);
     let copy = rpc::RestoreRequest { disconnect: true, ..copy_to(&point, "alpha", "copy") };
     for request in [copy, rpc::RestoreRequest { power_on: true, ..in_place(&point) }] {
         let job = restored(&fabric, request).await;
@@ -50,7 +51,7 @@ async fn in_place_each_disk_returns_to_its_volume_and_a_flawless_restore_has_no_
     assert_volumes(&fabric, VM, &["Volume1", "Volume2"]).await;
     let vm = fabric.seen(VM).await;
     fabric.assert_disks_are(&vm, &point).await;
-    assert!(vm.rights && !data_disk.exists(), "{vm:?}");
+    assert!(vm.rights && old_disk.is_deleted() && vm.disks[1].chain == [data_disk], "{vm:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

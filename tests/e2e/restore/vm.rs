@@ -10,7 +10,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{
-    copy_to, files_of_restores, group, in_place, planned, report, restored,
+    OldFile, copy_to, files_of_restores, group, in_place, planned, report, restored,
 };
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -226,7 +226,7 @@ async fn in_place_the_vm_stays_clustered_with_its_groups_settings_and_old_files_
     fabric.lab.user_checkpoint(&id, "before the upgrade").await.expect("made");
     fabric.write(VM, MIB, 72).await;
     let before = fabric.seen(VM).await;
-    let old: Vec<PathBuf> = before.disks.iter().flat_map(|d| d.chain.clone()).collect();
+    let old = Vec::from_iter(before.disks.iter().flat_map(|disk| &disk.chain).map(OldFile::at));
     // The cluster is busy at first, so the restore waits.
     let busy = FaultKind::MethodReturns { method: "TakeOffline".into(), code: 5908 };
     fabric.lab.set_fault(Fault::new(busy).times(2)).await.expect("in force");
@@ -241,7 +241,7 @@ async fn in_place_the_vm_stays_clustered_with_its_groups_settings_and_old_files_
     assert_eq!(after.cluster_failures, 0, "no stop that the cluster took for a failure");
     assert!(reported.contains("before the upgrade"), "the lost checkpoint is reported: {reported}");
     for file in old {
-        assert!(!file.exists(), "{} of the VM that was replaced is gone", file.display());
+        assert!(file.is_deleted(), "{file:?} of the VM that was replaced is gone");
     }
     let trails = files_of_restores(&fabric);
     assert!(!trails.iter().any(|f| f.ends_with("outrider-restore.json")), "{trails:?}");
@@ -268,9 +268,10 @@ async fn in_place_a_disk_that_the_point_does_not_hold_stays_and_is_reported() {
         panic!("one disk was added: {all:?}");
     };
 
+    let held = Vec::from_iter(held.iter().map(OldFile::at));
     let reported = report(&fabric, in_place(&point)).await;
     fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
-    assert!(held.iter().all(|file| !file.exists()), "what was restored is gone: {held:?}");
+    assert!(held.iter().all(OldFile::is_deleted), "what was restored is gone: {held:?}");
     assert!(other.exists(), "{} has no copy anywhere", other.display());
     let kept = reported.lines().find(|line| line.contains("does not hold")).unwrap_or_default();
     assert!(kept.contains(&*other.display().to_string()), "{reported}");
@@ -306,7 +307,7 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         let old = fabric.seen(VM).await;
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{method}");
         // Only the rehearsal attaches the disks.
-        assert_eq!(remove_kept_disks(&job), method == "ModifyResourceSettings", "{job:?}");
+        assert_eq!(remove_kept_disks(&fabric, &job), method == "ModifyResourceSettings", "{job:?}");
         assert_eq!(files_of_restores(&fabric), before, "{method} in place leaves no file");
         fabric.lab.clear_fault(fault).await.expect("cleared");
     }
@@ -334,7 +335,7 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         assert!(job.warnings.join("\n").contains("brought back"), "{job:?}");
         let old = fabric.seen(VM).await;
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{old:?}");
-        assert!(remove_kept_disks(&job), "{job:?}");
+        assert!(remove_kept_disks(&fabric, &job), "{job:?}");
         assert_eq!(files_of_restores(&fabric), before, "no other file of the restore stays");
     }
     assert_eq!(planned(&fabric).await, []);
@@ -453,12 +454,11 @@ async fn the_command_after_a_restore_knows_the_vm_although_its_event_is_lost() {
 }
 
 /// Removes the folder of the disk that a failed restore offers for a plain VM, if it does.
-fn remove_kept_disks(job: &rpc::Job) -> bool {
+fn remove_kept_disks(fabric: &Fabric, job: &rpc::Job) -> bool {
     let offer = job.warnings.iter().find_map(|it| it.split_once("-VHDPath '")?.1.split_once('\''));
     let Some((disk, _)) = offer else { return false };
     outrider_disk::open_disk(disk).expect("a complete disk");
-    let folder = std::path::Path::new(disk).ancestors().nth(2).expect("its folder");
-    std::fs::remove_dir_all(folder).expect("removed");
+    done(fabric, &["host", "discard-disks", &job.job_id]);
     true
 }
 
