@@ -19,6 +19,9 @@ use crate::error::QemuError;
 use crate::restore::requirements;
 use crate::{boot, definition, image};
 
+/// One crash can cost two starts: the second QEMU ends if the first one still holds the images' locks.
+const MAX_STARTS: u32 = 3;
+
 #[async_trait]
 impl RestoreTarget for Qemu {
     fn create_disk(
@@ -124,12 +127,15 @@ impl RestoreTarget for Qemu {
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        lease.may_mutate()?;
-        let Err(error) = self.power_on(vm).await else { return Ok(()) };
-        if !self.has_crashed(vm, &error).await {
-            return Err(error.into());
+        for _ in 1..MAX_STARTS {
+            lease.may_mutate()?;
+            let Err(error) = self.power_on(vm).await else { return Ok(()) };
+            if !self.has_crashed(vm, &error).await {
+                return Err(error.into());
+            }
+            tracing::warn!(%vm, %error, "QEMU ended during its start; starting it again");
         }
-        tracing::warn!(%vm, %error, "QEMU ended during its start; starting it once more");
+
         lease.may_mutate()?;
         Ok(self.power_on(vm).await?)
     }

@@ -5,7 +5,7 @@
 //! no writable code, killed first when memory is short) do not apply to them. Without systemd, a VM
 //! is a separate process group.
 
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -53,6 +53,11 @@ pub(crate) async fn start(
     let began = tokio::time::Instant::now();
     loop {
         if let Ok(Some(status)) = started.child.try_wait() {
+            // A QEMU that refuses its command line exits by itself.
+            if status.signal().is_some() {
+                let said = status.to_string();
+                return Err(QemuError::ExitedEarly { vm: definition.name.clone(), said, log });
+            }
             return Err(failed(format!("QEMU ended at once ({status}): {}", last_line(&log))));
         }
         if tokio::net::UnixStream::connect(&definition.qmp).await.is_ok() {

@@ -10,6 +10,7 @@ use outrider_tests::config::{ConfigWriter, QemuHost};
 use outrider_tests::fabric::DAY;
 use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::process::Process;
+use outrider_tests::restores::OldFile;
 use outrider_tests::{Fabric, eventually};
 use rand::RngCore;
 use serde_json::Value;
@@ -24,6 +25,7 @@ pub(crate) struct SweptVm {
     pub(crate) name: String,
     pub(crate) uuid: Uuid,
     pub(crate) original: PathBuf,
+    pub(crate) old_disk: OldFile,
     /// What the restored disk must hold.
     pub(crate) content: Vec<u8>,
 }
@@ -35,7 +37,13 @@ impl SweptVm {
         rand::rng().fill_bytes(&mut content[512..1_500_000]);
         let original = images.join(format!("{name}.raw"));
         std::fs::write(&original, &content).expect("a disk");
-        Self { name: name.into(), uuid: Uuid::new_v4(), original, content }
+        Self {
+            name: name.into(),
+            uuid: Uuid::new_v4(),
+            old_disk: OldFile::at(&original),
+            original,
+            content,
+        }
     }
 
     pub(crate) fn change_original(&self) {
@@ -63,8 +71,15 @@ impl SweptVm {
         processes
     }
 
+    /// Kills only the processes that run now. The agent may start another one at once, and killing that,
+    /// too, would be a second crash.
     pub(crate) async fn kill(&self) {
-        eventually("QEMU has ended", async || self.signal().pop().map_or(Ok(()), Err)).await;
+        let killed = self.signal();
+
+        eventually("QEMU has ended", async || {
+            self.processes().into_iter().find(|pid| killed.contains(pid)).map_or(Ok(()), Err)
+        })
+        .await;
     }
 
     /// Kills QEMU first, so that only what was flushed counts.
@@ -81,7 +96,8 @@ impl SweptVm {
 
     pub(crate) async fn assert_restored_to(&self, image: &Path) {
         self.assert_content(image).await;
-        let folder = image.ancestors().nth(2).expect("the VM's folder");
+        let folder = self.original.with_file_name(&self.name);
+        assert!(folder.is_dir(), "{} has the VM's definition", folder.display());
         assert!(!folder.join("outrider-restore.json").exists());
     }
 }
@@ -150,7 +166,7 @@ impl SweptHost for PlainHost {
         let (vm, _process) = self.vm.take().expect("prepared");
         if victim == Victim::Agent {
             assert_eq!(vm.processes().len(), 1, "it runs");
-            assert!(!vm.original.exists(), "the replaced disk is removed");
+            assert!(vm.old_disk.is_deleted(), "the replaced disk is removed");
         }
         let file = self.fabric.dir().join(format!("vms/{}.json", vm.name));
         let definition: Value =
