@@ -29,7 +29,6 @@ use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc::RestoreEffects;
 
 use crate::HyperV;
-use crate::error::unless_lease_lost;
 
 #[async_trait]
 impl RestoreTarget for HyperV {
@@ -152,13 +151,12 @@ impl RestoreTarget for HyperV {
             return Ok(Vec::new());
         }
 
-        let made = self.cluster.make_highly_available(lease, vm, new.group.as_ref()).await;
-        let mut notes = match unless_lease_lost(made)? {
-            Ok(notes) => notes,
-            Err(error) => return Ok(vec![format!("the VM is not highly available: {error}")]),
-        };
-        notes.extend(self.cluster.apply_role(lease, vm, &new.role, new.stays_off).await?);
-        Ok(notes)
+        // The old role is gone, so a setting that is not applied now is lost.
+        let notes = self.cluster.recreate_role(lease, vm, new).await?;
+        if notes == new.role.losses {
+            return Ok(notes);
+        }
+        self.cluster.recreate_role(lease, vm, new).await
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {

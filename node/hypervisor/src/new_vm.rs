@@ -45,7 +45,7 @@ pub struct NewVm {
     /// For each of `disks` that was renamed, the path under which it was written.
     pub written_as: BTreeMap<PathBuf, PathBuf>,
     /// The disks that it takes from the VM that it replaces, instead of those that the definition has
-    /// besides `disks`. `None` if it replaces no VM.
+    /// besides `disks`; with `from_own_files`, its own such disks. `None` if no VM was removed for it.
     pub shared_disks: Option<Vec<SharedDisk>>,
     /// Whether the VM is defined again from its own files. Disks of the definition that are not in
     /// `disks` then stay as they are.

@@ -37,6 +37,8 @@ use crate::{Host, Libvirt, blocking};
 
 /// Begins the name of a domain that is defined only to see whether libvirt accepts it.
 pub(crate) const REHEARSAL_PREFIX: &str = "outrider-rehearsal-";
+/// The subfolder of a restored domain's folder that has its definition.
+const DEFINITION_FOLDER: &str = "Virtual Machines";
 /// qcow2's default, for disks that were VHDX or VHD files.
 const CLUSTER_BYTES: u32 = 64 << 10;
 
@@ -338,12 +340,13 @@ impl RestoreTarget for Libvirt {
             Err(error) if error.is_absent() => return Ok(()),
             domain => domain?,
         };
-        // The restore put the files of its consoles beside the folder of its disks.
-        let folder = domain
-            .captured_disks()
-            .next()
-            .and_then(|disk| Path::new(&disk.top.path).ancestors().nth(2));
-        for file in domain.character_files.iter().filter(|file| file.parent() == folder) {
+        // A restore puts the files of its consoles beside the folder of the definition.
+        for file in &domain.character_files {
+            let definition_folder = file.with_file_name(DEFINITION_FOLDER);
+            if !tokio::fs::try_exists(definition_folder).await.unwrap_or(false) {
+                continue;
+            }
+
             // The restore reports files that stay.
             let _ = tokio::fs::remove_file(file).await;
         }

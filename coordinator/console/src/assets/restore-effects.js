@@ -12,6 +12,7 @@ export function restoreOutline(/** @type {Api.RestoreOutline} */ outline) {
   const switches = Object.entries(outline.switches).map(([from, to]) => `${from} → ${to}`);
   const lines = [
     outline.guid ? t("restore.keepsGuid") : t("restore.newGuid"),
+    outline.folder && t("restore.definitionFolder", { folder: outline.folder }),
     ...outline.disks.map((disk) => t("restore.diskPlace", { place: disk.path || disk.folder || disk.volume, size: bytes(disk.size_bytes), needed: bytes(disk.needed_bytes) })),
     outline.disconnect ? t("restore.disconnected") : t("restore.connected", { switches: switches.join(", ") || t("restore.ownSwitches") }),
     outline.cluster_role === "keep" && t("restore.keepsRole"),

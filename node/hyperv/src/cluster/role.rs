@@ -3,11 +3,11 @@
 //!
 //! Each setting is read back. What cannot be read or set is reported with its value, and fails nothing.
 
-use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::cluster_role::{
     ClusterRole, PropertyHolder, PropertyValue, RoleProperty, RoleSettings,
 };
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, NewVm};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::windows_names::{NodeName, ResourceName};
 use outrider_wmi::{NS_CLUSTER, Object, Value, WmiError};
@@ -131,11 +131,28 @@ impl Cluster {
         Ok(others.map(|resource| resource.str("Name").unwrap_or_default().to_owned()).collect())
     }
 
-    /// Gives a VM's role these settings, and returns a sentence for each one that it lacks.
+    /// Gives a VM the role that `new` describes, and returns a sentence for each setting that the role
+    /// lacks. It can be repeated.
     ///
     /// # Errors
     /// Only when the lease has ended.
-    pub(crate) async fn apply_role(
+    pub(crate) async fn recreate_role(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        let made = self.make_highly_available(lease, vm, new.group.as_ref()).await;
+        let mut notes = match unless_lease_lost(made)? {
+            Ok(notes) => notes,
+            Err(error) => return Ok(vec![format!("the VM is not highly available: {error}")]),
+        };
+
+        notes.extend(self.apply_role(lease, vm, &new.role, new.stays_off).await?);
+        Ok(notes)
+    }
+
+    async fn apply_role(
         &self,
         lease: &Lease,
         vm: VmGuid,

@@ -43,12 +43,19 @@ impl HyperV {
         let removed_disks =
             set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
 
-        // The shared disks of the replaced VM are attached when this one is registered.
+        // Shared disks are attached once the VM is registered: Hyper-V may not validate it with them.
         let shared_disks = new.shared_disks.as_deref().unwrap_or_default();
-        let is_lost = |disk: &&Object| {
-            shared_disks.iter().all(|shared| !is_same_path(&shared.path, slots::file_of(disk)))
+        let is_shared = |disk: &&Object| {
+            shared_disks.iter().any(|shared| is_same_path(&shared.path, slots::file_of(disk)))
         };
-        let lost_disks = removed_disks.into_iter().filter(is_lost);
+        if new.from_own_files {
+            let own_disks = Vec::from_iter(parts.iter().filter(is_shared));
+            self.provider
+                .remove_devices(planned.lease, "take shared disks out of the VM", &own_disks)
+                .await?;
+        }
+
+        let lost_disks = removed_disks.into_iter().filter(|disk| !is_shared(disk));
         let mut adjustments =
             Vec::from_iter(lost_disks.map(|disk| slots::describe(disk, "the VM")));
 

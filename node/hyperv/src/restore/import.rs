@@ -183,7 +183,10 @@ impl HyperV {
             }
         }
         for disk in new.shared_disks.iter().flatten() {
-            if let Err(error) = unless_lease_lost(self.attach_shared(lease, vm, disk).await)? {
+            // Like the role's settings, a disk gets a second attempt, because the old VM is gone.
+            if unless_lease_lost(self.attach_shared(lease, vm, disk).await)?.is_err()
+                && let Err(error) = unless_lease_lost(self.attach_shared(lease, vm, disk).await)?
+            {
                 adjustments.push(format!(
                     "the disk {} of the replaced VM could not be attached ({error}): attach it yourself",
                     disk.path

@@ -84,7 +84,7 @@ impl Stored {
     }
 
     fn images(&self) -> [PathBuf; 2] {
-        ["a.qcow2", "b-1.qcow2"].map(|name| self.world.path("copy/Virtual Hard Disks").join(name))
+        ["a.qcow2", "b.qcow2"].map(|name| self.world.path("copy/Virtual Hard Disks").join(name))
     }
 
     /// Checks that the disks are complete, need nothing else, and equal the originals.

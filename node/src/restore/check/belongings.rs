@@ -4,6 +4,7 @@
 use outrider_hypervisor::facts::ReplicaSide;
 use outrider_hypervisor::{DiskFiles, NewVm, SharedDisk};
 use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc::{DiskConversion, RestorePreview};
 
 use super::former_paths::counterparts;
@@ -105,6 +106,20 @@ impl Belongings {
             }
         }
     }
+}
+
+/// A warning for each disk that a lost VM had outside its recovery point. Another VM may have it by now.
+pub(super) fn of_lost_vm(inputs: RestoreInputs<'_>) -> Vec<String> {
+    let omitted_disks = inputs.manifest.omitted.iter().filter(|_| inputs.request.is_recovery);
+    let warning = |disk: &OmittedDisk| {
+        format!(
+            "The VM comes back without the disk {}, unless that is read-only: the recovery point \
+             does not hold it. Attach it again if it is needed.",
+            disk.path
+        )
+    };
+
+    omitted_disks.filter(|disk| !disk.path.is_empty()).map(warning).collect()
 }
 
 /// Follows "its", or "the VM's".

@@ -330,6 +330,11 @@ impl<'a> RestoreInputs<'a> {
         self.request.source.with_checkpoints && !self.manifest.tree.checkpoints.is_empty()
     }
 
+    /// An exported disk is in use from its creation, and the files of checkpoints name each other.
+    pub(crate) fn renames_disks(self) -> bool {
+        !self.request.is_instant() && !self.restores_checkpoints()
+    }
+
     /// The configuration files of the VM and of each restored checkpoint, with their subfolder.
     pub(crate) fn config_sets(self) -> Vec<(&'a [ConfigFile], &'static str)> {
         let mut sets = vec![(self.manifest.config.as_slice(), DEFINITION_FOLDER)];

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::guardians::{self, TpmAccess};
 use super::inputs::{self, RestoreInputs};
 use super::location::RestoreLocation;
-use super::{former_paths, places, trial};
+use super::{belongings, former_paths, places, trial};
 use crate::job::JobError;
 use crate::restore::finish::deletion::{self, DeletionPlan};
 use crate::restore::register::renames::{self, DiskRenames};
@@ -107,7 +107,10 @@ pub(crate) async fn run(
         Some(old_vm) => {
             Some(add_replacement(inputs, &target, old_vm, &mut new, question, preview).await?)
         }
-        None => None,
+        None => {
+            preview.warnings.extend(belongings::of_lost_vm(inputs));
+            None
+        }
     };
     let renames = renames::plan(inputs, &target, deletions).await?;
     preview.disks = with_paths(inputs, &target, &renames, volumes, preview.disks.clone()).await?;

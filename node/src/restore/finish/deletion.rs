@@ -37,7 +37,7 @@ use crate::restore::{blocking, is_gone};
 const TRACKING_EXTENSIONS: [&str; 2] = ["rct", "mrt"];
 
 const DISK_IS_IN_POINT: &str =
-    "the recovery point holds this disk; later writes and snapshots in this file are lost";
+    "the restored disk replaces it; later writes and snapshots in this file are lost";
 const CHECKPOINTS_END: &str = "the checkpoints and saved state of the replaced VM are removed";
 
 /// What becomes of the disks of a replaced VM. It is recorded before the VM is stopped.
@@ -70,11 +70,15 @@ pub(crate) async fn plan(
     let mut plan = decide(inputs, vm, files).await?;
 
     let old_folders = folders::of_vm(&target.name, files);
-    let new_folders = target.folders();
+    let mut new_paths = target.folders();
+    if inputs.renames_disks() {
+        new_paths.extend(target.former_paths.values().cloned());
+    }
+
     let mut removed_files = plan.disk_files();
     removed_files.extend(files.state.iter().map(|(file, _)| file.clone()));
 
-    let find = move || folders::emptied(old_folders, vm, &removed_files, &new_folders);
+    let find = move || folders::emptied(old_folders, vm, &removed_files, &new_paths);
     plan.folders = blocking(find).await?;
     Ok(plan)
 }

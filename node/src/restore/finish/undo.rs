@@ -110,7 +110,7 @@ async fn undo(
     }
 
     renames::revert(context, &folder, &mut progress).await?;
-    recovery::bring_back(context, &progress, notes).await?;
+    recovery::bring_back(context, &folder, &mut progress, notes).await?;
 
     if let Some(advice) = kept_folders::advice(&folder, &progress)
         && takeover::status(context).await?.has_failed

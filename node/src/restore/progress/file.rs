@@ -174,6 +174,9 @@ pub(crate) struct ReplacedVm {
     pub(crate) chains: Vec<Vec<PathBuf>>,
     /// Whether it was running before.
     pub(crate) ran: bool,
+    /// Set before it is defined again.
+    #[serde(default)]
+    pub(crate) is_returning: bool,
 }
 
 impl ProgressFile {
@@ -366,6 +369,7 @@ mod tests {
             checkpoints: vec!["before".into()],
             chains: Vec::new(),
             ran: true,
+            is_returning: false,
         });
         progress.save(dir.path()).expect("written");
         let found = |job| ProgressFile::find(dir.path(), job).expect("readable");

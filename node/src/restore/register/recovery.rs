@@ -20,13 +20,15 @@ const SHARING_VIOLATION: i32 = 32;
 /// Makes sure that the VM exists, has its cluster role, and runs if it ran.
 pub(crate) async fn bring_back(
     context: &RestoreContext,
-    progress: &ProgressFile,
+    folder: &Path,
+    progress: &mut ProgressFile,
     notes: &mut Vec<String>,
 ) -> Result<(), JobError> {
     let hypervisor = &context.hypervisor;
     let stopped = progress.stopped.as_ref().map(|stopped| (stopped.vm, stopped.ran));
-    let replaced = progress.replaced.as_ref();
-    let Some((old_vm, ran)) = replaced.map(|replaced| (replaced.vm, replaced.ran)).or(stopped)
+    let replaced = progress.replaced.clone();
+    let Some((old_vm, ran)) =
+        replaced.as_ref().map(|replaced| (replaced.vm, replaced.ran)).or(stopped)
     else {
         return Ok(());
     };
@@ -42,11 +44,16 @@ pub(crate) async fn bring_back(
         return Ok(());
     }
 
-    if let Some(replaced) = replaced {
+    if let Some(replaced) = &replaced {
         if found.is_none() {
             // Some hypervisors do not list a VM that is off, and its definition would be in the way.
             hypervisor.remove_vm(&context.lease, old_vm).await?;
-            notes.push(define_again(context, replaced).await?);
+            notes.push(define_again(context, folder, progress, replaced).await?);
+        } else if let Some(planned_vms) = hypervisor.planned_vms().filter(|_| replaced.is_returning)
+        {
+            // An earlier attempt has defined it, and may not have granted its rights.
+            let old_vm = with_files(context, replaced).await?;
+            notes.extend(planned_vms.finish_vm(&context.lease, replaced.vm, &old_vm).await?);
         }
         notes.extend(restore_role(context, replaced).await?);
     }
@@ -61,8 +68,31 @@ pub(crate) async fn bring_back(
 /// Defines a removed VM from the copy of its definition and its own disks. Returns the job's note.
 pub(super) async fn define_again(
     context: &RestoreContext,
+    folder: &Path,
+    progress: &mut ProgressFile,
     replaced: &ReplacedVm,
 ) -> Result<String, JobError> {
+    let old_vm = with_files(context, replaced).await?;
+
+    // A full volume must not keep the VM from coming back.
+    progress.replaced = Some(ReplacedVm { is_returning: true, ..replaced.clone() });
+    if let Err(error) = progress.keep(folder).await {
+        tracing::warn!(%error, "cannot record that the replaced VM is being brought back");
+    }
+    context.hypervisor.define_vm(&context.lease, &old_vm).await?;
+
+    let condition = if replaced.reattach.is_empty() {
+        "as it was"
+    } else {
+        "with the present content of its excluded disks"
+    };
+    let note =
+        format!("VM {:?} was brought back {condition}, without its checkpoints", replaced.name);
+    Ok(if replaced.was_replicated { format!("{note}; its {REPLICATION_ENDS}") } else { note })
+}
+
+/// The old VM with the copy of its definition, and its disks as they are now.
+async fn with_files(context: &RestoreContext, replaced: &ReplacedVm) -> Result<NewVm, JobError> {
     let Some(definition) = replaced.definition.clone() else {
         let disks = replaced.disks.iter().map(|(_, file)| file.to_string_lossy());
         return Err(JobError::Unrestorable(format!(
@@ -79,17 +109,8 @@ pub(super) async fn define_again(
     }
 
     let other_folders = outside_files(replaced).await?;
-    let old_vm = NewVm { definition, disks, other_folders, ..described(replaced) };
-    context.hypervisor.define_vm(&context.lease, &old_vm).await?;
-
-    let condition = if replaced.reattach.is_empty() {
-        "as it was"
-    } else {
-        "with the present content of its excluded disks"
-    };
-    let note =
-        format!("VM {:?} was brought back {condition}, without its checkpoints", replaced.name);
-    Ok(if replaced.was_replicated { format!("{note}; its {REPLICATION_ENDS}") } else { note })
+    let shared_disks = replaced.shared_disks.clone();
+    Ok(NewVm { definition, disks, other_folders, shared_disks, ..described(replaced) })
 }
 
 /// The disk files outside the VM's folder. The VM gets access to each of them, and not to their folders,

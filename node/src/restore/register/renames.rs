@@ -45,8 +45,7 @@ pub(crate) async fn plan(
     target: &RestoreLocation,
     deletions: Option<DeletionPlan>,
 ) -> Result<DiskRenames, JobError> {
-    // An exported disk is in use from its creation, and the files of checkpoints name each other.
-    if inputs.request.is_instant() || inputs.restores_checkpoints() {
+    if !inputs.renames_disks() {
         return Ok(DiskRenames::default());
     }
 

@@ -176,6 +176,7 @@ impl VmRestore<'_> {
             checkpoints: stopped.checkpoints,
             chains: stopped.chains,
             ran,
+            is_returning: false,
         })
     }
 
@@ -236,7 +237,10 @@ impl VmRestore<'_> {
         tracing::warn!(vm = %replaced.vm, error = %refusal, "bringing the replaced VM back");
 
         let recovered = match self.revert_renames().await {
-            Ok(()) => recovery::define_again(self.context, replaced).await,
+            Ok(()) => {
+                let folder = &self.target.folder;
+                recovery::define_again(self.context, folder, &mut self.progress, replaced).await
+            }
             Err(error) => Err(error),
         };
         match recovered {

@@ -30,6 +30,7 @@ addTexts({
   "restore.keepsGuid": ["It keeps its GUID.", "Sie behält ihre GUID.", "它保留原 GUID。"],
   "restore.newGuid": ["It gets a new GUID.", "Sie erhält eine neue GUID.", "它将获得新的 GUID。"],
   "restore.diskPlace": ["A disk of {size} goes to {place}, and takes up to {needed}.", "Ein Datenträger von {size} kommt nach {place} und belegt bis zu {needed}.", "一块 {size} 的磁盘写入 {place}，最多占用 {needed}。"],
+  "restore.definitionFolder": ["Its definition goes to {folder}.", "Ihre Definition kommt nach {folder}.", "其定义写入 {folder}。"],
   "restore.disconnected": ["Its network adapters are disconnected.", "Ihre Netzwerkadapter sind getrennt.", "其网络适配器处于断开状态。"],
   "restore.connected": ["Network: {switches}", "Netzwerk: {switches}", "网络：{switches}"],
   "restore.ownSwitches": ["as in the recovery point", "wie im Wiederherstellungspunkt", "与恢复点中相同"],

@@ -47,18 +47,18 @@ pub(super) fn of_vm(name: &str, files: &VmFiles) -> Vec<PathBuf> {
     folders
 }
 
-/// Those of `folders` that hold nothing but `removed_files`, and none of the restore's `new_folders`.
+/// Those of `folders` that hold nothing but `removed_files`, and none of the restore's `new_paths`.
 /// Blocks.
 pub(super) fn emptied(
     folders: Vec<PathBuf>,
     vm: VmGuid,
     removed_files: &[PathBuf],
-    new_folders: &[PathBuf],
+    new_paths: &[PathBuf],
 ) -> Vec<PathBuf> {
     let mut emptied_folders = Vec::new();
 
     for folder in folders {
-        let is_needed = new_folders.iter().any(|new_folder| is_within(new_folder, &folder));
+        let is_needed = new_paths.iter().any(|new_path| is_within(new_path, &folder));
         if is_needed || !is_plain_folder(&folder) {
             continue;
         }

@@ -33,7 +33,7 @@ pub(super) enum KeepReason {
     NotAFile,
     #[error("it is excluded from backups")]
     Excluded,
-    #[error("it is read-only or shareable, so other VMs may use it")]
+    #[error("it is shared, read-only or passed through, so other VMs may use it")]
     Shared,
     #[error("another VM or disk uses it, or builds on it")]
     InUse,
@@ -97,12 +97,12 @@ pub(super) fn source_of<'s, 'm>(
     if request.keeps_replaced_files() {
         return Err(KeepReason::Requested);
     }
+    if disk.shared {
+        return Err(KeepReason::Shared);
+    }
     let image = evidence.image.ok_or(KeepReason::NotAFile)?;
     if disk.id.is_some_and(|id| request.excluded_disks.contains(&id.to_string())) {
         return Err(KeepReason::Excluded);
-    }
-    if disk.shared {
-        return Err(KeepReason::Shared);
     }
     if evidence.in_use.map_err(|why| KeepReason::UseUnknown(why.to_owned()))? {
         return Err(KeepReason::InUse);
