@@ -20,6 +20,11 @@ pub trait InstantRecovery: Send + Sync {
     /// Whether a VM that runs from its recovery point can resume a saved state.
     fn resumes_saved_state(&self) -> bool;
 
+    /// What an instant recovery changes in a VM's definition for good, as a sentence for the plan.
+    fn lasting_change(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Extension of the image of an exported disk.
     fn export_extension(&self, disk: &DiskManifest) -> &'static str;
 

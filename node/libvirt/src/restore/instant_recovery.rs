@@ -48,6 +48,13 @@ impl InstantRecovery for Libvirt {
         true
     }
 
+    fn lasting_change(&self) -> Option<&'static str> {
+        Some(
+            "The VM's disks get error_policy='stop' and rerror_policy='stop', and keep them after \
+             the recovery; change them with `virsh edit` if the guest is to see I/O errors.",
+        )
+    }
+
     fn export_extension(&self, _disk: &DiskManifest) -> &'static str {
         "qcow2"
     }

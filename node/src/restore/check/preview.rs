@@ -152,6 +152,10 @@ async fn add_replacement(
     belongings.describe(inputs, &old_files.disks, |path| question.used_files.get(path), preview);
     new.shared_disks = Some(belongings.shared_disks);
 
+    if let Some(recovery) = inputs.hypervisor.instant_recovery().filter(|_| new.exported) {
+        preview.warnings.extend(recovery.lasting_change().map(str::to_owned));
+    }
+
     let listed_plan = deletions.clone();
     let files = blocking(move || listed_plan.list(&old_files.state)).await?;
     preview.effects.get_or_insert_default().files = files;
