@@ -41,6 +41,7 @@ pub(crate) const WORKLOAD_STATES: &[&str] = &[
 /// What only years of administration reach.
 pub(crate) const YEAR_STATES: &[&str] = &[
     "a backup was cancelled",
+    "a disk came back at its own path",
     "a failed command was repeated",
     "a group was restored beside silent hosts",
     "a guest booted too slowly",

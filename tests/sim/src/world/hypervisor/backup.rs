@@ -166,6 +166,10 @@ impl BackupSource for Host {
         })
     }
 
+    fn merge_target(&self, files: &[PathBuf]) -> Option<ImageFile> {
+        self.vms.year.as_ref().and(files.last()).map(|file| ImageFile::read(file))
+    }
+
     async fn histories(
         &self,
         _vm: VmGuid,
@@ -174,8 +178,7 @@ impl BackupSource for Host {
     ) -> Result<Vec<DiskHistory>, HypervisorError> {
         let image = self.frozen(&checkpoint.path)?.1.image;
         Ok(vec![if self.vms.is_clustered {
-            let source = self.vms.year.as_ref().map(|_| ImageFile::read(&image));
-            DiskHistory::HyperV(CheckpointHistory { source, ..CheckpointHistory::default() })
+            DiskHistory::HyperV(CheckpointHistory::default())
         } else {
             let images = vec![image_file(&image)];
             DiskHistory::Qemu(ImageHistory { images, ..ImageHistory::default() })

@@ -128,6 +128,15 @@ impl Staff {
         }));
         renumber_folders(&mut restores, jobs, &after);
 
+        let keeps_path = |restore: &footprint::Restore| {
+            let former_path = &restore.point.disks[SLOT].path;
+            restore.ending == footprint::Ending::Completed
+                && restore.plan.disks.iter().any(|disk| disk.path == *former_path)
+        };
+        if restores.iter().any(keeps_path) {
+            self.world.recorder.reach("a disk came back at its own path");
+        }
+
         for violation in footprint::check(&before.world, &after.world, &restores) {
             self.oracle.violate(violation.kind.name(), violation.detail);
         }
