@@ -31,6 +31,7 @@ use outrider_proto::manifest::ConfigFile;
 
 use self::config::{config_path, write_config_file};
 use super::check::location;
+use super::finish::deletion::sources;
 use super::request::Destination;
 use super::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, VmRestore, blocking, disks_in, is_gone,
@@ -43,6 +44,13 @@ impl VmRestore<'_> {
         let is_named_by_operator = matches!(self.request.destination, Destination::Folder(_));
         self.target.claim(is_named_by_operator).await?;
         self.claim_disk_folders().await?;
+
+        if let Some(old_vm) = self.target.replaces
+            && self.progress.restored_images.is_none()
+        {
+            let images = sources::restored_images(&self.context.state_dir, old_vm).await;
+            self.progress.restored_images = Some(images);
+        }
 
         // This comes first, so that everything else can be found and removed if the restore is given up.
         self.progress.will_write(self.planned_files());

@@ -26,6 +26,7 @@ use outrider_proto::rpc::PlannedFile;
 use serde::{Deserialize, Serialize};
 
 use self::rules::{DiskEvidence, KeepReason};
+use self::sources::RestoredImage;
 use crate::job::{JobContext, JobError};
 use crate::restore::check::inputs::RestoreInputs;
 use crate::restore::check::location::RestoreLocation;
@@ -67,7 +68,12 @@ pub(crate) async fn plan(
     vm: VmGuid,
     files: &VmFiles,
 ) -> Result<DeletionPlan, JobError> {
-    let mut plan = decide(inputs, vm, files).await?;
+    let carried_images = target.progress.as_ref().and_then(|file| file.restored_images.clone());
+    let restored_images = match carried_images {
+        Some(images) => images,
+        None => sources::restored_images(inputs.state_dir, vm).await,
+    };
+    let mut plan = decide(inputs, vm, files, &restored_images).await?;
 
     let old_folders = folders::of_vm(&target.name, files);
     let mut new_paths = target.folders();
@@ -87,11 +93,12 @@ async fn decide(
     inputs: RestoreInputs<'_>,
     vm: VmGuid,
     files: &VmFiles,
+    restored_images: &[RestoredImage],
 ) -> Result<DeletionPlan, JobError> {
     let images = Vec::from_iter(files.disks.iter().map(|disk| disk.image.clone()));
     let used_images = inputs.hypervisor.files_in_use(&images, Some(vm)).await;
     let used_images = used_images.map_err(|error| error.to_string());
-    let sources = sources::of_point(inputs, vm).await;
+    let sources = sources::of_point(inputs.manifest, restored_images);
 
     let mut plan = DeletionPlan::without_disks(inputs, &files.state);
     for disk in &files.disks {

@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::job::JobError;
 use crate::restore::finish::deletion::DeletionPlan;
+use crate::restore::finish::deletion::sources::RestoredImage;
 use crate::restore::register::completion::Registration;
 use crate::restore::register::renames::DiskRenames;
 use crate::restore::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, remove_file};
@@ -58,6 +59,10 @@ pub(crate) struct ProgressFile {
     /// The disk file that is being written.
     #[serde(default)]
     pub(crate) unfinished: Option<PartialDisk>,
+    /// What the first host knows of earlier restores of the VM to be replaced. A host to which that VM
+    /// moves then deletes the same files as the plan.
+    #[serde(default)]
+    pub(crate) restored_images: Option<Vec<RestoredImage>>,
     /// Set before the VM to be replaced is turned off.
     #[serde(default)]
     pub(crate) stopped: Option<StoppedVm>,
@@ -200,6 +205,7 @@ impl ProgressFile {
             hydrated: false,
             origin: None,
             lost_role: None,
+            restored_images: None,
         }
     }
 

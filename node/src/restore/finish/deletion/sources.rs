@@ -29,18 +29,25 @@ pub(super) struct DiskSource<'a> {
 
 /// A file that a restore wrote in place of the one that was backed up. Without this record, each
 /// further rollback would leave a set of disks behind.
-#[derive(Serialize, Deserialize)]
-struct RestoredImage {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoredImage {
     file: ImageFile,
     source: ImageFile,
 }
 
-pub(super) async fn of_point(inputs: RestoreInputs<'_>, vm: VmGuid) -> Vec<DiskSource<'_>> {
-    let restored = record_file::read::<Vec<RestoredImage>>(record_path(inputs.state_dir, vm)).await;
-    let restored = restored.ok().flatten().unwrap_or_default();
+/// The files that a restore on this host has written for a VM.
+pub(crate) async fn restored_images(state_dir: &Path, vm: VmGuid) -> Vec<RestoredImage> {
+    let images = record_file::read(record_path(state_dir, vm)).await;
+    images.ok().flatten().unwrap_or_default()
+}
+
+pub(super) fn of_point<'a>(
+    manifest: &'a Manifest,
+    restored: &[RestoredImage],
+) -> Vec<DiskSource<'a>> {
     let mut sources = Vec::new();
-    for disk in &inputs.manifest.disks {
-        let mut files = recorded(inputs.manifest, disk.disk_id);
+    for disk in &manifest.disks {
+        let mut files = recorded(manifest, disk.disk_id);
         let successors =
             restored.iter().filter(|image| files.iter().any(|file| file.is_proven(&image.source)));
         let successors: Vec<ImageFile> = successors.map(|image| image.file.clone()).collect();
