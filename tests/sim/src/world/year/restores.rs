@@ -95,6 +95,11 @@ impl Staff {
         }
 
         let first_vm = self.oracle.instance(wishes[0].vm);
+        // Among several VMs, it may migrate before its own job begins. Its new host then does not know
+        // a disk that the old one has restored, and keeps it.
+        let is_backed_up = first_vm.as_ref().is_some_and(|vm| vm.serial == wishes[0].point.serial);
+        restore.migrates &= wishes.len() == 1 || is_backed_up;
+
         let Some(result) = self.run(&command, plan, &restore, first_vm.as_ref()).await else {
             return Some(());
         };
