@@ -60,6 +60,16 @@ impl Cluster {
     }
 
     pub(super) async fn group_object(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
+        // A cached resource may have been renamed, and then its path leads nowhere.
+        if self.is_cached
+            && let Ok(group) = self.without_retries().group_of_resource(vm).await
+        {
+            return Ok(group);
+        }
+        Self { is_cached: false, ..self.clone() }.group_of_resource(vm).await
+    }
+
+    async fn group_of_resource(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
         let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
         let doing = "read a VM's cluster group";
         let groups = || {
