@@ -1,7 +1,7 @@
 //! What the replaced VM has besides the content of the recovery point. The restored VM takes it over,
 //! or the plan names the loss. If the loss would touch anything but that VM, the restore is refused.
 
-use outrider_hypervisor::facts::ReplicaSide;
+use outrider_hypervisor::facts::{DiskFileFormat, ReplicaSide};
 use outrider_hypervisor::{DiskFiles, NewVm, SharedDisk};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::model::OmittedDisk;
@@ -16,6 +16,8 @@ pub(crate) struct Belongings {
     pub(crate) shared_disks: Vec<SharedDisk>,
     /// Whether the VM is the primary of a Hyper-V Replica. The replication ends with it.
     pub(crate) is_replicated: bool,
+    /// The slots of Fibre Channel adapters that the recovery point's definition lacks.
+    lost_adapters: Vec<String>,
 }
 
 impl RestoreInputs<'_> {
@@ -24,16 +26,28 @@ impl RestoreInputs<'_> {
         old_vm: VmGuid,
         new: &NewVm,
     ) -> Result<Belongings, JobError> {
-        let relationships = match self.hypervisor.vm(old_vm).await {
-            Ok(state) => state.facts.replication,
+        let (relationships, disks) = match self.hypervisor.vm(old_vm).await {
+            Ok(state) => (state.facts.replication, state.vm.disks),
             // Some hypervisors report no state for a VM that is off.
-            Err(error) if error.is_absent() => Vec::new(),
+            Err(error) if error.is_absent() => Default::default(),
             Err(error) => return Err(error.into()),
+        };
+
+        // An adapter stands for its disks, and has no path.
+        let adapters = disks
+            .into_iter()
+            .filter(|disk| disk.format == DiskFileFormat::Device && disk.path.is_empty());
+        let is_in_point = |slot: &String| {
+            self.manifest.omitted.iter().any(|known| known.slot.eq_ignore_ascii_case(slot))
         };
 
         Ok(Belongings {
             shared_disks: self.hypervisor.shared_disks(old_vm, new).await?,
             is_replicated: relationships.iter().any(|link| link.side == ReplicaSide::Primary),
+            lost_adapters: adapters
+                .map(|disk| disk.slot)
+                .filter(|slot| !is_in_point(slot))
+                .collect(),
         })
     }
 
@@ -84,6 +98,14 @@ impl Belongings {
     ) {
         if self.is_replicated {
             preview.warnings.push(format!("The VM's {REPLICATION_ENDS}."));
+        }
+
+        for slot in &self.lost_adapters {
+            preview.warnings.push(format!(
+                "The Fibre Channel adapter {slot} is removed: it was added after the backup, so the \
+                 restored VM starts without its disks. Note its addresses with \
+                 Get-VMFibreChannelHba, and add it again."
+            ));
         }
 
         let counterparts = counterparts(inputs.manifest, old_disks);

@@ -77,6 +77,25 @@ async fn own_disks_return_with_their_kind_and_those_outside_the_point_are_kept_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_plan_names_a_fibre_channel_adapter_only_if_the_point_lacks_it() {
+    let fabric = start_fabric().await;
+    accept_incomplete_points(&fabric);
+    fabric.vm_with("early", "alpha", vec![OWN_DISK, DiskSource::FibreChannel]).await;
+    fabric.vm_with("late", "alpha", vec![OWN_DISK]).await;
+
+    let mut audit = RestoreAudit::new(&fabric);
+    audit.back_up("early").await;
+    audit.back_up("late").await;
+    fabric.lab.add_disk("late", DiskSource::FibreChannel).await.expect("added");
+
+    let is_named = |vm: &str| {
+        let plan = done(&fabric, &["restore", "--vm", vm, "--overwrite", "--dry-run"]);
+        plan.to_string().contains("Get-VMFibreChannelHba")
+    };
+    assert_eq!(["early", "late"].map(is_named), [false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_replication_and_no_other_resource_of_a_role_ends_unannounced() {
     let fabric = start_fabric().await;
     let mut audit = RestoreAudit::new(&fabric);

@@ -114,8 +114,16 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
         _ => 0,
     };
     let id = s.new_guid();
+    let is_generation_1 = s.vm(vm)?.generation == 1;
     let disks = &mut s.vm_mut(vm)?.disks;
-    let location = part.str("AddressOnParent").and_then(|text| text.parse().ok());
+    let mut location = part.str("AddressOnParent").and_then(|text| text.parse().ok());
+
+    // All controllers of a simulated VM share one numbering, and in generation 1 its 0 is at IDE.
+    let is_at_scsi = part.str("Parent").is_some_and(|path| path.contains(classes::SCSI_CONTROLLER));
+    if is_generation_1 && is_at_scsi && location == Some(0) {
+        location = (1..64).find(|free| disks.iter().all(|disk| disk.location != *free));
+    }
+
     let location = location.filter(|wanted| disks.iter().all(|disk| disk.location != *wanted));
     let location = location.ok_or_else(|| refused("the location is in use"))?;
     disks.push(Disk { id, location, chain: Vec::new(), device, size, disk_id: Uuid::nil() });
