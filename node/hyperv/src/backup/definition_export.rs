@@ -175,7 +175,12 @@ mod tests {
 
         // A link to itself gives no answer to the question whether the folder exists.
         std::os::unix::fs::symlink(&exports, &exports).expect("linked");
-        host.remove_exported_definition(&lease, vm).await.expect("removed");
-        assert!(!exports.is_symlink(), "it was taken for absent");
+        let earlier_calls = lab.call_log(None).await.expect("the lab answers").len();
+        host.remove_exported_definition(&lease, vm).await.expect("the cleanup goes on");
+
+        let calls = lab.call_log(None).await.expect("the lab answers").split_off(earlier_calls);
+        let has_resumed = calls.iter().any(|call| call.method == "ModifyDiskMergeSettings");
+        assert!(has_resumed, "it was taken for absent");
+        assert!(exports.is_symlink(), "no link is removed");
     }
 }
