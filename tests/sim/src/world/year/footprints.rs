@@ -212,12 +212,14 @@ impl Staff {
     }
 }
 
-/// Namesakes in one command plan the same new folder. The later job then takes the next number.
+/// Namesakes in one command plan the same new folder. The later job then takes another number, which
+/// may be that of a folder that the earlier one has removed.
 fn renumber_folders(
     restores: &mut [footprint::Restore],
     jobs: &[(VmPlan, rpc::Job)],
     after: &Snapshot,
 ) {
+    let mut taken_folders = Vec::new();
     for (restore, (_, job)) in restores.iter_mut().zip(jobs) {
         let plan = &mut restore.plan;
         let id = job.restored_vm.as_ref().map(id_of_key);
@@ -227,10 +229,19 @@ fn renumber_folders(
 
         let pairs = plan.disks.iter_mut().map(|disk| (&mut disk.path, &vm.disks[SLOT].path));
         for (planned, found) in pairs.chain(plan.folder.iter_mut().zip(&vm.folder)) {
-            if without_folder_numbers(planned) == without_folder_numbers(found) {
+            if planned != found && without_folder_numbers(planned) == without_folder_numbers(found)
+            {
                 planned.clone_from(found);
+                taken_folders.extend(found.ancestors().map(Path::to_owned));
+                taken_folders.push(found.join("Virtual Machines"));
             }
         }
+    }
+
+    let is_folder =
+        |path: &PathBuf| after.world.files.0.get(path) == Some(&footprint::Entry::Folder);
+    for restore in restores {
+        restore.plan.files.retain(|path, _| !(taken_folders.contains(path) && is_folder(path)));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Oracle, VmNumber};
+use super::{Oracle, Origin, Point, VmNumber};
 
 /// A gap ends when the coordinator has noticed the next point, and not when that was taken.
 const MAX_NOTICE_DELAY_MS: u64 = 60_000;
@@ -31,7 +31,7 @@ impl Oracle {
         for row in rows {
             let vms = self.sharing_history(&row.id);
             for gap in &row.gaps {
-                if !vms.iter().any(|number| self.lacked_backup(*number, &gap.time_ms)) {
+                if !vms.iter().any(|number| self.lacked_backup(*number, &row.id, gap)) {
                     let text = format!("{} lacked no backup in {:?}", row.id, gap.time_ms);
                     self.violate(&format!("false-gap-{}", gap.cause), text);
                 }
@@ -48,19 +48,31 @@ impl Oracle {
 
     /// Whether all of this time lies between an idle night of the VM, or a backup that has left a disk
     /// out, and its next whole backup.
-    fn lacked_backup(&self, number: VmNumber, time_ms: &Range<u64>) -> bool {
+    fn lacked_backup(&self, number: VmNumber, id: &str, gap: &Gap) -> bool {
+        let Gap { cause, time_ms } = gap;
+        let vm = &self.vms[&number];
+
+        // What a replica has backed up in the other cluster stays apart until an operator joins it.
+        let is_apart = |point: &Point| {
+            let mut instances = vm.instances.iter().filter(|old| old.serial == point.serial);
+            cause == "incomplete"
+                && vm.origin == Origin::Replicated
+                && instances.any(|instance| instance.id.split('/').next() != id.split('/').next())
+        };
         let own_points = self.points.iter().filter(|known| known.vm == number);
         let (partial_points, whole_points): (Vec<_>, Vec<_>) =
             own_points.map(|known| &known.point).partition(|point| point.lacks_disk);
 
-        let evenings = self.vms[&number].idle_nights.iter().map(|night| night.time_ms.start);
+        let evenings = vm.idle_nights.iter().map(|night| night.time_ms.start);
         let lapses = evenings.chain(partial_points.iter().map(|point| point.taken_ms));
         let Some(lapse_ms) = lapses.filter(|lapse_ms| *lapse_ms <= time_ms.start).max() else {
             return false;
         };
 
         let without_backup = lapse_ms..time_ms.end - MAX_NOTICE_DELAY_MS;
-        whole_points.iter().all(|point| !without_backup.contains(&point.taken_ms))
+        whole_points
+            .iter()
+            .all(|point| is_apart(point) || !without_backup.contains(&point.taken_ms))
     }
 
     /// The first night in which the VM has missed a backup, and has no gap.
