@@ -140,6 +140,10 @@ impl Staff {
         for violation in footprint::check(&before.world, &after.world, &restores) {
             self.oracle.violate(violation.kind.name(), violation.detail);
         }
+
+        // Nobody can go on working with a VM that has lost its disk.
+        let instances = self.world.vms.instances.lock();
+        self.has_given_up |= instances.iter().any(|vm| vm.host.is_some() && !vm.image.exists());
     }
 
     /// The VM as it was backed up, with the protection that its workload had before the restore.

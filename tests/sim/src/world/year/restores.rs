@@ -103,7 +103,7 @@ impl Staff {
         let Some(result) = self.run(&command, plan, &restore, first_vm.as_ref()).await else {
             return Some(());
         };
-        self.has_given_up = !self.oracle.judge_restore(&intent, &wishes, &result);
+        self.has_given_up |= !self.oracle.judge_restore(&intent, &wishes, &result);
 
         if restore.twice && !self.has_given_up {
             let course = if restore.course.is_instant() { restore.course } else { Course::Awaited };
@@ -142,7 +142,7 @@ impl Staff {
         } else {
             self.oracle.judge_repetition(&second)
         };
-        self.has_given_up = !is_clear;
+        self.has_given_up |= !is_clear;
         Some(())
     }
 
