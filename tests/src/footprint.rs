@@ -91,7 +91,7 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
         let before = self.record().await;
         let dry_run = self.run(&arguments, &["--dry-run"]).json();
 
-        let plans = dry_run::plans(&dry_run);
+        let plans = dry_run::plans(&dry_run, options.contains("--instant"));
         let mut planned_disks = plans.values().flat_map(|plan| &plan.disks);
         let is_checked = planned_disks.all(|disk| disk.path.is_absolute());
         assert!(is_checked, "a host has not checked its plan: {dry_run}");

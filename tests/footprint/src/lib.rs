@@ -20,6 +20,7 @@
 //!
 //! - A VM that is replaced loses its checkpoints and [the hypervisor's files](Vm::files), even if
 //!   it is brought back. The hypervisor may merge those checkpoints into its disks.
+//! - A disk that is converted or recovered instantly may get another extension.
 //! - A VM that runs writes to its own files.
 //! - A restore may use up the orphans that an earlier one has left, unless a VM has them, and
 //!   remove a folder that held nothing else.

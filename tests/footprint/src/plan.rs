@@ -76,6 +76,8 @@ pub struct PlannedDisk {
     pub has_chosen_folder: bool,
     /// Whether the plan says that it gets another format.
     pub is_converted: bool,
+    /// Whether an instant recovery writes it, which gives it the extension of its format.
+    pub is_instant: bool,
 }
 
 /// The cluster role of a restored VM.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{items, text};
 
 /// The plan of each VM that has no obstacle, by the id of its recovery point.
-pub(super) fn plans(dry_run: &Value) -> BTreeMap<String, Plan> {
+pub(super) fn plans(dry_run: &Value, is_instant: bool) -> BTreeMap<String, Plan> {
     let whole_plan = &dry_run["plan"];
     let restores = items(&whole_plan["restores"]).chain([whole_plan]);
 
@@ -17,11 +17,11 @@ pub(super) fn plans(dry_run: &Value) -> BTreeMap<String, Plan> {
         .filter(|restore| {
             restore["outline"].is_object() && items(&restore["obstacles"]).count() == 0
         })
-        .map(|restore| (text(&restore["point"]["point_id"]), plan(restore)))
+        .map(|restore| (text(&restore["point"]["point_id"]), plan(restore, is_instant)))
         .collect()
 }
 
-fn plan(restore: &Value) -> Plan {
+fn plan(restore: &Value, is_instant: bool) -> Plan {
     let outline = &restore["outline"];
     let effects = &restore["effects"];
     let optional_text = |value: &Value| Some(text(value)).filter(|text| !text.is_empty());
@@ -41,7 +41,8 @@ fn plan(restore: &Value) -> Plan {
     let disks = items(&outline["disks"]).map(|disk| PlannedDisk {
         path: text(&disk["path"]).into(),
         has_chosen_folder: !text(&disk["folder"]).is_empty(),
-        is_converted: items(&effects["conversions"]).any(|line| line["disk"] == disk["slot"]),
+        is_converted: items(&effects["conversions"]).any(|line| is_about(line, disk)),
+        is_instant,
     });
 
     Plan {
@@ -57,6 +58,16 @@ fn plan(restore: &Value) -> Plan {
         files: items(&effects["files"]).map(file_line).collect(),
         warnings: warnings(restore),
     }
+}
+
+/// A conversion names its disk by the slot, or on libvirt by its former file.
+fn is_about(conversion: &Value, disk: &Value) -> bool {
+    let stem = |value: &Value| PathBuf::from(text(value)).file_stem().map(ToOwned::to_owned);
+    let changes_format =
+        text(&conversion["to"]).ends_with(" file") && text(&conversion["from"]).contains(" file /");
+
+    conversion["disk"] == disk["slot"]
+        || changes_format && stem(&conversion["from"]) == stem(&disk["path"])
 }
 
 fn file_line(line: &Value) -> (PathBuf, FileAction) {

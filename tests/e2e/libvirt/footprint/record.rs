@@ -107,6 +107,8 @@ fn record_settings(element: Node, place: &str, settings: &mut Properties) {
 
     for attribute in element.attributes() {
         let subject = match (element.tag_name().name(), attribute.name()) {
+            // It is the disk's kind.
+            ("driver", "type") if place.starts_with("disk ") => continue,
             ("mac", "address") => "MAC address",
             ("source", _) if place.contains("/interface") => "switch",
             ("driver", "error_policy" | "rerror_policy") => "error_policy",

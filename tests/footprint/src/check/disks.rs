@@ -52,6 +52,7 @@ fn check_written_disk(
         violations.push(DiskConverted.with(format!("{original:?} came back as {disk:?}")));
     }
 
+    let has_new_extension = is_converted || planned_disk.is_some_and(|line| line.is_instant);
     let has_chosen_folder = planned_disk.is_some_and(|planned_disk| planned_disk.has_chosen_folder);
     if let Some(old) = outcome.old.filter(|_| !has_chosen_folder) {
         // The disk may have been moved or renamed since the backup.
@@ -59,7 +60,7 @@ fn check_written_disk(
             [original, old.disks.get(slot).unwrap_or(original)].map(|disk| &disk.path);
         let has_name = former_paths.iter().any(|former| {
             former.file_name() == disk.path.file_name()
-                || is_converted && former.file_stem() == disk.path.file_stem()
+                || has_new_extension && former.file_stem() == disk.path.file_stem()
         });
         let mut former_folders = former_paths.iter().filter_map(|former| home_folder(former));
 
