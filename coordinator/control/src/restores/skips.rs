@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{JobId, PointId};
+use outrider_state::State;
 use outrider_state::jobs::{
     Continuation, Job, JobEnd, JobStage, Restore, RestoreKind, RestorePurpose, RunConfirmation,
     Work,
@@ -48,7 +49,9 @@ pub(super) struct EarlierJobs<'a> {
     /// The latest first.
     by_workload: BTreeMap<WorkloadId, Vec<(&'a Job, &'a Restore)>>,
     pub(super) selection_digest: String,
-    /// The run that has restored some of these VMs, but not all.
+    /// The last run that has restored some of these VMs.
+    latest_run: Option<Run>,
+    /// That run, unless it is finished.
     unfinished_run: Option<Run>,
     /// The runs that have selected something else, and so are not being repeated.
     other_runs: BTreeSet<JobId>,
@@ -90,6 +93,7 @@ impl<'a> EarlierJobs<'a> {
             inputs,
             by_workload: BTreeMap::new(),
             selection_digest: selection_digest(intents, unresolved_vms),
+            latest_run: None,
             unfinished_run: None,
             other_runs: BTreeSet::new(),
             failed_points: BTreeSet::new(),
@@ -103,8 +107,8 @@ impl<'a> EarlierJobs<'a> {
             jobs.sort_by_key(|(job, _)| std::cmp::Reverse(position(job)));
         }
 
-        let latest_run = earlier.latest_run(intents);
-        earlier.unfinished_run = latest_run.filter(|run| match run.confirmation {
+        earlier.latest_run = earlier.find_latest_run(intents);
+        earlier.unfinished_run = earlier.latest_run.filter(|run| match run.confirmation {
             RunConfirmation::Received => false,
             RunConfirmation::Expected => true,
             RunConfirmation::NotExpected => {
@@ -270,8 +274,21 @@ impl<'a> EarlierJobs<'a> {
             return None;
         }
 
+        if self.has_time_moved_on(intent, restore) && !is_backed_up_since(intent, job) {
+            self.unfinished_run.filter(|run| run.covers(job))?;
+
+            let reason = format!(
+                "job {} has restored it from an earlier recovery point, for a command that is \
+                 unfinished: repeat that command with a fixed time for --before, or restore this \
+                 VM alone to replace it again",
+                job.id
+            );
+            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+        }
+
         let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
-        if intent.spec.options.overwrite && is_of_other_run && self.is_recent(job) {
+        let is_of_other_command = is_of_other_run || self.is_in_service_alone(job, restore);
+        if intent.spec.options.overwrite && is_of_other_command && self.is_recent(job) {
             let reason = format!(
                 "job {} has restored it recently, for a command with other VMs or points: leave it \
                  out to keep what it has written since, or restore it alone to replace it again",
@@ -321,6 +338,25 @@ impl<'a> EarlierJobs<'a> {
         Some(Skip { step, host: restore.host.clone(), reason: reason.to_owned() })
     }
 
+    /// Whether the job has restored its VM alone, before this request was first made, and the VM has run.
+    fn is_in_service_alone(&self, job: &Job, restore: &Restore) -> bool {
+        let own_run = self.latest_run.filter(|run| !self.other_runs.contains(&run.id));
+
+        restore.turn.is_none()
+            && own_run.is_none_or(|run| !run.covers(job))
+            && has_run_since(self.inputs.state, job, restore)
+    }
+
+    /// A relative time, such as `--before 6h`, may mean a later point when its command is repeated.
+    fn has_time_moved_on(&self, intent: &RestoreIntent, restore: &Restore) -> bool {
+        let restored_point = self.inputs.state.points.get(&restore.point);
+
+        is_in_place(intent)
+            && intent.spec.pins_point
+            && restore.turn.is_some()
+            && restored_point.is_some_and(|point| point.committed_ms < intent.point.committed_ms)
+    }
+
     /// The latest job that has made a VM of this name or is making one, if it did what is wanted now.
     fn same_restore(&self, intent: &RestoreIntent) -> Option<(&'a Job, &'a Restore)> {
         if intent.spec.selection == Selection::Only {
@@ -341,7 +377,9 @@ impl<'a> EarlierJobs<'a> {
         // The copy of a drill does not bring a lost VM back.
         let is_only_copy = intent.purpose != RestorePurpose::Copy
             && restore.options.continues == Continuation::Nothing;
-        let is_wanted = restore.point == intent.point.id || is_backed_up_since(intent, job);
+        let is_wanted = restore.point == intent.point.id
+            || is_backed_up_since(intent, job)
+            || self.has_time_moved_on(intent, restore);
         (is_wanted && !is_only_copy).then_some((job, restore))
     }
 
@@ -360,7 +398,7 @@ impl<'a> EarlierJobs<'a> {
     }
 
     /// The last run that has done a part of what is wanted now, if that is recent.
-    fn latest_run(&self, intents: &[RestoreIntent]) -> Option<Run> {
+    fn find_latest_run(&self, intents: &[RestoreIntent]) -> Option<Run> {
         let restores = intents.iter().filter_map(|intent| self.same_restore(intent));
         let in_runs = restores.filter_map(|(job, restore)| Some((job, run_of(restore)?)));
         let (latest_job, id) = in_runs.max_by_key(|(job, _)| position(job))?;
@@ -450,6 +488,15 @@ fn selection_digest(intents: &[RestoreIntent], unresolved_vms: usize) -> String 
 /// Orders jobs by their creation. Older releases do not number them.
 fn position(job: &Job) -> (u64, u64) {
     (job.number, job.created_ms)
+}
+
+/// Whether the VM that an ended job has restored may hold data that its point lacks.
+pub(super) fn has_run_since(state: &State, job: &Job, restore: &Restore) -> bool {
+    let JobStage::Ended { at_ms, .. } = job.stage else { return false };
+    let vm = job.restored_vm.as_ref().and_then(|key| state.vms.get(key));
+
+    starts_vm(restore) && job.data_safe
+        || vm.is_some_and(|vm| vm.state == "running" || vm.started_ms >= Some(at_ms))
 }
 
 fn is_in_place(intent: &RestoreIntent) -> bool {

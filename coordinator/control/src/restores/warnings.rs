@@ -6,14 +6,13 @@ use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{
-    Continuation, Job, JobStage, Restore, RestoreKind, RestorePurpose, Work,
-};
+use outrider_state::jobs::{Continuation, Job, Restore, RestoreKind, RestorePurpose, Work};
 use outrider_state::points::Point;
 
 use super::intent::{Presence, RestoreIntent, present_name};
 use super::job::{replaces_other_without_role, starts_vm};
 use super::obstacles::{Conversion, conversion};
+use super::skips::has_run_since;
 use super::{PlanInputs, PlannedVm, Planner, PointQuestion};
 use crate::protection::flaws;
 
@@ -161,17 +160,11 @@ impl Planner<'_> {
 
     /// A command that is repeated by mistake looks like any other restore in place.
     fn restored_before(&self, intent: &RestoreIntent) -> Option<String> {
-        let state = self.inputs.state;
         let RestorePurpose::Replace(key) = &intent.purpose else { return None };
-        let vm = state.vms.get(key)?;
-
         let mut jobs = self.earlier.jobs_of(intent).iter();
         let (job, earlier) = jobs.find(|(job, _)| job.restored_vm.as_ref() == Some(key))?;
-        let JobStage::Ended { at_ms, .. } = job.stage else { return None };
 
-        let has_run = starts_vm(earlier) && job.data_safe
-            || vm.state == "running"
-            || vm.started_ms >= Some(at_ms);
+        let has_run = has_run_since(self.inputs.state, job, earlier);
         (earlier.point == intent.point.id && has_run).then(|| {
             "The VM was already restored from this recovery point, and has run since. Replacing it \
              again discards what it has written."

@@ -283,3 +283,46 @@ fn a_command_that_waits_is_unfinished_until_it_has_confirmed_its_success() {
     site.world.apply(Change::ConfirmRestores { jobs: vec![job] });
     assert_eq!(site.plan(point, &spec).step, Step::Restore);
 }
+
+#[test]
+fn a_vm_that_was_restored_alone_beforehand_is_blocked_once_it_has_run() {
+    let mut site = Site::new([100, 100]);
+    let [urgent, other] = [1, 2].map(|number| site.vm(number, &["V1"]));
+    let points = [urgent.1, other.1];
+    let spec = group_in_place();
+    let report = |site: &mut Site, state: &str| {
+        let report = VmReport { state: state.to_owned(), ..sighting(&urgent.0, "vm1") };
+        site.world.apply(Change::VmSeen(Box::new(report)));
+    };
+
+    let alone = RestoreSpec { selection: Selection::Only, ..group_in_place() };
+    site.complete(&site.plan(urgent.1, &alone), None, &urgent.0);
+    report(&mut site, "off");
+    assert_eq!(steps_of(&site, &points, &spec), [Step::Restore; 2]);
+
+    report(&mut site, "running");
+    assert_eq!(steps_of(&site, &points, &spec), [Step::Blocked, Step::Restore]);
+
+    let job = site.complete(&site.plan_all(&points, &spec).vms[1], None, &other.0);
+    assert_eq!(steps_of(&site, &points, &spec), [Step::Blocked, Step::There(Some(job))]);
+}
+
+#[test]
+fn an_unfinished_request_whose_time_has_moved_on_replaces_nothing_twice() {
+    let mut site = Site::new([100, 100]);
+    let [first, second] = [1, 2].map(|number| site.vm(number, &["V1"]));
+    let [points, later_points] = [1, 2].map(|_| {
+        site.world.now += 1;
+        [&first.0, &second.0].map(|vm| site.back_up(vm, 1))
+    });
+    site.world.now += 1;
+
+    let spec = RestoreSpec { pins_point: true, ..group_in_place() };
+    let planned = site.plan_all(&points, &spec);
+    let run = site.complete(&planned.vms[0], None, &first.0);
+    assert_eq!(steps_of(&site, &later_points, &spec), [Step::Blocked, Step::Restore]);
+    assert_eq!(steps_of(&site, &[first.1, second.1], &spec), [Step::Restore; 2], "further back");
+
+    site.complete(&planned.vms[1], Some(run), &second.0);
+    assert_eq!(steps_of(&site, &later_points, &spec), [Step::Restore; 2], "it is finished");
+}
