@@ -111,6 +111,29 @@ async fn only_images_that_the_point_was_made_from_are_deleted_and_the_plan_names
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_has_changed_its_target_returns_to_its_own_file() {
+    let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
+    shell(&fabric, "image os 1; image data 2; image scratch 3");
+    define(&fabric, "web", &["os", "data"], "", "");
+    fabric.known("web", 0, "off").await;
+    let point = fabric.operator().backed_up("web", BackupKind::Full).await;
+
+    shell(
+        &fabric,
+        "virsh detach-disk web vdb --config
+         virsh attach-disk web $PWD/scratch.qcow2 vdb --subdriver qcow2 --config
+         virsh attach-disk web $PWD/data.qcow2 vdc --subdriver qcow2 --config",
+    );
+    let warnings = plan(&fabric, &point)["warnings"].to_string();
+    assert!(warnings.contains("scratch.qcow2 is detached"), "{warnings}");
+    assert!(!warnings.contains("data.qcow2"), "{warnings}");
+
+    assert_eq!(restore_as_planned(&fabric, &point).await.len(), 2);
+    let disks = shell(&fabric, "virsh domblklist web | awk '/qcow2/ { print $1, $2 }'");
+    assert_eq!(disks.trim(), format!("vda {IMAGES}/os.qcow2\nvdb {IMAGES}/data.qcow2"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_point_brings_its_secret_and_firmware_and_no_vm_is_stopped_for_one_that_cannot_start() {
     let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
     let host = &fabric.hosts[0];

@@ -10,6 +10,7 @@ use outrider_proto::rpc::{DiskConversion, RestorePreview};
 use super::former_paths::counterparts;
 use super::inputs::RestoreInputs;
 use crate::job::JobError;
+use crate::restore::finish::deletion::DeletionPlan;
 
 pub(crate) struct Belongings {
     /// The restored VM gets these.
@@ -93,6 +94,7 @@ impl Belongings {
         &self,
         inputs: RestoreInputs<'_>,
         old_disks: &[DiskFiles],
+        deletions: &DeletionPlan,
         used_elsewhere: impl Fn(&str) -> Option<&'a String>,
         preview: &mut RestorePreview,
     ) {
@@ -112,7 +114,11 @@ impl Belongings {
         for disk in old_disks {
             let path = disk.image.display().to_string();
 
-            if counterparts.values().any(|counterpart| *counterpart == disk) {
+            // A file is deleted only if the point holds it, whatever its path and slot are now.
+            let is_restored = counterparts.values().any(|counterpart| *counterpart == disk)
+                || deletions.deletes(&disk.image);
+
+            if is_restored {
                 preview.warnings.extend(used_elsewhere(&path).map(|why| stale_user(&path, why)));
                 let conversions = &mut preview.effects.get_or_insert_default().conversions;
                 conversions.extend(flattening(disk));

@@ -65,7 +65,9 @@ pub(crate) fn counterparts<'a>(
 
     let mut unmatched_disks = Vec::from_iter(old_disks.iter().filter(|old| !old.shared));
     let mut pairs = BTreeMap::new();
-    for matches in [has_both, has_path, has_id, has_slot] {
+
+    // The path comes first, because libvirt and QEMU derive the id from the slot.
+    for matches in [has_path, has_both, has_id, has_slot] {
         for disk in &manifest.disks {
             let position = unmatched_disks.iter().position(|old| matches(disk, old));
             if let Some(position) = position.filter(|_| !pairs.contains_key(disk.slot.as_str())) {

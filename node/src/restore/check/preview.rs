@@ -149,7 +149,8 @@ async fn add_replacement(
     deletions.keep_used_files(&BTreeMap::from_iter(question.used_files.clone()));
 
     let belongings = inputs.belongings(old_vm, new).await?;
-    belongings.describe(inputs, &old_files.disks, |path| question.used_files.get(path), preview);
+    let used_elsewhere = |path: &str| question.used_files.get(path);
+    belongings.describe(inputs, &old_files.disks, &deletions, used_elsewhere, preview);
     new.shared_disks = Some(belongings.shared_disks);
 
     if let Some(recovery) = inputs.hypervisor.instant_recovery().filter(|_| new.exported) {

@@ -187,6 +187,10 @@ impl DeletionPlan {
         files
     }
 
+    pub(crate) fn deletes(&self, path: &Path) -> bool {
+        self.delete.iter().any(|image| Path::new(&image.path) == path)
+    }
+
     /// The existing files of the disk at `path`, its own last. `None` unless the plan deletes that very
     /// file, and those of its checkpoints. Blocks.
     pub(crate) fn files_of_disk(&self, path: &Path) -> Option<Vec<PathBuf>> {
@@ -263,11 +267,13 @@ impl DeletionPlan {
             }
         }
 
-        let replaced = if self.deletes_definition {
-            "the VM gets the settings and state of the recovery point".to_owned()
-        } else {
-            format!("a copy stays in {REPLACED_FOLDER:?}, in the restored VM's folder")
-        };
+        let mut replaced =
+            "the VM gets the settings, devices and state of the recovery point".to_owned();
+        if !self.deletes_definition {
+            replaced = format!(
+                "{replaced}; a copy stays in {REPLACED_FOLDER:?}, in the restored VM's folder"
+            );
+        }
         for (file, kind) in state.iter().filter(|(file, _)| file.exists()) {
             match kind {
                 StateKind::Checkpoint => add(file, "delete", CHECKPOINTS_END),
