@@ -47,6 +47,8 @@ pub struct NewVm {
     /// The disks that it takes from the VM that it replaces, instead of those that the definition has
     /// besides `disks`; with `from_own_files`, its own such disks. `None` if no VM was removed for it.
     pub shared_disks: Option<Vec<SharedDisk>>,
+    /// [`VmToReplace::starts_with_host`] of the VM that it replaces.
+    pub starts_with_host: Option<bool>,
     /// Whether the VM is defined again from its own files. Disks of the definition that are not in
     /// `disks` then stay as they are.
     pub from_own_files: bool,
@@ -178,6 +180,8 @@ pub struct VmToReplace {
     pub config: Vec<PathBuf>,
     /// Whether the VM was running before.
     pub was_running: bool,
+    /// Whether it starts with its host, if the hypervisor keeps that outside its definition.
+    pub starts_with_host: Option<bool>,
     /// Its disks.
     pub disks: Vec<DiskToReplace>,
     /// Its display name.

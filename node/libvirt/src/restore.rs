@@ -298,6 +298,7 @@ impl RestoreTarget for Libvirt {
         Ok(VmToReplace {
             config,
             was_running,
+            starts_with_host: Some(client.autostart(vm).await?),
             disks: disks.collect(),
             name: domain.name,
             ..VmToReplace::default()

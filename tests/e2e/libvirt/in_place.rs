@@ -134,6 +134,21 @@ async fn a_disk_that_has_changed_its_target_returns_to_its_own_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_plan_names_a_preallocated_image_that_becomes_sparse() {
+    let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
+    shell(
+        &fabric,
+        "image thin 1; qemu-img create -q -f qcow2 -o preallocation=falloc thick.qcow2 16M",
+    );
+    define(&fabric, "web", &["thin", "thick"], "", "");
+    fabric.known("web", 0, "off").await;
+    let point = fabric.operator().backed_up("web", BackupKind::Full).await;
+
+    let thinned_images = listed(&plan(&fabric, &point), "conversions", "sparse image", "disk");
+    assert_eq!(thinned_images, [format!("{IMAGES}/thick.qcow2")].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_point_brings_its_secret_and_firmware_and_no_vm_is_stopped_for_one_that_cannot_start() {
     let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
     let host = &fabric.hosts[0];

@@ -196,4 +196,9 @@ async fn autostart_passes_to_a_replacement_and_not_to_a_copy_with_the_same_uuid(
 
     fabric.outrider(&format!("restore --wait --point {point} --overwrite"));
     assert_eq!(vm.virsh("list --all --autostart --name"), "web");
+
+    // The setting of the replaced VM counts, and not that of the recovery point.
+    vm.virsh("autostart web --disable");
+    fabric.outrider(&format!("restore --wait --point {point} --overwrite --keep-guid"));
+    assert_eq!(vm.virsh("list --all --autostart --name"), "");
 }

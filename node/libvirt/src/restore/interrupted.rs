@@ -30,7 +30,13 @@ impl Host {
         new: &NewVm,
     ) -> Result<(), LibvirtError> {
         let marker = new.definition.with_file_name(AUTOSTART);
-        if inherits_autostart(new) && blocking(move || marker.exists()).await {
+
+        // A failover has turned off the autostart of the VM that a failback replaces.
+        let starts_with_host = match new.starts_with_host.filter(|_| !new.takes_over) {
+            Some(present_setting) => present_setting,
+            None => blocking(move || marker.exists()).await,
+        };
+        if starts_with_host && inherits_autostart(new) {
             self.client.set_autostart(vm, true).await?;
         }
         let folders = DEFINITION_FOLDERS.map(Path::new).into_iter();

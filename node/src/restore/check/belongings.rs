@@ -4,13 +4,16 @@
 use outrider_hypervisor::facts::{DiskFileFormat, ReplicaSide};
 use outrider_hypervisor::{DiskFiles, NewVm, SharedDisk};
 use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::manifest::ImageFormat;
 use outrider_proto::model::OmittedDisk;
-use outrider_proto::rpc::{DiskConversion, RestorePreview};
+use outrider_proto::rpc::{DiskConversion, DiskPlace, RestorePreview};
 
 use super::former_paths::counterparts;
 use super::inputs::RestoreInputs;
 use crate::job::JobError;
+use crate::restore::blocking;
 use crate::restore::finish::deletion::DeletionPlan;
+use crate::restore::finish::kept_folders::used_bytes;
 
 pub(crate) struct Belongings {
     /// The restored VM gets these.
@@ -159,6 +162,33 @@ fn stale_user(path: &str, why: &str) -> String {
         "{path} keeps its present data, because {why}. If that is a second definition of this VM, \
          remove it first, or it will start from the disk that was replaced."
     )
+}
+
+/// The fully allocated images of libvirt and QEMU that come back sparse. `places` has the space that
+/// each restored disk takes.
+pub(super) async fn thinned_images(
+    inputs: RestoreInputs<'_>,
+    old_disks: &[DiskFiles],
+    places: &[DiskPlace],
+) -> Result<Vec<DiskConversion>, JobError> {
+    let counterparts = counterparts(inputs.manifest, old_disks);
+    let mut conversions = Vec::new();
+
+    for disk in inputs.manifest.disks.iter().filter(|disk| disk.format == ImageFormat::Raw) {
+        let Some(old_disk) = counterparts.get(disk.slot.as_str()) else { continue };
+        let has_holes =
+            places.iter().any(|place| place.slot == disk.slot && place.needed_bytes < disk.size);
+
+        let image = old_disk.image.clone();
+        if has_holes && blocking(move || used_bytes(&image)).await? >= disk.size {
+            conversions.push(DiskConversion {
+                disk: old_disk.image.display().to_string(),
+                from: "fully allocated image".to_owned(),
+                to: "sparse image".to_owned(),
+            });
+        }
+    }
+    Ok(conversions)
 }
 
 /// A recovery point has all data of a disk, and does not refer to the files below it.

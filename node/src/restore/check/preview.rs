@@ -157,6 +157,9 @@ async fn add_replacement(
         preview.warnings.extend(recovery.lasting_change().map(str::to_owned));
     }
 
+    let conversions = belongings::thinned_images(inputs, &old_files.disks, &preview.disks).await?;
+    preview.effects.get_or_insert_default().conversions.extend(conversions);
+
     let listed_plan = deletions.clone();
     let files = blocking(move || listed_plan.list(&old_files.state)).await?;
     preview.effects.get_or_insert_default().files = files;

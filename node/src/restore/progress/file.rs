@@ -164,6 +164,8 @@ pub(crate) struct ReplacedVm {
     /// an older release has removed the VM.
     #[serde(default)]
     pub(crate) shared_disks: Option<Vec<SharedDisk>>,
+    #[serde(default)]
+    pub(crate) starts_with_host: Option<bool>,
     /// Whether it was the primary of a Hyper-V Replica.
     #[serde(default)]
     pub(crate) was_replicated: bool,
@@ -182,6 +184,17 @@ pub(crate) struct ReplacedVm {
     /// Set before it is defined again.
     #[serde(default)]
     pub(crate) is_returning: bool,
+}
+
+impl ReplacedVm {
+    fn retired_disks(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_shared = |file: &Path| {
+            self.shared_disks.iter().flatten().any(|disk| Path::new(&disk.path) == file)
+        };
+        let files = self.disks.iter().map(|(_, file)| file);
+
+        files.filter(move |file| !self.reattach.contains(file) && !is_shared(file))
+    }
 }
 
 impl ProgressFile {
@@ -212,7 +225,8 @@ impl ProgressFile {
     /// The new VM, with the paths, the shared disks and the cluster role of the VM whose place it takes.
     pub(crate) fn successor(&self, new: NewVm) -> NewVm {
         let shared_disks = self.replaced.as_ref().and_then(|old_vm| old_vm.shared_disks.clone());
-        let new = NewVm { shared_disks, ..self.renames.apply_to(new) };
+        let starts_with_host = self.replaced.as_ref().and_then(|old_vm| old_vm.starts_with_host);
+        let new = NewVm { shared_disks, starts_with_host, ..self.renames.apply_to(new) };
 
         let (group, role) = match (&self.replaced, &self.lost_role) {
             (Some(ReplacedVm { group: Some(group), role, .. }), _) => (group, role),
@@ -235,11 +249,11 @@ impl ProgressFile {
         places
     }
 
-    /// Where the disks of the replaced VM are now, for messages.
+    /// Where the disks of the replaced VM are now, for messages. Those that the restored VM takes over
+    /// are left out, or an operator might delete them.
     pub(crate) fn replaced_disks(&self) -> String {
-        let disks = self.replaced.iter().flat_map(|old_vm| &old_vm.disks);
-        let paths =
-            Vec::from_iter(disks.map(|(_, file)| self.renames.of_old(file).to_string_lossy()));
+        let disks = self.replaced.iter().flat_map(ReplacedVm::retired_disks);
+        let paths = Vec::from_iter(disks.map(|file| self.renames.of_old(file).to_string_lossy()));
 
         if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }
     }
@@ -369,6 +383,7 @@ mod tests {
             disks: vec![("0/0".into(), "old/os.vhdx".into())],
             reattach: Vec::new(),
             shared_disks: Some(Vec::new()),
+            starts_with_host: None,
             was_replicated: true,
             group: Some(ClusterGroup::default()),
             role: RoleSettings { name: "Web".into(), ..RoleSettings::default() },

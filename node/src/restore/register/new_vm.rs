@@ -49,6 +49,7 @@ impl RestoreInputs<'_> {
             disks: self.disks_of(None, target),
             written_as: BTreeMap::new(),
             shared_disks: None,
+            starts_with_host: None,
             from_own_files: false,
             clustered: request.is_highly_available || has_lost_role,
             exported: request.is_instant(),

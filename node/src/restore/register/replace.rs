@@ -169,6 +169,7 @@ impl VmRestore<'_> {
             definition: definition.map(|(_, copy)| copy),
             reattach: excluded_files.collect(),
             shared_disks: Some(belongings.shared_disks),
+            starts_with_host: stopped.starts_with_host,
             was_replicated: belongings.is_replicated,
             disks: stopped.disks.into_iter().map(|disk| (disk.slot, disk.file)).collect(),
             group: stopped.group,

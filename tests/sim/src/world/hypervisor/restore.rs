@@ -164,6 +164,7 @@ impl RestoreTarget for Host {
         Ok(VmToReplace {
             config: vec![vm.definition_file.clone()],
             was_running,
+            starts_with_host: None,
             disks: vec![disk],
             name: vm.name.clone(),
             group: vm.role.as_ref().map(Role::group),
