@@ -197,7 +197,8 @@ pub const METHODS: &[Method] = &[
     Method { class: "MSCluster_Resource", name: "ExecuteResourceControl",
         arguments: "ControlCode: 0x01600014, the next offline action; InputBuffer: 0, turn off",
         answer: "none, or an error of the provider",
-        unsure: "that current versions obey it: where they do not, the VM is saved and then turned off",
+        unsure: "that current versions obey it: where they do not, the VM is saved \
+                 and then turned off",
         source: "R B" },
     Method { class: "MSCluster_Resource", name: "TakeOffline", arguments: "TimeOut: seconds", answer: "none, or an error that says that it is on its way (258, 997, 1460); the VM is saved when its OfflineAction is 1", unsure: "that leaving Parameters and Flags out is accepted", source: "B" },
     Method { class: "MSCluster_Resource", name: "BringOnline", arguments: "TimeOut: seconds", answer: "none; the VM runs", unsure: "", source: "B" },

@@ -51,7 +51,8 @@ async fn untidy_domains_keep_their_shared_disks_their_folders_and_their_other_de
     // A shared disk is moved to another file after the backup.
     shell(&fabric, "image node 1; truncate -s 1M shared-old.raw shared-new.raw");
     let shared_disk = format!(
-        "<disk type='file'><driver type='raw'/><source file='{IMAGES}/shared-old.raw'/><target dev='vdb'/><shareable/></disk>"
+        "<disk type='file'><driver type='raw'/><source file='{IMAGES}/shared-old.raw'/>\
+         <target dev='vdb'/><shareable/></disk>"
     );
     define(&fabric, "node", &["node"], "", &format!("{shared_disk}{ADAPTER}"));
     fabric.known("node", 0, "off").await;
@@ -68,8 +69,10 @@ async fn untidy_domains_keep_their_shared_disks_their_folders_and_their_other_de
     shell(
         &fabric,
         &format!(
-            "mkdir {DATA_VOLUME}; mount -t tmpfs -o mode=755 data {DATA_VOLUME}; mkdir {DATA_VOLUME}/vms
-             qemu-img create -q -f qcow2 -o cluster_size=1M {DATA_VOLUME}/vms/db.qcow2 4M; image db 2"
+            "mkdir {DATA_VOLUME}; mount -t tmpfs -o mode=755 data {DATA_VOLUME}
+             mkdir {DATA_VOLUME}/vms
+             qemu-img create -q -f qcow2 -o cluster_size=1M {DATA_VOLUME}/vms/db.qcow2 4M
+             image db 2"
         ),
     );
     define(&fabric, "db", &["db"], "", "");

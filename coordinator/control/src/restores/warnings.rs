@@ -410,8 +410,8 @@ fn limited_start(state: &State, intent: &RestoreIntent, restore: &Restore) -> Op
     let is_connected_copy = intent.purpose == RestorePurpose::Copy && !restore.options.disconnect;
 
     (is_on_hyperv && is_connected_copy && intent.instance.profile().has_definition).then(|| {
-        "If the original always starts with its host, the copy gets another start action: it starts \
-         only if it was running."
+        "If the original always starts with its host, the copy gets another start action: it \
+         starts only if it was running."
             .to_owned()
     })
 }

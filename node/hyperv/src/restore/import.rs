@@ -188,7 +188,8 @@ impl HyperV {
                 && let Err(error) = unless_lease_lost(self.attach_shared(lease, vm, disk).await)?
             {
                 adjustments.push(format!(
-                    "the disk {} of the replaced VM could not be attached ({error}): attach it yourself",
+                    "the disk {} of the replaced VM could not be attached ({error}): attach it \
+                     yourself",
                     disk.path
                 ));
             }

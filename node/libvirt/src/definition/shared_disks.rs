@@ -68,7 +68,8 @@ mod tests {
     fn domain(disks: &[(&str, &str, &str)]) -> String {
         let element = |(target, file, more): &(&str, &str, &str)| {
             format!(
-                "<disk type='file' device='disk'><source file='{file}'/><target dev='{target}'/>{more}</disk>"
+                "<disk type='file' device='disk'><source file='{file}'/>\
+                 <target dev='{target}'/>{more}</disk>"
             )
         };
         format!(

@@ -107,8 +107,8 @@ impl Belongings {
 
         for slot in &self.lost_adapters {
             preview.warnings.push(format!(
-                "The Fibre Channel adapter {slot} is removed: it was added after the backup, so the \
-                 restored VM starts without its disks. Note its addresses with \
+                "The Fibre Channel adapter {slot} is removed: it was added after the backup, so \
+                 the restored VM starts without its disks. Note its addresses with \
                  Get-VMFibreChannelHba, and add it again."
             ));
         }
@@ -132,7 +132,8 @@ impl Belongings {
             } else {
                 preview.warnings.push(format!(
                     "The disk {path} is detached: the recovery point does not hold it, and the \
-                     restored VM starts without it. Its data stays; attach it again if it is needed."
+                     restored VM starts without it. Its data stays; attach it again if it is \
+                     needed."
                 ));
             }
         }
