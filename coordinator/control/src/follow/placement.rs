@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
 use outrider_state::inventory::vms::{is_placed, is_primary};
+use outrider_state::jobs::{RestorePurpose, Work};
 use outrider_state::{Change, State};
 
 use super::{HostReport, PlacementTracker, is_copy};
@@ -140,7 +141,7 @@ impl PlacementTracker {
         changes: &mut Vec<Change>,
     ) {
         // Replicas have no duplicates.
-        if !is_primary(gone) {
+        if !is_primary(gone) || is_being_replaced(gone, state) {
             return;
         }
         for (key, _) in state.elsewhere(gone).filter(|(_, vm)| vm.duplicate) {
@@ -162,5 +163,16 @@ fn original_elsewhere(key: &VmKey, dead: Option<&str>, state: &State) -> Option<
     let alive =
         |host: &String| dead != Some(host.as_str()) && state.hosts.get(host).is_none_or(|h| h.up);
     let original = state.followed_twins(key).find(|(_, vm)| vm.host.as_ref().is_some_and(alive));
-    original.map(|(other, _)| other)
+    let replaced = || {
+        state.elsewhere(key).find(|(other, vm)| !vm.duplicate && is_being_replaced(other, state))
+    };
+    original.or_else(replaced).map(|(other, _)| other)
+}
+
+/// A restore in place removes the VM for a moment. Its duplicates wait until the job has ended.
+fn is_being_replaced(key: &VmKey, state: &State) -> bool {
+    let work = state.jobs.active(key).map(|job| &job.work);
+
+    matches!(work, Some(Work::Restore(restore))
+        if matches!(&restore.options.purpose, Some(RestorePurpose::Replace(vm)) if vm == key))
 }
