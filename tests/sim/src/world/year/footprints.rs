@@ -49,15 +49,17 @@ impl Snapshot {
         }
     }
 
-    /// A duplicate is in no group. It joins one when its twin gets a new GUID.
+    /// A duplicate gets the group of its workload when its twin no longer has its GUID.
     fn leave_out_groups_of_former_duplicates(&mut self, earlier: &Self) {
-        for workload in self.workloads.iter().filter(|workload| !workload.duplicate) {
-            let was_duplicate =
-                |old: &rpc::Vm| old.key == workload.key && old.duplicate && group_of(old).is_none();
-            if earlier.workloads.iter().any(was_duplicate) {
-                for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id_of(workload)) {
-                    vm.group = None;
-                }
+        let guid_of = |id: &str| id.split_once('/').map(|(_, guid)| guid.to_owned());
+
+        for duplicate in earlier.workloads.iter().filter(|workload| workload.duplicate) {
+            let id = id_of(duplicate);
+            let has_guid = |vm: &&mut footprint::Vm| guid_of(&vm.guid) == guid_of(&id);
+            if let [vm] = &mut Vec::from_iter(self.world.vms.iter_mut().filter(has_guid))[..]
+                && vm.guid == id
+            {
+                vm.group = group_of(duplicate);
             }
         }
     }

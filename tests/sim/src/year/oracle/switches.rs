@@ -65,7 +65,10 @@ impl Oracle {
 
         let is_planned = switch != Switch::Unplanned;
         let is_announced = |new: &Instance| {
-            let own = self.points.iter().filter(|known| self.last_heir(known.vm) == number);
+            let own = self
+                .points
+                .iter()
+                .filter(|known| self.last_heir(known.moved_vm.unwrap_or(known.vm)) == number);
             let mut held = own.filter(|known| result.standby_points.contains(&known.point.id));
             held.any(|known| known.point.data == new.data)
         };
