@@ -269,7 +269,13 @@ impl Staff {
         };
         for job in started.followed_jobs {
             let is_new = started.new_jobs.contains(&job);
-            self.add_job_result(&self.job(job.job_id).await, is_new, &mut result);
+            let job = self.job(job.job_id).await;
+            // Only a dry run asks the host, so a job may start and then fail at an obstacle that was shown.
+            if plan.obstacles.contains(&job.reason) {
+                result.has_succeeded = false;
+            } else {
+                self.add_job_result(&job, is_new, &mut result);
+            }
         }
 
         let outcome = if result.has_succeeded { "succeeds" } else { "fails" };

@@ -59,7 +59,9 @@ impl Oracle {
                 && vm.origin == Origin::Replicated
                 && instances.any(|instance| instance.id.split('/').next() != id.split('/').next())
         };
-        let own_points = self.points.iter().filter(|known| known.vm == number);
+        // A leftover goes on from the points that were taken of it before its VM left.
+        let own_points = (self.points.iter())
+            .filter(|known| known.vm == number || known.point.serial == vm.current().serial);
         let (partial_points, whole_points): (Vec<_>, Vec<_>) =
             own_points.map(|known| &known.point).partition(|point| point.lacks_disk);
 
