@@ -300,8 +300,10 @@ impl Oracle {
             _ => &current.name,
         };
         let is_own = |new: &Instance| self.history(wish.vm).any(|point| point.data == new.data);
-        let mut results =
-            new_instances.iter().filter(|new| result.is_for_one_vm || new.name == *name);
+        // A group also brings back a lost namesake.
+        let is_namesake = |new: &Instance| self.lost_owner(new).is_some_and(|vm| vm != wish.vm);
+        let mut results = (new_instances.iter())
+            .filter(|new| result.is_for_one_vm || new.name == *name && !is_namesake(new));
         let has_data = |instance: &Instance| instance.data == wish.point.data;
         let is_source =
             |instance: &Instance| instance.serial == wish.point.serial && instance.is_reachable;
