@@ -287,11 +287,16 @@ impl<'a> EarlierJobs<'a> {
         }
 
         let is_of_other_run = run_of(restore).is_some_and(|run| self.other_runs.contains(&run));
-        let is_of_other_command = is_of_other_run || self.is_in_service_alone(job, restore);
+        let was_only_recovered = restore.turn.is_some()
+            && !restore.options.overwrite
+            && self.resumed_run().is_some_and(|run| run.covers(job));
+        let is_of_other_command =
+            is_of_other_run || was_only_recovered || self.is_in_service_alone(job, restore);
         if intent.spec.options.overwrite && is_of_other_command && self.is_recent(job) {
             let reason = format!(
-                "job {} has restored it recently, for a command with other VMs or points: leave it \
-                 out to keep what it has written since, or restore it alone to replace it again",
+                "job {} has restored it recently, for a command with other VMs, points or options: \
+                 leave it out to keep what it has written since, or restore it alone to replace \
+                 it again",
                 job.id
             );
             return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });

@@ -326,3 +326,17 @@ fn an_unfinished_request_whose_time_has_moved_on_replaces_nothing_twice() {
     site.complete(&planned.vms[1], Some(run), &second.0);
     assert_eq!(steps_of(&site, &later_points, &spec), [Step::Restore; 2], "it is finished");
 }
+
+#[test]
+fn a_replacement_does_not_count_as_done_what_a_request_without_it_has_restored() {
+    let mut site = Site::new([100, 100]);
+    let [first, second] = [1, 2].map(|number| site.vm(number, &["V1"]));
+    let points = [first.1, second.1];
+    let spec = RestoreSpec { will_confirm: true, ..group_in_place() };
+
+    let mut planned = site.plan_all(&points, &spec);
+    planned.vms[0].restore.as_mut().expect("a restore").options.overwrite = false;
+    site.complete(&planned.vms[0], None, &first.0);
+
+    assert_eq!(steps_of(&site, &points, &spec), [Step::Blocked, Step::Restore]);
+}
