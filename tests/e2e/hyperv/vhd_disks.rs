@@ -6,7 +6,7 @@ use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_di
 use outrider_lab::{DiskSource, VmState};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
-use outrider_tests::restores::{copy_to, in_place, restored};
+use outrider_tests::restores::{OldFile, copy_to, in_place, restored};
 use outrider_tests::{Fabric, Plan};
 
 const VM: &str = "legacy";
@@ -50,6 +50,7 @@ async fn a_vm_with_vhds_is_defined_from_its_restored_vhds_and_restored_in_place(
     fabric.assert_disks_are(&vm, &point).await;
 
     let before = fabric.seen(VM).await;
+    let old_files = Vec::from_iter(files(&before).into_iter().map(OldFile::at));
     fabric.write(VM, MIB, 7).await;
     let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
     let job = restored(&fabric, request).await;
@@ -58,9 +59,8 @@ async fn a_vm_with_vhds_is_defined_from_its_restored_vhds_and_restored_in_place(
     assert_eq!((after.id, after.enabled_state), (before.id, 2), "{after:?}");
     assert_eq!(shapes(&after), expected);
     fabric.assert_disks_are(&after, &point).await;
-    for file in files(&before) {
-        assert!(!file.exists(), "{} of the VM that was replaced is gone", file.display());
-    }
+    assert_eq!(files(&after), files(&before));
+    assert!(old_files.iter().all(OldFile::is_deleted));
 
     // The restored VM is backed up like any other, and that recovery point is exact, too.
     fabric.write(VM, MIB, 8).await;

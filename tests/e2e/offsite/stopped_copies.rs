@@ -73,7 +73,7 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_in_place_warns_if_the_vm_leaves_its_copied_group() {
+async fn a_restore_in_place_keeps_a_vm_in_its_copied_group() {
     let fabric = Fabric::start(Plan::default()).await;
     backed_up(&fabric, 4 * MIB).await;
     target(&fabric, "add nas", &[text(&fabric.dir().join("nas"))]);
@@ -91,6 +91,16 @@ async fn a_restore_in_place_warns_if_the_vm_leaves_its_copied_group() {
     done(&fabric, &["group", "edit", "nightly", "--remove-vm", "ledger", "--match", "led*"]);
     assert!(!warns("--overwrite --dry-run"), "the group has its name");
     assert!(!warns("--name books --dry-run"), "the original stays");
-    assert!(warns("--overwrite --keep-guid --name books --wait"));
-    alarms_say(&fabric, &["books"]).await;
+
+    // The new name matches no pattern, so the group lists the VM.
+    assert!(!warns("--overwrite --keep-guid --name books --wait"));
+    eventually("the renamed VM is in its group", async || {
+        let vms = done(&fabric, &["vm", "list"]);
+        let vm = &vms["vms"][0];
+        (vm["name"] == "books" && vm["group_name"] == "nightly")
+            .then_some(())
+            .ok_or_else(|| vms.to_string())
+    })
+    .await;
+    alarms_say(&fabric, &[]).await;
 }
