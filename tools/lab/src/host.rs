@@ -134,7 +134,11 @@ pub(crate) async fn crash(cluster: &Arc<Cluster>, name: &str) -> Result<(), LabE
     cluster.pause(cluster.config.delays.migration_ms).await;
     for id in victims {
         let inner = cluster.clone();
-        let died = cluster.blocking(move || die(&inner, id)).await??;
+        let died = match cluster.blocking(move || die(&inner, id)).await? {
+            // A removal that was under way has completed meanwhile.
+            Err(_) if cluster.read(|s| s.vm(id).is_err()) => continue,
+            died => died?,
+        };
         if !died.clustered {
             continue;
         }
