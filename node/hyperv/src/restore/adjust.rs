@@ -14,7 +14,7 @@ use crate::backup::machine::{DISABLED, is_image};
 use crate::error::unless_lease_lost;
 use crate::inventory::disks::FIBRE_CHANNEL;
 use crate::provider::is_same_path;
-use crate::vm::drives::START_ACTION;
+use crate::vm::drives::{START_ACTION, resource_of};
 use crate::wql;
 
 /// Folders of a VM: the property, and its purpose. Microsoft's samples set the first three.
@@ -46,7 +46,7 @@ impl HyperV {
         // Shared disks are attached once the VM is registered: Hyper-V may not validate it with them.
         let shared_disks = new.shared_disks.as_deref().unwrap_or_default();
         let is_shared = |disk: &&Object| {
-            shared_disks.iter().any(|shared| is_same_path(&shared.path, slots::file_of(disk)))
+            shared_disks.iter().any(|shared| is_same_path(&shared.path, resource_of(disk)))
         };
         if new.from_own_files {
             let own_disks = Vec::from_iter(parts.iter().filter(is_shared));

@@ -115,13 +115,21 @@ impl HyperV {
                 ));
             }
         }
-        for nic in new.machine.nics.iter().filter(|nic| nic.static_mac && nic.switch.is_some()) {
-            if !new.networks.disconnect && self.is_beside_original(new).await? {
-                let remedy = "it is static and the original may use it, so its adapter is \
-                              disconnected from its switch; a lost VM keeps it with --keep-guid";
-                missing.push(adapted("MAC address", &nic.mac, remedy));
-            }
+
+        let static_nics =
+            new.machine.nics.iter().filter(|nic| nic.static_mac && nic.switch.is_some());
+        let static_addresses = Vec::from_iter(static_nics.map(|nic| &nic.mac));
+        if !static_addresses.is_empty()
+            && !new.networks.disconnect
+            && self.is_beside_original(new).await?
+        {
+            let remedy = "it is static and the original may use it, so its adapter is \
+                          disconnected from its switch; a lost VM keeps it with --keep-guid";
+            missing.extend(
+                static_addresses.into_iter().map(|mac| adapted("MAC address", mac, remedy)),
+            );
         }
+
         for image in &new.machine.images {
             if matches!(tokio::fs::try_exists(&image.path).await, Ok(false)) {
                 missing.push(adapted("medium", &image.path, "its drive is left empty"));

@@ -7,11 +7,12 @@
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::HypervisorError;
-use outrider_wmi::{Object, Value};
+use outrider_wmi::Object;
 
 use crate::backup::checkpoint::is_virtual_disk;
 use crate::error::unexpected;
 use crate::inventory::disks::{PASS_THROUGH, described};
+use crate::vm::drives::resource_of;
 use crate::wql;
 
 /// The result for the disks of a definition.
@@ -90,16 +91,12 @@ pub(crate) fn assign<'a>(
 
 /// The sentence for a disk that was removed.
 pub(crate) fn describe(disk: &Object, of: &str) -> String {
-    let file = file_of(disk);
+    let file = resource_of(disk);
     format!(
         "the recovery point does not hold the disk {file:?} (slot {}) of the definition: it was taken out of {of}; attach it \
          again if it is needed",
         slot_of(disk)
     )
-}
-
-pub(crate) fn file_of(disk: &Object) -> &str {
-    disk.array("HostResource").first().and_then(Value::as_str).unwrap_or_default()
 }
 
 fn slot_of(disk: &Object) -> &str {

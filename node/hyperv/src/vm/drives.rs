@@ -74,7 +74,7 @@ fn is_child(part: &Object, of: Option<&str>) -> bool {
     parent_of(part).zip(of).is_some_and(|(parent, id)| parent.eq_ignore_ascii_case(id))
 }
 
-fn resource_of(part: &Object) -> &str {
+pub(crate) fn resource_of(part: &Object) -> &str {
     part.array("HostResource").first().and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -273,12 +273,8 @@ impl HyperV {
                     .await
                     .map(drop)
             }
-            DriveMedium::File(image) => {
-                let drive =
-                    self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
-                self.insert_disk(lease, settings, drive.path, image, false).await
-            }
-            DriveMedium::SharedFile(image, has_reservations) => {
+            DriveMedium::File(image) | DriveMedium::SharedFile(image, _) => {
+                let has_reservations = matches!(medium, DriveMedium::SharedFile(_, true));
                 let drive =
                     self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
                 self.insert_disk(lease, settings, drive.path, image, has_reservations).await
