@@ -169,6 +169,8 @@ pub const SUSPENDED_MOVES: u32 = 13;
 pub const VM_STARTS: u32 = 13;
 /// Since this level, the remedy for a VM that cannot be backed up is a field of its own.
 pub const BLOCKER_REMEDIES: u32 = 13;
+/// Since this level, the number of a commit is at least its time.
+pub const DATED_COMMITS: u32 = 13;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.

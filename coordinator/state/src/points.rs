@@ -245,7 +245,7 @@ impl State {
             group: self.group_for_new_point(&job.vm),
             excluded_disks: p.excluded_disks,
         };
-        point.number = self.next_number();
+        point.number = self.next_number(now);
         self.record_ancestry(&mut point);
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);

@@ -38,7 +38,7 @@ pub const UNDELETED: &str = "it was undeleted; `outrider point release` ends the
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RetentionState {
-    /// Number of the last commit. It orders points independently of clocks.
+    /// Number of the last commit. It grows with each commit, whatever the clocks do.
     pub commits: u64,
     /// Retention rules. A group without a rule keeps everything.
     pub rules: BTreeMap<GroupId, RetentionRule>,
@@ -128,11 +128,17 @@ impl State {
 
     /// The number of the next commit. Members of older releases do not number commits, so numbering
     /// starts only when all members support it.
-    pub(crate) fn next_number(&mut self) -> u64 {
+    ///
+    /// It is a hybrid logical clock. The count keeps the order when the clock goes back. The time
+    /// keeps it when the state goes back, as in a recovery: off-site copies and standbys still have
+    /// the numbers of the commits that the state has lost.
+    pub(crate) fn next_number(&mut self, now: u64) -> u64 {
         if self.members.level < levels::HOLDS {
             return 0;
         }
-        self.retention.commits += 1;
+
+        let least = if self.members.level >= levels::DATED_COMMITS { now } else { 0 };
+        self.retention.commits = least.max(self.retention.commits.saturating_add(1));
         self.retention.commits
     }
 

@@ -113,3 +113,31 @@ async fn rotated_keys_and_those_of_a_later_group_are_taken_over_from_the_target(
     }
     assert!(fabric.alarm("retention-unconfirmed").await.what.contains("an old image"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_point_is_the_latest_on_a_target_that_has_more_commits_than_the_state() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let folder = fabric.dir().join("nas");
+    backed_up(&fabric, 4 * MIB).await;
+    target(&fabric, "add nas", &[text(&folder)]);
+    target(&fabric, "policy add p --group nightly --to nas", &[]);
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    let kit = fabric.recovery_kit().await;
+    take_image(&mut fabric).await;
+
+    for seed in 2..5 {
+        next_point(&fabric, seed).await;
+    }
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+    return_to_image(&mut fabric).await;
+    fabric.alarm("recovery-unconfirmed").await;
+    done(&fabric, &["fabric", "confirm-recovery"]);
+
+    let newest = next_point(&fabric, 5).await;
+    target(&fabric, "copy nas --wait --timeout 2m", &[]);
+
+    let listed = done(&fabric, &["point", "list", "--from", text(&folder), "--kit", text(&kit)]);
+    let points = listed["points"].as_array().expect("a list");
+    assert_eq!(points.len(), 5, "{listed}");
+    assert_eq!(points[4]["point_id"], newest.point_id, "{listed}");
+}
