@@ -123,3 +123,19 @@ async fn the_settings_in_a_locked_bucket_survive_an_intruder_with_its_key() {
     target(&new, "copy cloud --wait --timeout 2m", &[]);
     assert_eq!(listed(&new, "cloud").len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_target_keeps_its_storage_node_if_the_settings_name_an_unknown_one() {
+    let fabric = Fabric::start(Plan::default()).await;
+    target(&fabric, "add nas --node s1", &[text(&fabric.dir().join("nas"))]);
+    let settings = exported(&fabric, &[]);
+    let file = fabric.dir().join("settings.json");
+    let of_lost_fabric = settings.to_string().replace(r#""s1""#, r#""backup1-1""#);
+    std::fs::write(&file, of_lost_fabric).expect("written");
+
+    let applied = done(&fabric, &["settings", "apply", text(&file)]);
+
+    assert_eq!(actions(&applied), ["keep"]);
+    assert!(applied["objects"][0]["warnings"].to_string().contains("backup1-1"), "{applied}");
+    assert_eq!(exported(&fabric, &[]), settings);
+}

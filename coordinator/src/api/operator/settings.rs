@@ -116,10 +116,25 @@ fn adopt_target_names(document: &mut FabricSettings, current: &FabricSettings) {
 impl Application<'_> {
     async fn target(
         &mut self,
-        TargetDefinition { name, url, settings }: TargetDefinition,
+        TargetDefinition { name, url, mut settings }: TargetDefinition,
     ) -> Result<(), Status> {
         let old = self.current.targets.iter().find(|it| it.name == name).cloned();
+
+        // The storage nodes of a new fabric may have other names.
+        let is_unknown =
+            |node: &mut String| !node.is_empty() && !self.planned.storage.nodes.contains_key(node);
+        let mut unknown_node = None;
+        if let Some(old) = &old
+            && let Some(node) = settings.node.take_if(is_unknown)
+        {
+            settings.node.clone_from(&old.settings.node);
+            unknown_node = Some(node);
+        }
+
         let action = self.begin("target", &name, old.as_ref().map(|it| &it.settings), &settings)?;
+        if let Some(node) = unknown_node {
+            self.warn(inventory::left_out("storage node", &node));
+        }
         if let Some(old) = old.filter(|old| old.url != url) {
             self.warn(format!("it stays at {}", old.url));
         }
