@@ -150,6 +150,8 @@ pub struct RunSummary {
 pub struct DailyBackups {
     pub day: String,
     pub counts: BackupCounts,
+    /// How often one of these runs had no job for a member of its group.
+    pub left_out: u64,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]

@@ -91,6 +91,36 @@ async fn a_failed_backup_is_found_understood_and_retried_from_the_overview() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_day_on_which_a_run_left_a_member_out_is_not_green() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    for name in ["mail", "web"] {
+        fabric.vm(name, "alpha", 4 * MIB).await;
+    }
+    fabric.operator.group("nightly", &["mail", "web"], daily()).await;
+    done(&fabric, &["backup", "run", "--group", "nightly", "--wait"]);
+
+    // Only scheduled runs leave a paused VM out.
+    done(&fabric, &["vm", "pause", "mail"]);
+    done(&fabric, &["group", "edit", "nightly", "--every", "5s"]);
+    eventually("a scheduled run has started", async || {
+        let page = done(&fabric, &["group", "runs"]);
+        if page["runs"][0]["left_out"] == 1 { Ok(()) } else { Err(page.to_string()) }
+    })
+    .await;
+    done(&fabric, &["group", "pause", "nightly"]);
+
+    let browser = administrator(&mut fabric, 1366, 900).await;
+    eventually("the day shows a warning", async || {
+        let level = "return document.querySelector('.strip a[title*=\"left out\"]')?.className";
+        if browser.script(level)? == "warn" { Ok(()) } else { Err(browser.text()) }
+    })
+    .await;
+}
+
 async fn search_and_turn_pages(browser: &Browser) {
     let await_rows = async |wanted: u64| {
         eventually(&format!("{wanted} jobs are listed"), async || {

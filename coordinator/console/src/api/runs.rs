@@ -1,6 +1,6 @@
 //! The runs of groups.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use axum::http::StatusCode;
 use jiff::civil::Date;
@@ -58,15 +58,21 @@ async fn summary(call: Call, query: RunSummaryQuery) -> ApiResult<RunSummary> {
     let today = date_of(now_ms, &zone);
 
     let dates = (0..SUMMARY_DAYS).rev().map(|ago| today.saturating_sub(ago.days()));
-    let mut days: Vec<_> = dates.map(|date| (date, BackupCounts::default())).collect();
+    let empty_day = |date: Date| DailyBackups {
+        day: date.to_string(),
+        counts: BackupCounts::default(),
+        left_out: 0,
+    };
+    let mut days: BTreeMap<_, _> = dates.map(|date| (date, empty_day(date))).collect();
     let mut counts = BackupCounts::default();
     let mut seen_groups = HashSet::new();
     let mut notable_runs = Vec::new();
 
     for run in runs::all(state) {
         let date = date_of(run.first_job().created_ms, &zone);
-        if let Some((_, day_counts)) = days.iter_mut().find(|(day, _)| *day == date) {
-            day_counts.extend(results(state, &run));
+        if let Some(day) = days.get_mut(&date) {
+            day.counts.extend(results(state, &run));
+            day.left_out += run.left_out.len() as u64;
         }
 
         if run.ended_ms().is_none_or(|ended_ms| ended_ms + DAY_MS > now_ms) {
@@ -83,10 +89,7 @@ async fn summary(call: Call, query: RunSummaryQuery) -> ApiResult<RunSummary> {
     Ok(RunSummary {
         counts,
         runs: shown.map(|(_, run)| view(state, run)).collect(),
-        days: days
-            .into_iter()
-            .map(|(date, counts)| DailyBackups { day: date.to_string(), counts })
-            .collect(),
+        days: days.into_values().collect(),
     })
 }
 

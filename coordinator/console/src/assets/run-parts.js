@@ -95,11 +95,14 @@ export function runTable(/** @type {Api.GroupRun[]} */ runs, { label, named = tr
 
 /** A field for each day with its worst result. It leads to the runs of that day. */
 export function dayStrip(/** @type {Api.DailyBackups[]} */ days, chosen = "") {
-  const field = (/** @type {Api.DailyBackups} */ { day, counts }) => {
+  const field = (/** @type {Api.DailyBackups} */ { day, counts, left_out: leftOut }) => {
     const noon = new Date(`${day}T12:00`);
     const results = occurring(counts);
-    const summary = `${date(noon)}: ${results.map((one) => t(`run.${one}`, { n: counts[one] })).join(", ") || t("run.none")}`;
-    const level = LEVELS[results[0]] ?? "plain";
+    const parts = results.map((one) => t(`run.${one}`, { n: counts[one] }));
+    if (leftOut > 0) parts.push(t("run.leftOutCount", { n: leftOut }));
+    const summary = `${date(noon)}: ${parts.join(", ") || t("run.none")}`;
+    const worst = LEVELS[results[0]] ?? "plain";
+    const level = worst === "good" && leftOut > 0 ? "warn" : worst;
     const weekday = h("small", null, noon.toLocaleDateString(language, { weekday: "short" }));
     return h(
       "li",
