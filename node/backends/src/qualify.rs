@@ -178,6 +178,12 @@ impl TestHost {
     }
 }
 
+/// Whether these lines are those of a [recording](TestHost::recording).
+#[must_use]
+pub fn is_recording(lines: &str) -> bool {
+    Tape::replay(lines, Path::new("")).is_ok()
+}
+
 /// All outcomes in the order of the report, which ends with the assumptions that are tested by hand.
 #[must_use]
 pub fn report(mut of_assumptions: Vec<Outcome>, of_jobs: Vec<Outcome>) -> Vec<Outcome> {

@@ -15,7 +15,7 @@ mod fabric;
 mod operator;
 mod run;
 
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -31,6 +31,8 @@ use outrider_terminal::{CommandError, CommandResult, output};
 use serde::{Deserialize, Serialize};
 
 const TASK: &str = "Outrider qualification";
+/// No line of a recording is longer.
+const MAX_LINE_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, Args, Serialize, Deserialize)]
 pub(crate) struct QualifyArgs {
@@ -119,9 +121,9 @@ fn check_files(args: &QualifyArgs, is_bundle_named: bool) -> Result<(), CommandE
     if let Some(file) = &args.record
         && let Ok(existing) = std::fs::File::open(file)
     {
-        let mut start = Vec::new();
-        existing.take(1).read_to_end(&mut start)?;
-        if !matches!(start[..], [] | [b'{']) {
+        let mut first_line = Vec::new();
+        BufReader::new(existing.take(MAX_LINE_BYTES)).read_until(b'\n', &mut first_line)?;
+        if !str::from_utf8(&first_line).is_ok_and(qualify::is_recording) {
             return Err(exists_already(file, "--record"));
         }
     }

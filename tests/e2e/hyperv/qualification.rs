@@ -181,11 +181,14 @@ async fn every_job_holds_and_neither_another_vm_nor_its_fabric_is_touched() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_peer_or_a_file_that_exists_is_refused_before_anything_changes() {
+    // It is JSON, as a recording is.
+    const KEY: &str = r#"{"key": "secret"}"#;
+
     let fabric = Fabric::start(Plan::default()).await;
     let content_before = cluster_content(&fabric).await;
     let config = fabric.dir().join("node-alpha.toml");
     let key = fabric.dir().join("important.key");
-    std::fs::write(&key, "a key").expect("written");
+    std::fs::write(&key, KEY).expect("written");
 
     let cases = [
         ("a.zip", ["--peer", "nosuch"], "no other node of this cluster"),
@@ -200,7 +203,7 @@ async fn a_wrong_peer_or_a_file_that_exists_is_refused_before_anything_changes()
         refused(&fabric, &words, reason);
     }
 
-    assert_eq!(std::fs::read(&key).expect("the key"), b"a key");
+    assert_eq!(std::fs::read_to_string(&key).expect("the key"), KEY);
     assert_eq!(cluster_content(&fabric).await, content_before);
 }
 
