@@ -513,3 +513,34 @@ pub(super) async fn announce_conversion(
     };
     Ok(context.coordinator.update_duty(request).await?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::consistency::tests::state;
+
+    fn volume(mount_point: &str, uncapturable: Option<&'static str>) -> VmDisk {
+        VmDisk {
+            disk_id: None,
+            size: 0,
+            slot: mount_point.to_owned(),
+            path: "/dev/mapper/volume".to_owned(),
+            format: DiskFileFormat::Device,
+            uncapturable,
+        }
+    }
+
+    #[test]
+    fn each_omitted_volume_of_a_machine_is_named_by_its_mount_point() {
+        let mut machine = state(PowerState::Running, true);
+        machine.vm.disks =
+            vec![volume("/data", None), volume("/DATA", None), volume("/boot", Some("no LVM"))];
+        let frozen = [FrozenDisk { slot: "/data".to_owned(), path: "/dev/snapshot".into() }];
+
+        let warnings = omit_missing_disks(&mut machine, &frozen, true);
+
+        let omitted = precheck::omitted_disks(&machine);
+        assert_eq!(Vec::from_iter(omitted.iter().map(|disk| &disk.path)), ["/DATA", "/boot"]);
+        assert_eq!(warnings.len(), 1, "the prechecks have warned of /boot: {warnings:?}");
+    }
+}
