@@ -116,6 +116,14 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
         (&"/data.bin".into(), Some(1))
     );
 
+    // A deleted file is in no later point.
+    let searches: [&[&str]; 3] =
+        [&["find", "gone.txt"], &["get", "/etc/gone.txt"], &["get", "C:\\gone.txt"]];
+    for search in searches {
+        let missed = files(&[search, &["--vm", "web"]].concat());
+        assert!(missed.stderr.contains("add --before TIME"), "{missed:?}");
+    }
+
     // The root is that of the volume with /etc/fstab. Other paths can be on any volume.
     let root = good(files(&["ls", "--vm", "web", "/"]));
     assert!(root.stdout.contains("swap.img") && !root.stdout.contains("data.bin"), "{root:?}");

@@ -109,8 +109,8 @@ fn make(
     overwrite: bool,
 ) -> Result<(PathBuf, FileOutcome), CommandError> {
     let failed = |what: String| {
-        let failure = CommandError::refused(format!("{} was not made", to.display()));
-        failure.because(what)
+        let failure = format!("{} was not restored to {}", place.path(), to.display());
+        CommandError::refused(failure).because(what)
     };
     // `Path` ignores a separator at the end, with which a person names a folder.
     if to.to_string_lossy().ends_with(std::path::is_separator) {

@@ -15,7 +15,7 @@ use outrider_reader::views::found_json;
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::source::{OpenVolumes, Source, failure, warn};
+use super::source::{DELETED_FILE_HINT, OpenVolumes, Source, failure, warn};
 use crate::disk::guest::shown::row;
 
 #[derive(Debug, clap::Args)]
@@ -65,6 +65,7 @@ fn search(
     json: bool,
 ) -> CommandResult {
     let (mut found, mut troubles) = (Vec::new(), 0_u64);
+    let mut has_match = false;
     let places = match under {
         Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],
         None => {
@@ -80,6 +81,7 @@ fn search(
         let mut each = |path: &[Name], step: WalkStep<'_>| {
             match step {
                 WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
+                    has_match = true;
                     let stat = fs.stat(entry.id);
                     let full_path = if searches_all_volumes {
                         opened.volumes.path_in_guest(volume, on_volume).as_deref().map(path_of)
@@ -111,8 +113,11 @@ fn search(
         };
         let Ok(()) = walk(place, &mut each);
     }
+
     if json {
         opened.print_json(troubles == 0, &SearchOutput { found, troubles });
+    } else if !has_match {
+        eprintln!("no name matches. {DELETED_FILE_HINT}");
     }
     Ok(if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

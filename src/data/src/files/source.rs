@@ -1,6 +1,7 @@
 //! Finds and opens the recovery point, disk and volume that a command works on.
 
 use clap::Args;
+use outrider_disk::guest::GuestError;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
 use outrider_proto::model::find_disk;
 use outrider_reader::with_volumes;
@@ -14,6 +15,10 @@ use crate::without_coordinators::OfflineAccess;
 
 /// Cache size for disk content, in bytes.
 pub(super) const MEMORY: usize = 128 << 20;
+/// What to do about a file that a recovery point lacks.
+pub(super) const DELETED_FILE_HINT: &str = "Only one recovery point was read. If the file was \
+    deleted before it, add --before TIME, or find the last point that has it with `outrider files \
+    versions PATH --vm VM`.";
 
 #[derive(Debug, Args)]
 pub(super) struct Source {
@@ -159,8 +164,17 @@ pub(super) fn failure(error: FilesError) -> CommandError {
     match error {
         FilesError::NothingReadable { volumes } => with(CommandError::new(text), volumes)
             .hint("`outrider restore` brings the whole VM back, `outrider export` its disks."),
-        FilesError::Nowhere { volumes, .. } => with(CommandError::new(text), volumes)
-            .hint("Paths begin at the root of their volume; `outrider files find NAME` looks on all volumes."),
+        FilesError::Nowhere { volumes, .. } => {
+            with(CommandError::new(text), volumes).hint(format!(
+                "Paths begin at the root of their volume; `outrider files find NAME` looks on all \
+                 volumes. {DELETED_FILE_HINT}"
+            ))
+        }
+        FilesError::Volume { ref source, .. }
+            if matches!(**source, GuestError::NotFound { .. }) =>
+        {
+            CommandError::from(error).hint(DELETED_FILE_HINT)
+        }
         FilesError::Ambiguous { volumes, .. } => with(CommandError::usage(text), volumes)
             .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
         FilesError::UnknownDrive { volumes, .. } => with(CommandError::new(text), volumes)

@@ -85,7 +85,10 @@ impl FolderError {
     #[must_use]
     pub fn precondition(&self) -> Option<&'static str> {
         Some(match self {
-            Self::NoPoints { .. } => "Name the folder that `outrider point copy --to` was given.",
+            Self::NoPoints { .. } => {
+                "Check that the disk or share is mounted, and name the folder of the target or of \
+                 `outrider point copy --to`."
+            }
             Self::WouldBeNew { .. } => {
                 "Check that the disk is connected and mounted there. For the first copy onto a disk, leave out --existing."
             }
