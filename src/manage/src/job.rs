@@ -18,7 +18,7 @@ use outrider_client::has_ended;
 use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
-pub use restore_outline::{disk_place, outline_lines, rollback_work};
+pub use restore_outline::outline_lines;
 use serde::Serialize;
 pub use wait::{Watched, follow, report, wait, watch, watch_started};
 

@@ -18,6 +18,8 @@ use crate::warnings::using;
 
 /// Number of VMs that are named in a remark about several.
 const NAMED: usize = 3;
+/// The lines of a single VM's plan that the plan of many VMs has for each.
+const REPEATED_LINES: [&str; 3] = ["disk", "stops", "expected"];
 
 /// Restores or tests the VMs, or shows the plan.
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -177,14 +179,15 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
     }
 
     for restore in &plan.restores {
-        for disk in restore.outline.iter().flat_map(|outline| &outline.disks) {
-            let line = format!("disk      {}: {}", restore.vm_name, job::disk_place(disk));
-            println!("{}", output::plain(&line));
+        let vm = restore.point.as_ref().and_then(|point| point.vm.as_ref());
+        let outline_lines = |outline| job::outline_lines(outline, vm, &restore.vm_name);
+        for (label, text) in restore.outline.iter().flat_map(outline_lines) {
+            if REPEATED_LINES.contains(&label) {
+                let line = format!("{label:<9} {}: {text}", restore.vm_name);
+                println!("{}", output::plain(&line));
+            }
         }
-        if let Some(estimate) = restore.outline.as_ref().and_then(|outline| outline.estimate) {
-            let line = format!("expected  {}: {}", restore.vm_name, job::rollback_work(estimate));
-            println!("{}", output::plain(&line));
-        }
+
         if let Some(effects) = &restore.effects {
             super::show_effects(effects, &format!("{}: ", restore.vm_name));
         }

@@ -62,7 +62,7 @@ fn rollback_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> 
 }
 
 /// What a rollback reads and writes, and its downtime.
-pub fn rollback_work(estimate: rpc::RollbackEstimate) -> String {
+fn rollback_work(estimate: rpc::RollbackEstimate) -> String {
     format!(
         "reads about {}, writes about {} plus what has changed since the last backup; the VM is \
          off for about {}",
@@ -73,7 +73,7 @@ pub fn rollback_work(estimate: rpc::RollbackEstimate) -> String {
 }
 
 /// One disk, with its destination and its size.
-pub fn disk_place(disk: &rpc::DiskPlace) -> String {
+fn disk_place(disk: &rpc::DiskPlace) -> String {
     let destination = if !disk.path.is_empty() {
         disk.path.clone()
     } else if !disk.folder.is_empty() {
