@@ -67,12 +67,13 @@ fn record_disk(folder: &Path, days: u64) {
 #[test]
 fn the_comparison_measures_each_process_and_restores_to_both_targets() {
     let (from, fast) = (folder(), folder());
-    let arguments = ["compare", "--size", "12MiB", "--from", text(from.path())];
+    let arguments = ["compare", "--runs", "2", "--size", "12MiB", "--from", text(from.path())];
     assert_eq!(bench(&arguments).0, Some(3), "a folder with too few files is refused");
     std::fs::write(from.path().join("file"), "outrider ".repeat(3 << 20)).expect("written");
     let (code, answer) = bench(&[&arguments[..], &["--fast-target", text(fast.path())]].concat());
     assert_eq!(code, Some(0), "{answer}");
     assert_nothing_left(fast.path());
+    assert_eq!(answer["runs"], 2);
     assert_eq!(answer["data_bytes"], 60 * MIB);
     let work = column(&answer["rows"], "work");
     assert_eq!(
@@ -98,7 +99,7 @@ fn the_comparison_measures_each_process_and_restores_to_both_targets() {
 #[test]
 fn the_comparison_replays_recorded_disks_frees_their_earlier_days_and_names_a_missing_day() {
     let recording = folder();
-    let arguments = ["compare", "--data-set", text(recording.path())];
+    let arguments = ["compare", "--runs", "1", "--data-set", text(recording.path())];
     assert_eq!(bench(&arguments).0, Some(3), "an empty folder is refused");
     record_disk(&recording.path().join("web"), 4);
     for layout in [&[][..], &["--hdd", "--patches", "true"]] {

@@ -5,6 +5,7 @@ pub(super) mod disks;
 mod limits;
 mod report;
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -19,9 +20,12 @@ use crate::{files, sample};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Also measure this backup program, which has to be installed; may be given several times
+    /// Also measure this backup program, which has to be installed; may be given several times. rustic is always measured if it is installed
     #[arg(long, value_enum, value_name = "PROGRAM")]
     beside: Vec<Peer>,
+    /// How often the whole comparison runs; each program's best time for each piece of work counts
+    #[arg(long, default_value = "3")]
+    runs: NonZeroU32,
     /// Size of each disk; the run needs about 25 times as much free space
     #[arg(long, default_value = "1 GiB")]
     size: bytesize::ByteSize,
@@ -64,19 +68,41 @@ struct Comparison<'a> {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let mut report = run_once(&args).await?;
+    for _ in 1..args.runs.get() {
+        report.keep_best(run_once(&args).await?);
+    }
+
+    report.show(json);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Every run has disks, fabrics and repositories of its own.
+async fn run_once(args: &Args) -> Result<ComparisonReport, CommandError> {
     let scratch = files::scratch(args.dir.as_deref())?;
     let fast_target = args.fast_target.as_deref().map(files::temporary_in).transpose()?;
-    let mut comparison = Comparison::prepare(&args, scratch.path()).await?;
-    comparison.measure(fast_target.as_ref().map(tempfile::TempDir::path)).await?.show(json);
-    Ok(ExitCode::SUCCESS)
+
+    let mut comparison = Comparison::prepare(args, scratch.path()).await?;
+    comparison.measure(fast_target.as_ref().map(tempfile::TempDir::path)).await
+}
+
+impl Args {
+    /// rustic is the fastest of the other programs, so a comparison without it would flatter Outrider.
+    fn peers(&self) -> Vec<Peer> {
+        let mut peers = self.beside.clone();
+        if !peers.contains(&Peer::Rustic) && Peer::Rustic.is_installed() {
+            peers.push(Peer::Rustic);
+        }
+        peers
+    }
 }
 
 impl<'a> Comparison<'a> {
     async fn prepare(args: &Args, dir: &'a Path) -> Result<Self, CommandError> {
         let chunk_size = u32::try_from(args.chunk_size.unwrap_or_default().as_u64())?;
         let mut peers = Vec::new();
-        for peer in &args.beside {
-            peers.push(Repository::create(*peer, dir).await?);
+        for peer in args.peers() {
+            peers.push(Repository::create(peer, dir).await?);
         }
         let (source, volume) = (dir.join("images"), dir.join("volume"));
         std::fs::create_dir(&source)?;
@@ -143,7 +169,7 @@ impl<'a> Comparison<'a> {
             let (mut fabric, _) = self.first_backup("day 4 as a first backup", all, 1).await?;
             rows.push(self.restore(&mut fabric, "restore, fast target, no patches", target).await?);
         }
-        Ok(ComparisonReport { rows, data_bytes, stored_bytes, left_bytes })
+        Ok(ComparisonReport { runs: 1, rows, data_bytes, stored_bytes, left_bytes })
     }
 
     /// Starts a fabric with the first `vms` disks, and backs them up at once.

@@ -36,6 +36,10 @@ impl Peer {
             Self::Rustic => "rustic",
         }
     }
+
+    pub(super) fn is_installed(self) -> bool {
+        Command::new(self.name()).arg("--version").output().is_ok()
+    }
 }
 
 /// What a piece of work cost another program.

@@ -9,6 +9,8 @@ use crate::peers::PeerCost;
 
 #[derive(Serialize)]
 pub(super) struct ComparisonReport {
+    /// The number of runs from which the best times were taken.
+    pub(super) runs: u32,
     pub(super) rows: Vec<ComparisonRow>,
     pub(super) data_bytes: u64,
     /// Of one replica.
@@ -44,6 +46,24 @@ impl ComparisonRow {
             self.peer_processes.push(process.clone());
         }
         self
+    }
+
+    /// Keeps each program's shorter time. The limits stay with the run of Outrider's time.
+    fn keep_best(&mut self, other: Self) {
+        if other.cost.seconds < self.cost.seconds {
+            self.cost = other.cost;
+            self.busy_cores = other.busy_cores;
+            self.limits = other.limits;
+        }
+
+        let other_peers = other.peers.into_iter().zip(other.peer_processes);
+        for (index, ((_, seconds), process)) in other_peers.enumerate() {
+            let (_, best_seconds) = &mut self.peers[index];
+            if seconds < *best_seconds {
+                *best_seconds = seconds;
+                self.peer_processes[index] = process;
+            }
+        }
     }
 
     fn times(&self) -> [String; 12] {
@@ -82,6 +102,14 @@ impl ComparisonRow {
 }
 
 impl ComparisonReport {
+    /// Adds another run of the same comparison.
+    pub(super) fn keep_best(&mut self, other: Self) {
+        self.runs += other.runs;
+        for (row, other_row) in self.rows.iter_mut().zip(other.rows) {
+            row.keep_best(other_row);
+        }
+    }
+
     pub(super) fn show(&self, json: bool) {
         if json {
             return output::result(true, self);
@@ -112,5 +140,49 @@ impl ComparisonReport {
             println!("stored after {when}: {}", sizes.join(", "));
         }
         eprintln!("all times are until the data is durable; the other programs write one copy");
+        if self.runs > 1 {
+            eprintln!("each time is that program's best of {} runs", self.runs);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn run(own_seconds: f64, disk_seconds: f64, peer_seconds: [u64; 2]) -> ComparisonReport {
+        let cost = WorkCost {
+            seconds: own_seconds,
+            job_seconds: own_seconds,
+            cpu_seconds: 1.0,
+            processes: Vec::new(),
+        };
+        let limits = WorkLimits { disk_seconds, ..WorkLimits::default() };
+        let peers = peer_seconds.map(|seconds| PeerCost {
+            took: Duration::from_secs(seconds),
+            process: ProcessCost { peak_bytes: seconds, ..ProcessCost::default() },
+        });
+
+        ComparisonReport {
+            runs: 1,
+            rows: vec![ComparisonRow::new("restore", cost, limits).beside(&peers)],
+            data_bytes: 0,
+            stored_bytes: Vec::new(),
+            left_bytes: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn each_program_keeps_its_best_run_and_the_limits_are_those_of_outriders() {
+        let mut report = run(9.0, 6.0, [14, 30]);
+        report.keep_best(run(8.0, 7.0, [17, 28]));
+        report.keep_best(run(10.0, 5.0, [15, 25]));
+
+        let row = &report.rows[0];
+        assert_eq!((report.runs, row.cost.seconds, row.limits.disk_seconds), (3, 8.0, 7.0));
+        assert_eq!([row.peers[0].1, row.peers[1].1], [14.0, 25.0]);
+        assert_eq!([row.peer_processes[0].peak_bytes, row.peer_processes[1].peak_bytes], [14, 25]);
     }
 }
