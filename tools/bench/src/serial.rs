@@ -19,7 +19,7 @@ use crate::sample::CHUNK;
 use crate::tier::{IN_FLIGHT, StorageTier};
 
 /// The UDP payload with an MTU of 1500, and with jumbo frames.
-const PACKETS: [(u16, u16); 2] = [(1500, 1452), (9000, 6550)];
+const PACKETS: [(u16, u16); 2] = [(1500, 1452), (9000, 6500)];
 const QUIC_STAGES: [&str; 3] = ["endpoint", "receiver", "sender"];
 /// A restore writes this many parts of this size at once.
 const BATCH: (usize, usize) = (4, 4 << 20);

@@ -12,10 +12,15 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of keep-alive packets on idle connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Upper limit for the search for the maximum packet size. Loopback and jumbo frames support it; on
-/// other networks, the search ends earlier. quinn passes ten packets to the system in one call, and
-/// they are dropped without an error if together they exceed the 65,507 bytes of a UDP datagram.
-const LARGEST_PACKET: u16 = 6_550;
-const _: () = assert!(10 * LARGEST_PACKET as usize <= 65_507);
+/// other networks, the search ends earlier.
+///
+/// quinn passes ten packets to the system in one call. Linux keeps them together, up to the network
+/// card or the receiving socket, only if they stay below 64 KiB with their headers. Otherwise it
+/// handles each by itself.
+const LARGEST_PACKET: u16 = 6_500;
+/// The headers of Ethernet with a VLAN tag, IPv6 and UDP, bytes.
+const HEADER_BYTES: usize = 18 + 40 + 8;
+const _: () = assert!(10 * LARGEST_PACKET as usize + HEADER_BYTES < 64 << 10);
 /// Size of a socket's buffers, bytes. They hold the packets that arrive while the process waits for
 /// a processor.
 pub(super) const SOCKET_BUFFER: usize = 8 << 20;
