@@ -69,6 +69,9 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
         reader.follow(&fabric, "guides/restore.md", heading);
         fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
     }
+    fabric.write("web", MIB / 2, 4).await;
+    reader.follow(&fabric, "guides/rollback.md", "Roll a VM back");
+    fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
     reader.follow(&fabric, "guides/restore.md", "Restore a copy");
     reader.follow(&fabric, "guides/verify.md", "Test restores");
     reader.follow(&fabric, "guides/verify.md", "Boot check");
