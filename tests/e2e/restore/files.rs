@@ -121,8 +121,12 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
         [&["find", "gone.txt"], &["get", "/etc/gone.txt"], &["get", "C:\\gone.txt"]];
     for search in searches {
         let missed = files(&[search, &["--vm", "web"]].concat());
-        assert!(missed.stderr.contains("add --before TIME"), "{missed:?}");
+        assert!(missed.stderr.contains("--before TIME or --point ID"), "{missed:?}");
     }
+
+    let folder = files(&["versions", "/etc", "--vm", "web"]);
+    assert_eq!(folder.code, Some(1), "{folder:?}");
+    assert!(folder.stderr.contains("outrider files list --point POINT /etc"), "{folder:?}");
 
     // The root is that of the volume with /etc/fstab. Other paths can be on any volume.
     let root = good(files(&["ls", "--vm", "web", "/"]));

@@ -116,6 +116,8 @@ fn search(
 
     if json {
         opened.print_json(troubles == 0, &SearchOutput { found, troubles });
+    } else if !has_match && troubles > 0 {
+        eprintln!("no name matches in what could be read; the file may be in the rest");
     } else if !has_match {
         eprintln!("no name matches. {DELETED_FILE_HINT}");
     }

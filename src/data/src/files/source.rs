@@ -17,8 +17,8 @@ use crate::without_coordinators::OfflineAccess;
 pub(super) const MEMORY: usize = 128 << 20;
 /// What to do about a file that a recovery point lacks.
 pub(super) const DELETED_FILE_HINT: &str = "Only one recovery point was read. If the file was \
-    deleted before it, add --before TIME, or find the last point that has it with `outrider files \
-    versions PATH --vm VM`.";
+    deleted before it, choose an earlier one with --before TIME or --point ID. `outrider files \
+    versions PATH --vm VM` shows which points have the file.";
 
 #[derive(Debug, Args)]
 pub(super) struct Source {

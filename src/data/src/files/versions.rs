@@ -86,18 +86,29 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         );
     } else {
         show(&points);
-        let mut arguments = vec![quote(&path)];
-        arguments.extend(args.disk.iter().map(|disk| format!("--disk {}", quote(disk))));
-        arguments.extend(args.volume.iter().map(|volume| format!("--volume {}", quote(volume))));
-        eprintln!(
-            "restore a version with `outrider files get --point POINT {}`",
-            arguments.join(" ")
-        );
+        eprintln!("{}", next_step(&args, &points));
         if !left.is_empty() {
             eprintln!("{} older recovery points were not read; raise --limit", left.len());
         }
     }
     Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// How to restore a version, or what to try if none could be read.
+fn next_step(args: &Args, points: &[FileInPoint]) -> String {
+    let mut arguments = vec![quote(&args.path.to_string_lossy())];
+    arguments.extend(args.disk.iter().map(|disk| format!("--disk {}", quote(disk))));
+    arguments.extend(args.volume.iter().map(|volume| format!("--volume {}", quote(volume))));
+    let arguments = arguments.join(" ");
+
+    if points.iter().any(|point| point.file.is_some()) {
+        format!("restore a version with `outrider files get --point POINT {arguments}`")
+    } else {
+        format!(
+            "no version could be read. If the path is a folder, look into it with `outrider files \
+             list --point POINT {arguments}`"
+        )
+    }
 }
 
 async fn read(
