@@ -2,6 +2,7 @@
 
 pub(crate) mod bulk;
 pub(crate) mod checkpoint_trees;
+mod deleted_files;
 mod deletions;
 pub(crate) mod failures;
 pub(crate) mod files;

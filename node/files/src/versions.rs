@@ -47,18 +47,11 @@ pub fn identify(
     path: &[u8],
     max_hashed_bytes: u64,
 ) -> Result<Option<FileVersion>, VersionError> {
-    let is_absent = |error: &GuestError| {
-        matches!(error, GuestError::NotFound { .. } | GuestError::NotADirectory { .. })
-    };
-    let is_nowhere = || {
-        let mut chosen = volumes.choose(choice).into_iter().flatten();
-        chosen.all(|volume| volume.locate(path, true).is_err_and(|error| is_absent(&error)))
-    };
-    let file = match volumes.locate(choice, path, true) {
-        Err(FilesError::Volume { source, .. }) if is_absent(&source) => return Ok(None),
-        Err(FilesError::Nowhere { .. }) if is_nowhere() => return Ok(None),
-        found => found?,
-    };
+    if is_absent(volumes, choice, path) {
+        return Ok(None);
+    }
+
+    let file = volumes.locate(choice, path, true)?;
     let stat = file.stat()?;
     let content = file.content(&stat)?;
     let mut hasher = (content.size <= max_hashed_bytes).then(blake3::Hasher::new);
@@ -67,4 +60,21 @@ pub fn identify(
         stat: Stat { size: content.size, ..stat },
         hash: hasher.map(|it| it.finalize()),
     }))
+}
+
+/// Whether nothing has this path. A volume that cannot be read leaves that open, so it is not absent.
+#[must_use]
+pub fn is_absent(volumes: &Volumes, choice: &VolumeSelector, path: &[u8]) -> bool {
+    let is_not_found = |error: &GuestError| {
+        matches!(error, GuestError::NotFound { .. } | GuestError::NotADirectory { .. })
+    };
+
+    match volumes.locate(choice, path, true) {
+        Err(FilesError::Volume { source, .. }) => is_not_found(&source),
+        Err(FilesError::Nowhere { .. }) => {
+            let mut chosen = volumes.choose(choice).into_iter().flatten();
+            chosen.all(|volume| volume.locate(path, true).is_err_and(|error| is_not_found(&error)))
+        }
+        _ => false,
+    }
 }

@@ -2,6 +2,7 @@
 //! disks.
 
 mod get;
+mod history;
 mod list;
 mod remote;
 mod restore;

@@ -111,6 +111,7 @@ async fn the_guides_restore_files_from_the_fabric_and_from_a_manual_copy() {
     ]);
     for heading in [
         "File-level restore",
+        "Find a deleted file",
         "Versions of a file",
         "Into the running VM",
         "Onto a host",
@@ -124,6 +125,7 @@ async fn the_guides_restore_files_from_the_fabric_and_from_a_manual_copy() {
     }
     for (file, content) in [
         ("plan.docx", PLAN),
+        ("old-plan.docx", PLAN),
         ("notes.txt", NOTES),
         ("restored/anna/notes.txt", NOTES),
         ("DIR/plan.docx", PLAN),

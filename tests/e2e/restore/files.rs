@@ -121,7 +121,7 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
         [&["find", "gone.txt"], &["get", "/etc/gone.txt"], &["get", "C:\\gone.txt"]];
     for search in searches {
         let missed = files(&[search, &["--vm", "web"]].concat());
-        assert!(missed.stderr.contains("--before TIME or --point ID"), "{missed:?}");
+        assert!(missed.stderr.contains("--all-points"), "{missed:?}");
     }
 
     let folder = files(&["versions", "/etc", "--vm", "web"]);

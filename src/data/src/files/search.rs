@@ -1,7 +1,9 @@
 //! `outrider files find`
 
+mod all_points;
+
 use std::convert::Infallible;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use outrider_api::files::SearchMatch;
@@ -26,14 +28,30 @@ pub(crate) struct Args {
     /// Only below this directory
     #[arg(long, value_name = "PATH")]
     under: Option<OsString>,
+    /// Search all recovery points of the VM, and show each file with the newest point that has it
+    #[arg(long, conflicts_with_all = ["point", "before"])]
+    all_points: bool,
     #[command(flatten)]
     source: Source,
 }
 
 #[derive(Serialize)]
-struct SearchOutput {
-    found: Vec<SearchMatch>,
+struct SearchOutput<T> {
+    found: Vec<T>,
     troubles: u64,
+}
+
+#[derive(Clone)]
+struct Query {
+    pattern: Pattern,
+    under: Option<OsString>,
+}
+
+/// A file or folder whose name matches.
+struct Match {
+    details: SearchMatch,
+    /// Its line in the output for people.
+    line: String,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -43,10 +61,12 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             .hint("Leave one of them out."));
     }
 
-    let pattern = Pattern::new(name);
     let under = args.under.or(folder.map(OsString::from));
-    let search = move |opened: &OpenVolumes| search(opened, &pattern, under.as_deref(), json);
-    Box::pin(args.source.with(search)).await
+    let query = Query { pattern: Pattern::new(name), under };
+    if args.all_points {
+        return Box::pin(all_points::run(&args.source, &query, json)).await;
+    }
+    Box::pin(args.source.with(move |opened| search_one_point(opened, &query, json))).await
 }
 
 /// Splits `D:\Shares\*.xlsx` or `/etc/host*` after its folder. On Linux, a name may have a backslash.
@@ -58,14 +78,46 @@ fn split_folder(text: &str) -> (Option<&str>, &str) {
     }
 }
 
+fn search_one_point(opened: &OpenVolumes, query: &Query, json: bool) -> CommandResult {
+    let mut found = Vec::new();
+    let mut has_match = false;
+    let troubles = search(opened, query, |one| {
+        has_match = true;
+        if json {
+            found.push(one.details);
+        } else {
+            println!("{}", one.line);
+        }
+    })?;
+
+    if json {
+        opened.print_json(troubles == 0, &SearchOutput { found, troubles });
+    } else if !has_match {
+        report_no_match(troubles, DELETED_FILE_HINT);
+    }
+    Ok(exit_code(troubles))
+}
+
+/// `hint` applies only to a search that has read everything.
+fn report_no_match(troubles: u64, hint: &str) {
+    if troubles == 0 {
+        eprintln!("no name matches. {hint}");
+    } else {
+        eprintln!("no name matches in what could be read; the file may be in the rest");
+    }
+}
+
+fn exit_code(troubles: u64) -> ExitCode {
+    if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns the number of volumes and folders that could not be searched completely.
 fn search(
     opened: &OpenVolumes,
-    pattern: &Pattern,
-    under: Option<&OsStr>,
-    json: bool,
-) -> CommandResult {
-    let (mut found, mut troubles) = (Vec::new(), 0_u64);
-    let mut has_match = false;
+    Query { pattern, under }: &Query,
+    mut on_match: impl FnMut(Match),
+) -> Result<u64, CommandError> {
+    let mut troubles = 0;
     let places = match under {
         Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],
         None => {
@@ -81,7 +133,6 @@ fn search(
         let mut each = |path: &[Name], step: WalkStep<'_>| {
             match step {
                 WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
-                    has_match = true;
                     let stat = fs.stat(entry.id);
                     let full_path = if searches_all_volumes {
                         opened.volumes.path_in_guest(volume, on_volume).as_deref().map(path_of)
@@ -89,14 +140,13 @@ fn search(
                         Some(path_of(path))
                     };
 
-                    if json {
-                        let one = found_json(&opened.volumes, volume, on_volume, entry, &stat);
-                        found.push(SearchMatch { full_path, ..one });
-                    } else {
-                        let letter = opened.volumes.drive_letter(volume);
-                        let on_drive = letter.map(|letter| windows_path(letter, on_volume));
-                        print_match(volume, on_volume, on_drive.or(full_path), stat.as_ref().ok());
-                    }
+                    let letter = opened.volumes.drive_letter(volume);
+                    let on_drive = letter.map(|letter| windows_path(letter, on_volume));
+                    let shown_path = on_drive.or_else(|| full_path.clone());
+                    let line = line(volume, on_volume, shown_path, stat.as_ref().ok());
+
+                    let details = found_json(&opened.volumes, volume, on_volume, entry, &stat);
+                    on_match(Match { details: SearchMatch { full_path, ..details }, line });
                 }
                 WalkStep::Entry { .. } => {}
                 WalkStep::Note(note) => eprintln!("note: {note}"),
@@ -113,24 +163,16 @@ fn search(
         };
         let Ok(()) = walk(place, &mut each);
     }
-
-    if json {
-        opened.print_json(troubles == 0, &SearchOutput { found, troubles });
-    } else if !has_match && troubles > 0 {
-        eprintln!("no name matches in what could be read; the file may be in the rest");
-    } else if !has_match {
-        eprintln!("no name matches. {DELETED_FILE_HINT}");
-    }
-    Ok(if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(troubles)
 }
 
 /// Without a `full_path`, the guest's mounts do not lead to the file.
-fn print_match(
+fn line(
     volume: &Volume,
     on_volume: &[Name],
     full_path: Option<String>,
     stat: Option<&Stat>,
-) {
+) -> String {
     let remark = if full_path.is_some() { "" } else { " (needs --disk and --volume)" };
     let path = full_path.unwrap_or_else(|| path_of(on_volume));
     let [kind, size, time, name] = match stat {
@@ -139,7 +181,7 @@ fn print_match(
     };
 
     let Volume { disk, name: volume, .. } = volume;
-    println!("{disk:<4} {volume:<6} {kind:<9} {size:>14} {time:<20} {name}{remark}");
+    format!("{disk:<4} {volume:<6} {kind:<9} {size:>14} {time:<20} {name}{remark}")
 }
 
 /// The root of a volume. If it cannot be read, the error is reported.

@@ -8,6 +8,7 @@ use outrider_reader::with_volumes;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
+use super::history::PointSource;
 use crate::connect::Connection;
 use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
 use crate::which::PointSelector;
@@ -17,8 +18,8 @@ use crate::without_coordinators::OfflineAccess;
 pub(super) const MEMORY: usize = 128 << 20;
 /// What to do about a file that a recovery point lacks.
 pub(super) const DELETED_FILE_HINT: &str = "Only one recovery point was read. If the file was \
-    deleted before it, choose an earlier one with --before TIME or --point ID. `outrider files \
-    versions PATH --vm VM` shows which points have the file.";
+    deleted before it, `outrider files find NAME --vm VM --all-points` finds the last point that \
+    has it. Give that one to --point.";
 
 #[derive(Debug, Args)]
 pub(super) struct Source {
@@ -81,9 +82,22 @@ impl Source {
     ) -> Result<T, CommandError> {
         Box::pin(self.select_point()).await?;
         let reading = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
+        Box::pin(self.within(reading, work)).await
+    }
+
+    pub(super) async fn connect(&self) -> Result<PointSource, CommandError> {
+        PointSource::connect(&self.offline, &self.connection).await
+    }
+
+    /// Like [`Self::with`], for a recovery point that the caller has opened.
+    pub(super) async fn within<T: Send + 'static>(
+        &self,
+        reading: OpenPoint,
+        work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
+    ) -> Result<T, CommandError> {
         let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
         let (reading, disk) = Box::pin(select_disk(reading, self.disk.as_deref())).await?;
-        let choice = VolumeSelector { disk, volume: self.volume };
+        let choice = VolumeSelector { disk, volume: self.volume.clone() };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = OpenVolumes { volumes, choice, reading };
             let result = work(&opened);

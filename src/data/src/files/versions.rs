@@ -4,18 +4,17 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use outrider_api::files::{FileHistory, FileInPoint, FileVersion};
-use outrider_client::Operator;
 use outrider_files::VolumeSelector;
 use outrider_files::versions::{self, VersionError};
 use outrider_proto::shell::quote;
 use outrider_reader::views::version_json;
 use outrider_reader::with_volumes;
-use outrider_repository::OpenPoint;
 use outrider_terminal::{CommandError, CommandResult, output};
 
+use super::history::PointSource;
 use super::source::{MEMORY, failure, select_disk};
 use crate::connect::Connection;
-use crate::without_coordinators::{Fabric, OfflineAccess};
+use crate::without_coordinators::OfflineAccess;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -43,19 +42,9 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-enum PointSource {
-    Coordinators(Box<Operator>),
-    Offline(Box<Fabric>),
-}
-
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let (mut left, source) = match args.offline.open().await? {
-        Some(fabric) => (fabric.points(&args.vm).await?, PointSource::Offline(Box::new(fabric))),
-        None => {
-            let operator = args.connection.open()?;
-            (operator.points(&args.vm).await?, PointSource::Coordinators(Box::new(operator)))
-        }
-    };
+    let source = PointSource::connect(&args.offline, &args.connection).await?;
+    let mut left = source.points(&args.vm).await?;
     let mut points = Vec::new();
     while let Some(point) = left.pop_if(|_| points.len() < args.limit as usize) {
         let found = Box::pin(read(&source, &point.point_id, &args)).await;
@@ -76,7 +65,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             args.vm
         ));
         return Err(error.hint(
-            "`outrider files find NAME --vm VM` searches all volumes; --limit reads older points.",
+            "This command needs the full path; `outrider files find NAME --vm VM --all-points` \
+             finds it. --limit reads older points.",
         ));
     }
     if json {
@@ -96,7 +86,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
 /// How to restore a version, or what to try if none could be read.
 fn next_step(args: &Args, points: &[FileInPoint]) -> String {
-    let mut arguments = vec![quote(&args.path.to_string_lossy())];
+    let mut arguments = vec![quote(args.path.to_string_lossy())];
     arguments.extend(args.disk.iter().map(|disk| format!("--disk {}", quote(disk))));
     arguments.extend(args.volume.iter().map(|volume| format!("--volume {}", quote(volume))));
     let arguments = arguments.join(" ");
@@ -116,12 +106,7 @@ async fn read(
     point: &str,
     args: &Args,
 ) -> Result<Option<FileVersion>, CommandError> {
-    let point = match source {
-        PointSource::Coordinators(operator) => {
-            OpenPoint::in_cluster(&operator.read_access(point).await?, operator.identity())?
-        }
-        PointSource::Offline(fabric) => fabric.read(point, "").await?,
-    };
+    let point = source.open(point).await?;
     let (path, max_size) = (args.path.clone(), args.max_size);
     let (point, disk) = Box::pin(select_disk(point, args.disk.as_deref())).await?;
     let choice = VolumeSelector { disk, volume: args.volume.clone() };
