@@ -12,4 +12,5 @@ mod recovery_status;
 mod settings;
 mod stopped_copies;
 pub(crate) mod targets;
+mod two_kits;
 mod unanswered;

@@ -63,6 +63,8 @@ pub enum CopyNotice<'a> {
     Tampered(&'a str),
     /// So many points of this target are in an archive tier.
     Archived(&'a str, u64),
+    /// This other fabric has begun to copy to this target after the kit's fabric had stopped.
+    Succeeded(&'a str, FabricId),
     /// A point is left out, because its root cannot be read.
     Unreadable(PointId),
     /// A point is left out, because the kit does not authenticate it.
@@ -174,6 +176,12 @@ impl ExternalCopy {
         }
         if list.archived > 0 {
             notify(CopyNotice::Archived(&name, list.archived));
+        }
+        if matches!(scope, CopyScope::Backups | CopyScope::Prefix("")) {
+            // A key need not permit this, and no restore depends on it.
+            for fabric in Box::pin(repository.successors()).await.unwrap_or_default() {
+                notify(CopyNotice::Succeeded(&name, fabric));
+            }
         }
         let mut omitted_points = BTreeMap::new();
         for (point, written_ms) in &list.unreadable {
@@ -416,10 +424,8 @@ impl ExternalCopy {
         (self.notify)(CopyNotice::Selected(point));
         let history = if id.is_empty() { self.index.list(vm) } else { Vec::new() };
         let earlier = history.iter().take_while(|it| it.point_id != point.point_id);
-        for held in earlier.filter(|it| it.vm == point.vm) {
-            if let Some(verdict) = held.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
-                (self.notify)(CopyNotice::Held(held, &verdict.hold));
-            }
+        for (hold, held) in latest_by_hold(earlier.filter(|it| it.vm == point.vm)) {
+            (self.notify)(CopyNotice::Held(held, hold));
         }
         if let CopyStorage::Target { repository, points, .. } = &self.storage
             && repository.identity().is_none()
@@ -480,6 +486,14 @@ fn without_expected_note(points: &[rpc::Point]) -> Vec<PointId> {
         }
     }
     unknown
+}
+
+/// The last of the points for each reason of a hold. An import holds all its points for one reason.
+fn latest_by_hold<'a>(
+    points: impl Iterator<Item = &'a rpc::Point>,
+) -> BTreeMap<&'a str, &'a rpc::Point> {
+    let holds = points.filter_map(|point| Some((point.verdict.as_ref()?.hold.as_str(), point)));
+    holds.filter(|(hold, _)| !hold.is_empty()).collect()
 }
 
 /// Whether a folder has the folder of a fabric, as a target has, and no points of `point copy`.

@@ -42,6 +42,7 @@ impl TargetAccess {
         target: &Path,
         fabric: FabricId,
     ) -> Result<TargetConfig, CommandError> {
+        check_folder(target, fabric)?;
         Ok(TargetConfig { as_of_unix_ms: self.as_of, ..self.bucket.config(target, fabric)? })
     }
 }
@@ -60,6 +61,30 @@ impl BucketAccess {
     }
 }
 
+/// Whether this is the folder that one fabric has on a target.
+fn is_fabric_folder(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    name.parse::<FabricId>().is_ok() && dir.join("packs").is_dir()
+}
+
+/// Refuses a folder of a target that would look empty or unmounted with this fabric's kit.
+fn check_folder(dir: &Path, fabric: FabricId) -> Result<(), CommandError> {
+    let name = dir.display();
+    if is_fabric_folder(dir) {
+        let what = format!("{name} is the folder of one fabric on an off-site target");
+        return Err(CommandError::usage(what).hint("Give the folder above it to --from."));
+    }
+
+    if is_target_folder(dir) && !dir.join(fabric.to_string()).exists() {
+        let what =
+            format!("{name} holds no recovery points of fabric {fabric}, only those of others");
+        let hint = "Use the kit of the fabric that copied there. Each folder in it is named by a \
+                    fabric's id, which is also on that fabric's kit.";
+        return Err(CommandError::new(what).hint(hint));
+    }
+    Ok(())
+}
+
 /// Only a folder of `outrider point copy` can be opened without a kit.
 pub(super) async fn open_copy(
     from: &Path,
@@ -69,7 +94,7 @@ pub(super) async fn open_copy(
 ) -> Result<ExternalCopy, CommandError> {
     let name = from.display().to_string();
     let is_target = match name.parse()? {
-        TargetUrl::Folder(_) => is_target_folder(from),
+        TargetUrl::Folder(_) => is_target_folder(from) || is_fabric_folder(from),
         _ => true,
     };
     if is_target {
@@ -103,6 +128,10 @@ fn show(notice: CopyNotice<'_>) {
         ),
         CopyNotice::Archived(name, count) => eprintln!(
             "warning: {count} recovery points in {name} are in an archive tier; restore its objects to an online tier at the provider"
+        ),
+        CopyNotice::Succeeded(name, fabric) => eprintln!(
+            "warning: {name} has later copies by fabric {fabric}, which this kit does not open. If \
+             that fabric has replaced this one, look for later recovery points with its kit"
         ),
         CopyNotice::Unreadable(point) => eprintln!(
             "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"

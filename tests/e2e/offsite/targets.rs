@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::retention::lifecycle::{collected, quick};
 
-const VM: &str = "ledger";
+pub(super) const VM: &str = "ledger";
 
 pub(super) fn minio() -> Option<ObjectServer> {
     let program = outrider_prerequisites::cached(ServerKind::Minio.cached_path())?;

@@ -14,6 +14,7 @@
 //! | `points`, `lookup`, `reader` | lists and finds points, and reads their records |
 //! | `maintenance`, `sweep`, `repack`, `repair` | lock renewal, retention, garbage collection; rebuilds points |
 //! | `sightings` | whether a listing is complete enough to delete by it |
+//! | `successors` | other fabrics on the target that may have replaced this one |
 //! | `notes` | later verdicts on points |
 //! | `mounts`, `probe`, `verify` | tests a target, and what it holds |
 //! | `stream` | the same objects as one tar stream |
@@ -46,6 +47,7 @@ mod settings;
 mod sightings;
 pub mod store;
 mod stream;
+mod successors;
 mod survey;
 mod sweep;
 mod tampering;

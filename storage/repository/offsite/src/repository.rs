@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
+use outrider_proto::ids::FabricId;
 use outrider_proto::target::Usage;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -73,6 +74,15 @@ impl Repository {
             identity,
             meter,
         })
+    }
+
+    /// Opens the folder of another fabric on the same target. Its requests count as those of this one.
+    pub(crate) async fn of_fabric(&self, fabric: FabricId) -> Result<Self, OffsiteError> {
+        let own = TargetConfig::clone(&self.config);
+        let config = TargetConfig { fabric, identities: Vec::new(), cache_dir: None, ..own };
+
+        let (store, identity) = store::open(&config, &self.meter).await?;
+        Self::assemble(config, store.into(), identity, self.meter.clone()).await
     }
 
     /// Uses the cache of `other`, if both have the same one on disk. A process that opens a target

@@ -110,6 +110,11 @@ pub trait ObjectStore: Send + Sync {
     /// Lists versions and delete markers. `prefix` contains a slash.
     async fn list(&self, prefix: &str, cursor: Cursor) -> Result<ListPage, OffsiteError>;
 
+    /// The names of the fabric's folder and of those beside it, as far as one request lists them.
+    async fn sibling_folders(&self) -> Result<Vec<String>, OffsiteError> {
+        Ok(Vec::new())
+    }
+
     /// Deletes up to 1,000 versions, and returns those that remain.
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError>;
 
@@ -121,6 +126,12 @@ pub trait ObjectStore: Send + Sync {
 
     /// The target's time, as of its last response.
     fn now_unix_ms(&self) -> u64;
+}
+
+/// Splits a prefix such as `a/b/` into its parent `a/` and its last folder `b`.
+fn split_last_folder(prefix: &str) -> (&str, &str) {
+    let path = prefix.trim_end_matches('/');
+    path.split_at(path.rfind('/').map_or(0, |slash| slash + 1))
 }
 
 /// Opens the store of a target. Sends no request.

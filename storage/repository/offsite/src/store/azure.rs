@@ -148,6 +148,19 @@ impl ObjectStore for AzureStore {
             .ok_or_else(|| self.http.invalid("listing"))
     }
 
+    async fn sibling_folders(&self) -> Result<Vec<String>, OffsiteError> {
+        let parent = super::split_last_folder(&self.prefix).0;
+        let request = Request::new(RequestClass::List, Method::GET, self.container.clone())
+            .query([("restype", "container"), ("comp", "list"), ("delimiter", "/")])
+            .query((!parent.is_empty()).then_some(("prefix", parent)));
+
+        let body = self.http.call(request).await?.body;
+        let read = |result: Node<'_, '_>| {
+            Some(xml::folders(xml::child(result, "Blobs")?, "BlobPrefix", "Name"))
+        };
+        xml::parse(&body, "EnumerationResults", read).ok_or_else(|| self.http.invalid("listing"))
+    }
+
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
         let deletions =
             futures::stream::iter(versions.iter().cloned()).map(|at| self.delete_one(at));

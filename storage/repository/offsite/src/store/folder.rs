@@ -253,6 +253,15 @@ impl ObjectStore for FolderStore {
         Ok(ListPage { versions: versions.collect(), ..ListPage::default() })
     }
 
+    async fn sibling_folders(&self) -> Result<Vec<String>, OffsiteError> {
+        self.on_disk("..", |parent, _| {
+            let entries = std::fs::read_dir(parent).map_err(FsError::io("list", parent))?;
+            let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+            Ok(names.collect())
+        })
+        .await
+    }
+
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
         let mut versions = versions.to_vec();
         self.meter.lock().deletes += 1;

@@ -199,6 +199,16 @@ impl ObjectStore for S3Store {
         page(self.http.send(request.query([("list-type", "2")])).await?, "ListBucketResult")
     }
 
+    async fn sibling_folders(&self) -> Result<Vec<String>, OffsiteError> {
+        let parent = super::split_last_folder(&self.prefix).0;
+        let query = [("list-type", "2"), ("prefix", parent), ("delimiter", "/")];
+        let request = self.bucket_request(RequestClass::List, Method::GET).query(query);
+
+        let body = self.http.call(request).await?.body;
+        let read = |result: Node<'_, '_>| Some(xml::folders(result, "CommonPrefixes", "Prefix"));
+        xml::parse(&body, "ListBucketResult", read).ok_or_else(|| self.http.invalid("listing"))
+    }
+
     async fn delete(&self, versions: &[VersionKey]) -> Result<Vec<VersionKey>, OffsiteError> {
         let mut body = format!(r#"<Delete xmlns="{NAMESPACE}"><Quiet>true</Quiet>"#);
         for VersionKey { key, version } in versions {

@@ -23,6 +23,14 @@ pub(super) fn text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     child(node, name)?.text()
 }
 
+/// The last folder of each prefix in a listing with a delimiter. A prefix is the child `name` of an
+/// element `entry`.
+pub(super) fn folders(list: Node<'_, '_>, entry: &str, name: &str) -> Vec<String> {
+    let entries = list.children().filter(|child| child.has_tag_name(entry));
+    let prefixes = entries.filter_map(|entry| text(entry, name));
+    prefixes.map(|prefix| super::split_last_folder(prefix).1.to_owned()).collect()
+}
+
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

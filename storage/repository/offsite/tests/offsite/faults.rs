@@ -175,6 +175,10 @@ pub(crate) async fn two_fabrics_share_a_bucket(case: Case) {
     point.assert_restores(&other).await;
 }
 
+pub(crate) async fn only_a_fabric_that_began_after_this_one_is_its_successor(case: Case) {
+    fixture::assert_finds_successor(case.config()).await;
+}
+
 pub(crate) async fn a_private_ca_is_trusted_only_if_it_is_named(case: Case) {
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use outrider_harness::object_store::{KEY_ID, ObjectServer, SECRET, ServerKind};
 use outrider_offsite::{
-    CopyReport, Credentials, OffsiteError, PointSource, Repository, TargetConfig,
+    CopyReport, Credentials, OffsiteError, PointSource, Repository, TargetConfig, initialize,
 };
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::frame::Presence;
@@ -197,4 +197,27 @@ pub(crate) fn files(target: &Path, folder: &str) -> Vec<PathBuf> {
     let mut files: Vec<_> = entries.into_iter().flatten().map(|it| it.unwrap().path()).collect();
     files.sort();
     files
+}
+
+/// Lets one fabric share the target with another, and then be replaced by a third.
+pub(crate) async fn assert_finds_successor(old: TargetConfig) {
+    let of_new_fabric = || TargetConfig { fabric: FabricId::random(), ..old.clone() };
+    let (neighbour, new) = (of_new_fabric(), of_new_fabric());
+    let copy_a_point = async |config: &TargetConfig| {
+        initialize(config).await.unwrap();
+        TestPoint::range(0..2).copy(&open(config).await).await.point.copied_unix_ms
+    };
+    let successors = async |config| open(config).await.successors().await.unwrap();
+
+    copy_a_point(&neighbour).await;
+    let last_copy_ms = copy_a_point(&old).await;
+    assert_eq!(successors(&old).await, []);
+
+    // Some servers date their objects in whole seconds.
+    while copy_a_point(&neighbour).await < last_copy_ms + 2000 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    copy_a_point(&new).await;
+    assert_eq!(successors(&old).await, [new.fabric]);
+    assert_eq!(successors(&new).await, []);
 }

@@ -26,6 +26,12 @@ pub(crate) fn flip_byte(file: &Path, position: impl FnOnce(usize) -> usize) {
 }
 
 #[tokio::test]
+async fn only_a_fabric_that_began_after_this_one_is_its_successor() {
+    let (_dir, config) = folder().await;
+    crate::fixture::assert_finds_successor(TargetConfig { cache_dir: None, ..config }).await;
+}
+
+#[tokio::test]
 async fn only_what_is_missing_is_sent_and_requests_follow_the_change() {
     let (dir, config) = folder().await;
     let (repository, first) = (open(&config).await, TestPoint::range(0..1000));
