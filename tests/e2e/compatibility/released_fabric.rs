@@ -43,6 +43,11 @@ async fn a_fabric_of_b3332a0d_keeps_its_points_and_all_that_operators_decided() 
     assert_opens("0.5.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_6_0_keeps_its_points_and_all_that_operators_decided() {
+    assert_opens("0.6.0").await;
+}
+
 async fn assert_opens(version: &str) {
     let dir = tempfile::tempdir().expect("a folder");
     unpack(version, dir.path());
