@@ -10,6 +10,10 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 use super::{Member, VM, plan, replace, shuffled_members, upgrade_during_backup, whole};
 
+/// Release 0.5.0 sets a VM's `SuspendDataRoot`, which hosts ignore. At each import, it then waits for
+/// the change to show, for 30 seconds or for this timeout.
+const SHORT_READ_BACK: &str = "[jobs]\nbusy_timeout = \"8s\"\n";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn each_member_is_upgraded_during_a_backup_and_a_restore() {
@@ -52,7 +56,9 @@ async fn an_upgraded_agent_finishes_an_overwrite_from_any_step() {
     for method in steps {
         for has_new_coordinator in [false, true] {
             println!("after {method}; new coordinator: {has_new_coordinator}");
-            let mut fabric = Fabric::start(Plan { earlier: true, ..Plan::default() }).await;
+            let node_settings = SHORT_READ_BACK.to_owned();
+            let plan = Plan { earlier: true, node_settings, ..Plan::default() };
+            let mut fabric = Fabric::start(plan).await;
             if has_new_coordinator {
                 replace(&mut fabric, Member::Coordinator(0), Program::native()).await;
                 fabric.settled().await;
