@@ -203,6 +203,22 @@ impl Client {
         })
     }
 
+    /// Like [`Self::state`], but waits for the outcome of a start or a switch-over. libvirt goes on
+    /// with a start when the agent that asked for it has died, and that start may still fail.
+    pub(crate) async fn settled_state(&self, vm: VmGuid) -> Result<DomainState, LibvirtError> {
+        const TIMEOUT: Duration = Duration::from_secs(300);
+        const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let state = self.state(vm).await?;
+            if state != DomainState::InTransit || Instant::now() >= deadline {
+                return Ok(state);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// The XML of a domain as it is now.
     pub(crate) async fn xml(&self, vm: VmGuid) -> Result<String, LibvirtError> {
         self.query("read the XML of", remote(14), vm, |a| a.u32(0), XdrReader::string).await

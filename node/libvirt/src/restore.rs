@@ -308,7 +308,7 @@ impl RestoreTarget for Libvirt {
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        let state = self.host.client.state(vm).await?;
+        let state = self.host.client.settled_state(vm).await?;
         lease.may_mutate()?;
         match state {
             DomainState::Off | DomainState::MigratedAway => {

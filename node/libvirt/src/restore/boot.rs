@@ -120,8 +120,9 @@ impl Host {
         lease: &Lease,
         vm: VmGuid,
     ) -> Result<Option<ConsoleSource>, HypervisorError> {
+        let state = self.client.settled_state(vm).await?;
         lease.may_mutate()?;
-        if !self.client.state(vm).await?.is_active() {
+        if !state.is_active() {
             self.client.start(vm, true).await?;
         }
         let console = match self.read_domain(vm).await?.console_file {
