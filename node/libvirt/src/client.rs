@@ -2,6 +2,7 @@
 //! `libvirt-domain.h`, which libvirt never changes.
 
 pub(crate) mod resources;
+mod transit;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use self::transit::wait_for_outcome;
 use crate::error::LibvirtError;
 use crate::rpc::{Connection, Procedure, RpcError, XdrReader, XdrWriter};
 
@@ -206,17 +208,7 @@ impl Client {
     /// Like [`Self::state`], but waits for the outcome of a start or a switch-over. libvirt goes on
     /// with a start when the agent that asked for it has died, and that start may still fail.
     pub(crate) async fn settled_state(&self, vm: VmGuid) -> Result<DomainState, LibvirtError> {
-        const TIMEOUT: Duration = Duration::from_secs(300);
-        const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let state = self.state(vm).await?;
-            if state != DomainState::InTransit || Instant::now() >= deadline {
-                return Ok(state);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        wait_for_outcome(vm, || self.state(vm)).await
     }
 
     /// The XML of a domain as it is now.

@@ -21,6 +21,11 @@ pub(crate) enum LibvirtError {
     Monitor { vm: VmGuid, command: &'static str, reason: String },
     #[error("VM {vm} was migrated to another host")]
     MigratedAway { vm: VmGuid },
+    #[error(
+        "VM {vm} is still starting or migrating after {minutes} minutes; check it with `virsh \
+         domstate --reason {vm}` and in libvirt's log, and start it if it ends up off"
+    )]
+    StuckInTransit { vm: VmGuid, minutes: u64 },
     #[error("VM {name:?} cannot be backed up now: {reason}; the run is repeated")]
     Busy { name: String, reason: &'static str },
     #[error("the guest agent of VM {name:?} did not freeze its file systems: {reason}")]
