@@ -7,10 +7,25 @@ use outrider_proto::role::Role;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::DAY;
 use outrider_tests::restores::{copy_to, restored};
+use outrider_tests::{Fabric, eventually};
 
 use super::lifecycle::quick;
 use super::locks::{back_up, libfaketime, started, with_clock};
 use crate::monitoring::notifications::{message, server, smtp};
+
+/// An outage begins at the leader's last record, so there must be one. Until a miss is recorded, each
+/// report dates it to the present.
+async fn wait_for_recorded_miss(fabric: &Fabric) {
+    eventually("the missed objective is recorded", async || {
+        let report = done(fabric, &["report"])["report"].take();
+        let vms = report["vms"].as_array().expect("a list");
+
+        let mut misses = vms.iter().map(|vm| &vm["missed_objectives"][0]);
+        let is_recorded = misses.any(|miss| miss["from_unix_ms"] != miss["to_unix_ms"]);
+        if is_recorded { Ok(()) } else { Err(report.to_string()) }
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
@@ -20,8 +35,8 @@ async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
     }
     let (mail_server, mails) = server(smtp);
     let mut fabric = started(quick("1s")).await;
-    // The outage misses this objective even if the month ends before the next run.
-    done(&fabric, &["group", "edit", "g", "--max-point-age", "1m"]);
+    // This objective is missed even if the month ends before the next run.
+    done(&fabric, &["group", "edit", "g", "--max-point-age", "1s"]);
     let point = back_up(&fabric).await;
     let taken =
         jiff::Timestamp::from_millisecond(point.taken_unix_ms.cast_signed()).expect("a time");
@@ -35,6 +50,7 @@ async fn a_month_is_reported_by_mail_and_its_report_stays_as_it_was() {
     let html = cli(&fabric, &["report", "--html"]).stdout;
     assert!(html.contains("&lt;b&gt;&amp;") && !html.contains("<b>&"), "{html}");
     refused(&fabric, &["report", "--month", "1999-01"], "1999-01");
+    wait_for_recorded_miss(&fabric).await;
 
     let members = [
         (Role::Coordinator, "c1"),
