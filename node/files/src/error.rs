@@ -62,6 +62,8 @@ pub enum FilesError {
         path: String,
         /// The result of the search on each volume.
         volumes: Vec<String>,
+        /// Whether each of these volumes could be read, and lacks the path.
+        is_certain: bool,
     },
     /// Several volumes have the path.
     #[error("{path} is on several volumes")]
@@ -97,6 +99,20 @@ pub enum FilesError {
         /// The path.
         path: String,
     },
+}
+
+impl FilesError {
+    /// Whether nothing has the path. A volume that cannot be read leaves that open.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        match self {
+            Self::Volume { source, .. } => {
+                matches!(**source, GuestError::NotFound { .. } | GuestError::NotADirectory { .. })
+            }
+            Self::Nowhere { is_certain, .. } => *is_certain,
+            _ => false,
+        }
+    }
 }
 
 /// Why a file's content could not be copied completely.

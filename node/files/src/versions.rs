@@ -1,6 +1,6 @@
 //! Identifies the version of a file in one recovery point.
 
-use outrider_disk::guest::{GuestError, Stat};
+use outrider_disk::guest::Stat;
 
 use crate::error::{ContentError, FilesError};
 use crate::volumes::{VolumeSelector, Volumes};
@@ -47,11 +47,11 @@ pub fn identify(
     path: &[u8],
     max_hashed_bytes: u64,
 ) -> Result<Option<FileVersion>, VersionError> {
-    if is_absent(volumes, choice, path) {
-        return Ok(None);
-    }
+    let file = match volumes.locate(choice, path, true) {
+        Err(error) if error.is_absent() => return Ok(None),
+        located => located?,
+    };
 
-    let file = volumes.locate(choice, path, true)?;
     let stat = file.stat()?;
     let content = file.content(&stat)?;
     let mut hasher = (content.size <= max_hashed_bytes).then(blake3::Hasher::new);
@@ -60,21 +60,4 @@ pub fn identify(
         stat: Stat { size: content.size, ..stat },
         hash: hasher.map(|it| it.finalize()),
     }))
-}
-
-/// Whether nothing has this path. A volume that cannot be read leaves that open, so it is not absent.
-#[must_use]
-pub fn is_absent(volumes: &Volumes, choice: &VolumeSelector, path: &[u8]) -> bool {
-    let is_not_found = |error: &GuestError| {
-        matches!(error, GuestError::NotFound { .. } | GuestError::NotADirectory { .. })
-    };
-
-    match volumes.locate(choice, path, true) {
-        Err(FilesError::Volume { source, .. }) => is_not_found(&source),
-        Err(FilesError::Nowhere { .. }) => {
-            let mut chosen = volumes.choose(choice).into_iter().flatten();
-            chosen.all(|volume| volume.locate(path, true).is_err_and(|error| is_not_found(&error)))
-        }
-        _ => false,
-    }
 }

@@ -172,8 +172,7 @@ impl Volumes {
 
     /// Finds the one volume that has a path, and the file there. A drive letter selects its volume.
     /// Without a choice, the path is resolved as a Linux guest sees it, through its mounts. Otherwise it
-    /// begins at the root of
-    /// each volume. `follow` also resolves a link at the end of the path.
+    /// begins at the root of each volume. `follow` also resolves a link at the end of the path.
     ///
     /// # Errors
     /// [`FilesError`].
@@ -225,6 +224,7 @@ impl Volumes {
             (0, _) => Err(FilesError::Nowhere {
                 path,
                 volumes: errors.iter().map(ToString::to_string).collect(),
+                is_certain: !errors.is_empty() && errors.iter().all(FilesError::is_absent),
             }),
             _ => {
                 let volumes = places.iter().map(|place| self.labelled(place.volume)).collect();

@@ -69,6 +69,8 @@ async fn each_file_is_found_once_with_the_last_point_that_has_it() {
     let unreadable = cli(&fabric, &find(&["budget", "--disk", "7"]));
     assert_eq!(unreadable.code, Some(1), "{unreadable:?}");
     assert_eq!(unreadable.stderr.matches("was not searched").count(), 3, "{unreadable:?}");
+    assert!(unreadable.stderr.contains("remove the cause and search again"), "{unreadable:?}");
+    assert!(!unreadable.stderr.contains("were searched"), "{unreadable:?}");
 
     fabric.coordinators[0].kill();
     let offline = [&find(&["budget"])[..], &["--offline", "--kit", text(&kit)]].concat();

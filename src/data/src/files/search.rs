@@ -45,6 +45,8 @@ struct SearchOutput<T> {
 struct Query {
     pattern: Pattern,
     under: Option<OsString>,
+    /// Whether it is no error if a point lacks that folder, which may have been deleted with its files.
+    is_folder_optional: bool,
 }
 
 /// A file or folder whose name matches.
@@ -62,7 +64,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
 
     let under = args.under.or(folder.map(OsString::from));
-    let query = Query { pattern: Pattern::new(name), under };
+    let query = Query { pattern: Pattern::new(name), under, is_folder_optional: args.all_points };
     if args.all_points {
         return Box::pin(all_points::run(&args.source, &query, json)).await;
     }
@@ -103,7 +105,10 @@ fn report_no_match(troubles: u64, hint: &str) {
     if troubles == 0 {
         eprintln!("no name matches. {hint}");
     } else {
-        eprintln!("no name matches in what could be read; the file may be in the rest");
+        eprintln!(
+            "no name matches in what could be read. The file may be in a place that an error above \
+             names: remove the cause and search again, or restore the VM and search in the guest."
+        );
     }
 }
 
@@ -114,12 +119,15 @@ fn exit_code(troubles: u64) -> ExitCode {
 /// Returns the number of volumes and folders that could not be searched completely.
 fn search(
     opened: &OpenVolumes,
-    Query { pattern, under }: &Query,
+    Query { pattern, under, is_folder_optional }: &Query,
     mut on_match: impl FnMut(Match),
 ) -> Result<u64, CommandError> {
     let mut troubles = 0;
     let places = match under {
-        Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],
+        Some(path) => match opened.volumes.locate(&opened.choice, path.as_encoded_bytes(), true) {
+            Err(error) if error.is_absent() && *is_folder_optional => Vec::new(),
+            located => vec![located.map_err(failure)?],
+        },
         None => {
             let volumes = opened.volumes.choose(&opened.choice).map_err(failure)?;
             let places: Vec<_> = volumes.iter().copied().filter_map(root).collect();

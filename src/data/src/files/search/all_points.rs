@@ -1,10 +1,8 @@
 //! `outrider files find --all-points`, for a file that was deleted at an unknown time.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 
 use outrider_api::files::SearchMatch;
-use outrider_files::versions::is_absent;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
@@ -70,12 +68,6 @@ async fn search_point(
 ) -> Result<SearchOutput<Match>, CommandError> {
     let query = query.clone();
     let work = move |opened: &OpenVolumes| {
-        // The folder may have been deleted with its files.
-        let folder = query.under.as_deref().map(OsStr::as_encoded_bytes);
-        if folder.is_some_and(|folder| is_absent(&opened.volumes, &opened.choice, folder)) {
-            return Ok(SearchOutput { found: Vec::new(), troubles: 0 });
-        }
-
         let mut found = Vec::new();
         let troubles = search(opened, &query, |one| found.push(one))?;
         Ok(SearchOutput { found, troubles })
