@@ -65,6 +65,8 @@ pub enum CopyNotice<'a> {
     Archived(&'a str, u64),
     /// This other fabric has begun to copy to this target after the kit's fabric had stopped.
     Succeeded(&'a str, FabricId),
+    /// It is not known whether this target has such a fabric.
+    SuccessorsUnchecked(&'a str, &'a OffsiteError),
     /// A point is left out, because its root cannot be read.
     Unreadable(PointId),
     /// A point is left out, because the kit does not authenticate it.
@@ -178,10 +180,7 @@ impl ExternalCopy {
             notify(CopyNotice::Archived(&name, list.archived));
         }
         if matches!(scope, CopyScope::Backups | CopyScope::Prefix("")) {
-            // A key need not permit this, and no restore depends on it.
-            for fabric in Box::pin(repository.successors()).await.unwrap_or_default() {
-                notify(CopyNotice::Succeeded(&name, fabric));
-            }
+            report_successors(&name, &repository, &list, notify).await;
         }
         let mut omitted_points = BTreeMap::new();
         for (point, written_ms) in &list.unreadable {
@@ -470,6 +469,25 @@ impl ExternalCopy {
     }
 }
 
+/// No restore depends on the other fabrics of a target, so an error is only a notice.
+async fn report_successors(
+    name: &str,
+    repository: &Repository,
+    own: &PointList,
+    notify: fn(CopyNotice<'_>),
+) {
+    let copy_times = own.points.iter().map(|point| point.copied_unix_ms);
+    let last_copy_ms = copy_times.chain(own.unreadable.values().copied()).max().unwrap_or(0);
+
+    let successors = Box::pin(repository.successors(last_copy_ms)).await;
+    for fabric in successors.fabrics {
+        notify(CopyNotice::Succeeded(name, fabric));
+    }
+    if let Some(error) = &successors.error {
+        notify(CopyNotice::SuccessorsUnchecked(name, error));
+    }
+}
+
 /// The points whose roots warn of encryption, while no note says what has become of that. A hold on
 /// the point before them says that the alarm is still active. `points` are in the order of commits.
 fn without_expected_note(points: &[rpc::Point]) -> Vec<PointId> {
@@ -502,6 +520,12 @@ pub fn is_target_folder(dir: &Path) -> bool {
         std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
     let is_fabric = |name: &std::ffi::OsString| name.to_string_lossy().parse::<FabricId>().is_ok();
     names.iter().any(is_fabric) && !names.iter().any(|name| name == "points")
+}
+
+/// Whether this is the folder that one fabric has on a target.
+pub fn is_fabric_folder(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    name.parse::<FabricId>().is_ok() && dir.join("packs").is_dir()
 }
 
 /// The points of a scope; `None` if all have to be listed.
@@ -570,5 +594,26 @@ impl ReadBackend for BilledReader {
 impl Drop for BilledReader {
     fn drop(&mut self) {
         (self.notify)(CopyNotice::Billed(self.repository.usage()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn held_point(id: &str, reason: &str) -> rpc::Point {
+        let mut point = rpc::Point { point_id: id.to_owned(), ..Default::default() };
+        reason.clone_into(&mut point.verdict.get_or_insert_default().hold);
+        point
+    }
+
+    #[test]
+    fn each_reason_for_a_hold_is_named_once_with_its_last_point() {
+        let reasons = [("1", "imported"), ("2", "unusual"), ("3", "imported"), ("4", "")];
+        let points = reasons.map(|(id, reason)| held_point(id, reason));
+
+        let named = latest_by_hold(points.iter()).into_iter();
+        let named: Vec<_> = named.map(|(reason, point)| (reason, &*point.point_id)).collect();
+        assert_eq!(named, [("imported", "3"), ("unusual", "2")]);
     }
 }

@@ -11,7 +11,9 @@ pub mod views;
 mod volumes;
 
 pub use console::ConsoleFiles;
-pub use external_copy::{CopyNotice, CopyScope, ExternalCopy, ExternalCopyError, is_target_folder};
+pub use external_copy::{
+    CopyNotice, CopyScope, ExternalCopy, ExternalCopyError, is_fabric_folder, is_target_folder,
+};
 pub use image::{ImageError, ImagePoint};
 pub use import_cache::ImportCache;
 pub use volumes::{VolumesError, with_volumes};

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use outrider_folder::{FolderRepository, OpenMode};
 use outrider_offsite::{Credentials, TargetConfig};
+use outrider_process::causes::with_causes;
 use outrider_process::io::fs::FsError;
 use outrider_process::io::text;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
 use outrider_proto::target::{TargetUrl, Usage};
-use outrider_reader::{CopyNotice, CopyScope, ExternalCopy, is_target_folder};
+use outrider_reader::{CopyNotice, CopyScope, ExternalCopy, is_fabric_folder, is_target_folder};
 use outrider_terminal::{CommandError, output};
 
 use crate::warnings::announce;
@@ -59,12 +60,6 @@ impl BucketAccess {
         config.ca_pem = self.ca_file.as_deref().map(read).transpose()?;
         Ok(config)
     }
-}
-
-/// Whether this is the folder that one fabric has on a target.
-fn is_fabric_folder(dir: &Path) -> bool {
-    let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    name.parse::<FabricId>().is_ok() && dir.join("packs").is_dir()
 }
 
 /// Refuses a folder of a target that would look empty or unmounted with this fabric's kit.
@@ -132,6 +127,11 @@ fn show(notice: CopyNotice<'_>) {
         CopyNotice::Succeeded(name, fabric) => eprintln!(
             "warning: {name} has later copies by fabric {fabric}, which this kit does not open. If \
              that fabric has replaced this one, look for later recovery points with its kit"
+        ),
+        CopyNotice::SuccessorsUnchecked(name, error) => eprintln!(
+            "warning: {name} was not checked for later copies by another fabric: {}. If a fabric \
+             has replaced this one, look for later recovery points with its kit",
+            with_causes(error)
         ),
         CopyNotice::Unreadable(point) => eprintln!(
             "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"

@@ -67,6 +67,7 @@ pub use reader::PackReader;
 pub use repository::Repository;
 pub use sightings::{DeletionObstacle, KnownCopies};
 pub use stream::StreamReport;
+pub use successors::Successors;
 pub use survey::Survey;
 pub use verify::{VerifyProgress, VerifyReport};
 

@@ -199,25 +199,30 @@ pub(crate) fn files(target: &Path, folder: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Lets one fabric share the target with another, and then be replaced by a third.
-pub(crate) async fn assert_finds_successor(old: TargetConfig) {
-    let of_new_fabric = || TargetConfig { fabric: FabricId::random(), ..old.clone() };
-    let (neighbour, new) = (of_new_fabric(), of_new_fabric());
-    let copy_a_point = async |config: &TargetConfig| {
-        initialize(config).await.unwrap();
-        TestPoint::range(0..2).copy(&open(config).await).await.point.copied_unix_ms
-    };
-    let successors = async |config| open(config).await.successors().await.unwrap();
+/// Lets a new fabric copy two points to the target. Returns its id, and the time of its first copy.
+pub(crate) async fn add_fabric(old: &TargetConfig) -> (FabricId, u64) {
+    let config = TargetConfig { fabric: FabricId::random(), ..old.clone() };
+    initialize(&config).await.unwrap();
+    let repository = open(&config).await;
+    TestPoint::range(0..2).copy(&repository).await;
+    TestPoint::range(2..4).copy(&repository).await;
 
-    copy_a_point(&neighbour).await;
-    let last_copy_ms = copy_a_point(&old).await;
-    assert_eq!(successors(&old).await, []);
+    let points = repository.points().await.unwrap().points;
+    let first_copy_ms = points.iter().map(|point| point.copied_unix_ms).min();
+    (config.fabric, first_copy_ms.unwrap())
+}
 
-    // Some servers date their objects in whole seconds.
-    while copy_a_point(&neighbour).await < last_copy_ms + 2000 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+pub(crate) async fn assert_finds_successor(config: TargetConfig) {
+    initialize(&config).await.unwrap();
+    let old = open(&config).await;
+    TestPoint::range(0..2).copy(&old).await;
+    let (new_fabric, first_copy_ms) = add_fabric(&config).await;
+
+    let cases =
+        [(0, vec![new_fabric]), (first_copy_ms - 1, vec![new_fabric]), (first_copy_ms, vec![])];
+    for (last_copy_ms, expected) in cases {
+        let found = old.successors(last_copy_ms).await;
+        assert!(found.error.is_none(), "{found:?}");
+        assert_eq!(found.fabrics, expected);
     }
-    copy_a_point(&new).await;
-    assert_eq!(successors(&old).await, [new.fabric]);
-    assert_eq!(successors(&new).await, []);
 }

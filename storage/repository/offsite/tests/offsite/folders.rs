@@ -32,6 +32,22 @@ async fn only_a_fabric_that_began_after_this_one_is_its_successor() {
 }
 
 #[tokio::test]
+async fn an_unreadable_fabric_is_reported_and_hides_no_successor() {
+    let (dir, config) = folder().await;
+    let config = TargetConfig { cache_dir: None, ..config };
+    let (new_fabric, _) = crate::fixture::add_fabric(&config).await;
+    let (broken_fabric, _) = crate::fixture::add_fabric(&config).await;
+
+    let roots = dir.path().join(broken_fabric.to_string()).join("points");
+    std::fs::remove_dir_all(&roots).unwrap();
+    std::fs::write(&roots, "not a folder").unwrap();
+
+    let found = open(&config).await.successors(0).await;
+    assert_eq!(found.fabrics, [new_fabric]);
+    assert!(found.error.is_some(), "{found:?}");
+}
+
+#[tokio::test]
 async fn only_what_is_missing_is_sent_and_requests_follow_the_change() {
     let (dir, config) = folder().await;
     let (repository, first) = (open(&config).await, TestPoint::range(0..1000));
