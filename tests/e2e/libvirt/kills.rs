@@ -156,7 +156,7 @@ async fn restores_go_on_when_the_host_crashes_at_every_step() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes: .ci/full kills"]
+#[ignore = "takes about an hour: .ci/full kills"]
 async fn restores_go_on_after_any_single_crash() {
     let Some(mut host) = LibvirtHost::start().await else { return };
     sweep_singly(&mut host, &[Victim::Libvirtd, Victim::Host, Victim::Qemu, Victim::Agent]).await;
