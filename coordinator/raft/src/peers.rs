@@ -131,6 +131,13 @@ pub struct PeerView {
     pub impairment: Option<Impairment>,
 }
 
+impl PeerView {
+    /// Whether the others cannot count on its vote yet: it is new, or has lost its database.
+    pub fn is_catching_up(&self) -> bool {
+        !self.votes || self.facts.as_ref().is_some_and(|facts| !facts.takes_part)
+    }
+}
+
 /// The last answers of all members. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Peers {

@@ -13,10 +13,12 @@ pub(super) fn list(leader: &Leader) -> Vec<rpc::Coordinator> {
 }
 
 fn view(peer: PeerView) -> rpc::Coordinator {
+    let is_catching_up = peer.is_catching_up();
     let facts = peer.facts.unwrap_or_default();
     let role = match (peer.member, peer.reachable) {
         (false, _) => "outside",
         (true, false) => "unreachable",
+        (true, true) if is_catching_up && facts.role != "leader" => "learner",
         // A release that does not report its role is a follower, because the leader reports itself.
         (true, true) if facts.role.is_empty() => "follower",
         (true, true) => &facts.role,
@@ -84,7 +86,20 @@ fn refused(leader: &Leader, error: MembershipError) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use outrider_raft::peers::MemberFacts;
+
     use super::*;
+
+    #[test]
+    fn a_member_that_has_lost_its_database_is_a_learner_until_it_takes_part() {
+        for (takes_part, role) in [(false, "learner"), (true, "follower")] {
+            let facts = MemberFacts { role: "follower".into(), takes_part, ..Default::default() };
+            let voter =
+                PeerView { member: true, votes: true, reachable: true, ..Default::default() };
+
+            assert_eq!(view(PeerView { facts: Some(facts), ..voter }).role, role);
+        }
+    }
 
     #[test]
     fn addresses_have_a_host_and_a_port() {

@@ -252,12 +252,13 @@ fn row(c: rpc::Coordinator) -> [String; 8] {
         0 => "-".to_owned(),
         us => output::millis(us.div_ceil(1000)),
     };
+    let has_vote = c.votes && c.role != "learner";
     [
         c.id.to_string(),
         output::or_dash(&c.name),
         c.address,
         c.role,
-        if c.votes { "yes" } else { "no" }.to_owned(),
+        if has_vote { "yes" } else { "no" }.to_owned(),
         c.applied.to_string(),
         away,
         output::or_dash(&c.release),

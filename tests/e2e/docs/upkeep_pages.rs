@@ -97,19 +97,26 @@ async fn a_lost_disk_and_two_lost_storage_nodes_cost_no_backup() {
     assert_restores_and_backs_up(&fabric, &point, 4).await;
 }
 
+/// Waits until `coordinator list` shows so many coordinators in this role.
+async fn wait_for_role(fabric: &Fabric, role: &str, count: usize) {
+    eventually(&format!("the role of {count} coordinators is {role}"), async || {
+        let listed = cli(fabric, &["coordinator", "list"]).stdout;
+        if listed.matches(role).count() == count { Ok(()) } else { Err(listed) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_returns_without_its_data_and_a_lost_one_is_removed() {
     let mut fabric = Fabric::start(Plan { coordinators: 3, ..Plan::default() }).await;
     let point = backed_up(&fabric, 8 * MIB).await;
     let reader = Reader(vec![("[ID]", "2".to_owned()), ("ID", "3".to_owned())]);
 
+    wait_for_role(&fabric, "follower", 2).await;
     fabric.lose_coordinator(1);
+    wait_for_role(&fabric, "unreachable", 1).await;
     fabric.start_coordinator(1).await;
-    eventually("it has caught up", async || {
-        let listed = cli(&fabric, &["coordinator", "list"]).stdout;
-        if listed.matches("follower").count() == 2 { Ok(()) } else { Err(listed) }
-    })
-    .await;
+    wait_for_role(&fabric, "follower", 2).await;
     reader.follow_inline(&fabric, COORDINATORS, "outrider coordinator transfer-leader");
 
     fabric.lose_coordinator(2);

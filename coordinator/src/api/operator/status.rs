@@ -129,11 +129,11 @@ fn members(leader: &Leader, leads: Option<u64>) -> Vec<rpc::Member> {
     let members = views.into_iter().filter(|view| view.member);
     members
         .map(|view| {
-            let role = match (view.reachable, view.votes) {
+            let role = match (view.reachable, view.is_catching_up()) {
                 (false, _) => "unreachable",
                 (true, _) if leads == Some(view.id) => "leader",
-                (true, false) => "learner",
-                (true, true) => "follower",
+                (true, true) => "learner",
+                (true, false) => "follower",
             };
             let behind = applied(&view).map_or(0, |applied| newest.saturating_sub(applied));
             let facts = view.facts.unwrap_or_default();
