@@ -77,6 +77,8 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
     vm.content[1 << 20..2 << 20].fill(0);
     let output =
         fabric.outrider(&format!("rollback --point {point} --wait --quick --keep-replaced"));
+    let description = shell(&fabric, &format!("qemu-img info {image}"));
+    assert!(!description.contains("bitmaps"), "the job leaves none to remove: {description}");
     assert!(!output.contains("was compared") && !vm.is_running(), "{output}");
     assert_holds(&vm, &image, &good_content);
 

@@ -84,6 +84,23 @@ impl Host {
         .await;
     }
 
+    /// Runs `create`, which gives a domain that is off internal snapshots, and then removes its
+    /// bitmaps. Removing them locks an image, so doing it later could make a write or a start fail.
+    pub(crate) async fn snapshot_while_off(
+        &self,
+        vm: VmGuid,
+        create: impl Future<Output = Result<(), HypervisorError>>,
+    ) -> Result<(), HypervisorError> {
+        let _lock = self.checkpoints.lock_of(vm).lock_owned().await;
+        create.await?;
+
+        // After an error, `guard_bitmaps` tries again.
+        if let Err(error) = self.remove_bitmaps(vm, |top, _| top.has_internal_snapshots()).await {
+            tracing::debug!(%vm, %error, "cannot remove bitmaps yet");
+        }
+        Ok(())
+    }
+
     /// The tracked domains that run or have internal snapshots. Blocks.
     fn guarded_states(&self) -> BTreeMap<VmGuid, GuardedState> {
         let mut found = BTreeMap::new();

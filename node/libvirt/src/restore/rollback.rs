@@ -78,7 +78,11 @@ impl RollbackHost for Libvirt {
             self.host.client.define(vm, &renewed_xml).await?;
         }
 
-        self.host.for_kept_images(lease, vm, mark, ImageSource::create_snapshot).await
+        if mark.kept_slots.is_empty() {
+            return Ok(());
+        }
+        let create = self.host.for_kept_images(lease, vm, mark, ImageSource::create_snapshot);
+        self.host.snapshot_while_off(vm, create).await
     }
 
     async fn remove_mark(
