@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: ${{ inputs.part && 360 || 90 }}
     container:
       # .ci/tools installs packages of Debian 12, and tests make namespaces and mounts.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

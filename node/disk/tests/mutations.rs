@@ -12,7 +12,7 @@ use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use peak_alloc::PeakAlloc;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;

@@ -6,7 +6,7 @@ use outrider_disk::{
     DiskChain, DiskKind, RawDisk, ReadDisk, ReadLayer, compare, export, open_disk,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MIB: u64 = 1 << 20;
 

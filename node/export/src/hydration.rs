@@ -287,7 +287,7 @@ fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError 
 mod tests {
     use outrider_disk::{DiskFormat, DiskInfo, DiskKind, NewDisk, RangeSet};
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

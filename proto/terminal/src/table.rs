@@ -16,7 +16,7 @@ const MAX_SUMMARY_CHARS: usize = 60;
 pub fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
     let is_terminal = std::io::stdout().is_terminal();
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(headers.map(str::to_uppercase));
     for row in rows {
         table.add_row(row.map(|cell| cell_text(&cell, is_terminal)));
@@ -107,7 +107,7 @@ mod tests {
         let fitted = |width| {
             let row = ["web", "-", time, &"no space is left ".repeat(9), "hv1"].map(str::to_owned);
             let mut table = Table::new();
-            table.load_preset(presets::NOTHING);
+            table.load_style(presets::NOTHING);
             table.set_header(["vm", "group", "taken", "why", "host"]).add_row(row);
             let hidden = fit(&mut table, width);
             let text = table.to_string();

@@ -10,7 +10,7 @@ mod site;
 use outrider_proto::rpc::{BackupKind, Consistency};
 use outrider_tests::binary::Program;
 use outrider_tests::eventually;
-use rand::Rng;
+use rand::RngExt;
 
 use super::daemon::IMAGES;
 use super::fixture::{LibvirtFabric, SLOW};

@@ -6,7 +6,7 @@ use std::io::Write;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use super::daemon::{Daemon, IMAGES, QEMU_OWNER};
 use super::fixture::LibvirtFabric;

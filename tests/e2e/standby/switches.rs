@@ -10,7 +10,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{RUNNING, Sites, content, holds, host_is_lost, move_original, reaches, refuses, run};
 

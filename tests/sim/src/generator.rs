@@ -18,7 +18,7 @@ pub(crate) mod workloads;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::story::{Command, Fault, SPARE_NODES, Shape, Step, Story, VmEvent};
 use crate::year;
@@ -155,9 +155,9 @@ pub fn generate(seed: u64) -> Story {
     // A third of the stories are short, and consist mostly of incidents.
     if seed % 3 == 2 {
         (count, length) = (2, 3..10);
-        families.extend(incidents::ALL.choose_multiple(&mut rng, 3).map(|family| (*family, 16)));
+        families.extend(incidents::ALL.sample(&mut rng, 3).map(|family| (*family, 16)));
     }
-    families.extend(OPTIONAL.choose_multiple(&mut rng, count).map(|family| (*family, 4)));
+    families.extend(OPTIONAL.sample(&mut rng, count).map(|family| (*family, 4)));
     if bucket::has_short_listings(seed) {
         families.push((Generator::short_listings, 6));
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::disk::{Cache, History, Moment, copy_sparse};
 use super::machine::{Port, Tools};

@@ -140,7 +140,7 @@ impl Subject for Coordinators {
             async move {
                 let mut number = 0;
                 while left
-                    .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+                    .try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
                     .is_ok()
                 {
                     // Every second change edits the group that the previous one created.

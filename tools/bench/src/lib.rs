@@ -129,6 +129,6 @@ async fn until_interrupted(bench: LocalBoxFuture<'_, CommandResult>, json: bool)
         signal = signals::wait_for_shutdown() => signal?,
         result = bench => return result,
     };
-    CommandError::new(format!("interrupted by {signal}; everything was stopped")).print(json);
+    _ = CommandError::new(format!("interrupted by {signal}; everything was stopped")).print(json);
     Ok(INTERRUPTED.into())
 }

@@ -370,6 +370,6 @@ mod tests {
             workers: Some(2),
             check: false,
         };
-        Box::pin(run(args, true)).await.expect("it runs");
+        assert_eq!(Box::pin(run(args, true)).await.expect("it runs"), ExitCode::SUCCESS);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Handle to the disk. Clones share it.
 #[derive(Clone)]

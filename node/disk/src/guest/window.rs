@@ -154,7 +154,7 @@ impl Window {
         let taken = self
             .meter
             .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost));
         match taken {
             Ok(_) => Ok(()),
             Err(_) => Err(GuestError::Limit {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use outrider_disk::guest::Limits;
 use outrider_disk::inspect::{SparseFile, inspect_guest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::images::{blank, have, noise, run, text};
 

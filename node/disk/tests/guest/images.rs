@@ -9,7 +9,7 @@ use outrider_disk::guest::{FileId, FileKind, FileSystem, GuestDisk, GuestError, 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
 pub(crate) use outrider_prerequisites::have;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Runs a tool that must succeed, and returns its output.
 pub(crate) fn run(tool: &str, args: &[&str]) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use outrider_disk::guest::page_files::search;
 use outrider_disk::guest::{FileSystem, GuestDisk, Limits};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::images::{MemoryDisk, Node, blank, have, noise, run, text, tree};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use outrider_disk::guest::{FileSystem, GuestDisk, Limits};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::images::{MemoryDisk, Node, Tree, blank, have, open, run, text, tree};
 use super::mounted::{assert_same, replayed};

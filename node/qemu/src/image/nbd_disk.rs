@@ -85,7 +85,7 @@ impl PrepaidBytes {
     /// Uses up to `wanted` of these bytes; returns how many.
     fn spend(&self, wanted: u64) -> u64 {
         let left = |paid: u64| Some(paid.saturating_sub(wanted));
-        let before = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, left);
+        let before = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, left);
         before.unwrap_or_else(|paid| paid).min(wanted)
     }
 }

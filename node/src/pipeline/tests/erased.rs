@@ -1,7 +1,7 @@
 //! Data that is erased behind change tracking. The oracle compares the bytes before and after.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::pipeline::compare::Comparer;

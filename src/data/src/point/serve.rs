@@ -124,10 +124,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 }
 
 async fn keep(operator: Option<&Operator>, point: &str) -> Infallible {
-    let Some(operator) = operator else { return std::future::pending().await };
     loop {
         tokio::time::sleep(RENEW).await;
-        if let Err(error) = operator.read_access(point).await {
+        if let Some(operator) = operator
+            && let Err(error) = operator.read_access(point).await
+        {
             let why = CommandError::from(error).sentence();
             eprintln!("warning: recovery point {point} may be removed while it is served: {why}");
         }

@@ -39,7 +39,7 @@ pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
         let (file, name) = (&args.file, &args.database.name);
         // PostgreSQL reads ahead, and so also asks for a file behind its target.
         let is_harmless = error.code() == Some(WAL_GAP.code) && insists_on_target();
-        error.during(format!("cannot fetch {file} of stream {name:?}")).print(json);
+        _ = error.during(format!("cannot fetch {file} of stream {name:?}")).print(json);
         if is_harmless { ExitCode::FAILURE } else { fetch_failure() }
     })
 }

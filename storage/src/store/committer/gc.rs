@@ -136,7 +136,7 @@ impl Committer {
         released.and(self.shared.index.forget(number)).map_err(|e| self.fail_tables(&e))?;
         self.set.segment_removed(number);
         let stored = &self.shared.stored_bytes;
-        let _ = stored.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| {
+        let _ = stored.try_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| {
             Some(bytes.saturating_sub(len))
         });
         self.check_space();

@@ -12,7 +12,7 @@ use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::process::Process;
 use outrider_tests::restores::OldFile;
 use outrider_tests::{Fabric, eventually};
-use rand::RngCore;
+use rand::Rng;
 use serde_json::Value;
 use uuid::Uuid;
 

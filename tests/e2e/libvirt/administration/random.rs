@@ -1,7 +1,7 @@
 //! All operations in a random order. `OUTRIDER_TEST_SEED` repeats a run, and `OUTRIDER_TEST_ROUNDS` sets
 //! its length.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Operation::*;
 use super::site::Step::*;

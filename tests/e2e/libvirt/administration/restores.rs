@@ -1,6 +1,6 @@
 //! The restores among the steps.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::site::Site;
 use crate::libvirt::fixture::HOSTS;

@@ -4,7 +4,7 @@
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::eventually;
 use outrider_tests::footprint::RestoreAudit;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 use super::Operation;

@@ -5,7 +5,7 @@ use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::{actions, exported};

@@ -5,7 +5,7 @@ use outrider_tests::command::done;
 use outrider_tests::eventually;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Database;
 

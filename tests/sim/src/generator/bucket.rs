@@ -1,6 +1,6 @@
 //! Faults of the off-site bucket, between copies and the operator's work on it.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Family, Generator};
 use crate::story::{BucketFault, CacheFault, Command, Fault, Step};

@@ -1,6 +1,6 @@
 //! Histories that span days or months, and a clock that all machines share.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DAY, Family, Generator};
 use crate::story::{Command, Fault, Step};

@@ -1,6 +1,6 @@
 //! Disks of storage nodes that come and go, or run out of space.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DAY, Family, Generator};
 use crate::story::{Command, Fault, MountPoint, Step};

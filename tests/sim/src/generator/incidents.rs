@@ -1,6 +1,6 @@
 //! Sequences of three or more steps that single steps would rarely form by chance.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::jobs::{JOB_MS, UPLOAD_MS};
 use super::{DAY, Family, Generator, HOUR};

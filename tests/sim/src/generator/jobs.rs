@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Family, Generator};
 use crate::story::{Command, Fault, Step, VmEvent};

@@ -1,6 +1,6 @@
 //! Stories in which all disks and links are slow and uneven, as on an overloaded array and network.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 use crate::story::{Fault, Step};

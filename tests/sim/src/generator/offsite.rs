@@ -1,6 +1,6 @@
 //! Copy policies, and changes of what they depend on.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Family, Generator};
 use crate::story::{BUCKET, Command, CopyRules, Fault, Step};

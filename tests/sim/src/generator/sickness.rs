@@ -1,6 +1,6 @@
 //! Stories in which one member falls sick at some moment, and stays so.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 use crate::story::{Command, CopyRules, Shape, Sickness, Step, Story};

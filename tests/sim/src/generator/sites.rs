@@ -1,6 +1,6 @@
 //! Stories of rotated disks and of a second fabric that pulls.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 use crate::story::{BucketFault, Command, DISKS, Fault, SiteEvent, Step, Story};

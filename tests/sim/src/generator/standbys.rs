@@ -3,7 +3,7 @@
 use outrider_proto::rpc::StandbyOperation::{
     Failback, PlannedFailover, Remove, Resync, Test, Undo, UnplannedFailover, Verify,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 use crate::story::StandbyEvent::{

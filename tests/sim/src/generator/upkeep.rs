@@ -1,6 +1,6 @@
 //! Stories in which every member returns to an old image, or a repair lacks the space.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Family, Generator};
 use crate::story::{BUCKET, Command, CopyRules, Fault, Shape, Step, Story};

@@ -1,7 +1,7 @@
 //! Stories in which all kinds of workloads meet new instances, lost state and wrong clocks.
 
 use outrider_proto::rpc::StandbyOperation::{Failback, PlannedFailover, Undo};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DAY, Family, Generator};
 use crate::story::StandbyEvent::{BackUp, Operate};

@@ -12,7 +12,7 @@ use outrider_proto::tree::{self, PageError};
 use outrider_repository::{BackendError, get_chunks};
 use outrider_storage_client::{ClientError, JobStore};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// The smallest size that the product allows, bytes.
 pub(crate) const CHUNK_SIZE: u32 = 64 << 10;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::oracle::VmNumber;
 use super::story::{
@@ -118,7 +118,7 @@ struct AssumedVm {
 /// The year of a seed.
 pub(crate) fn generate(seed: u64) -> Story {
     let mut rng = StdRng::seed_from_u64(seed);
-    let habits = HABITS.choose_multiple(&mut rng, HABITS_PER_YEAR).copied().collect();
+    let habits = HABITS.sample(&mut rng, HABITS_PER_YEAR).copied().collect();
     let mut generator = Generator {
         rng,
         steps: Vec::new(),
@@ -132,7 +132,7 @@ pub(crate) fn generate(seed: u64) -> Story {
     generator.pattern = generator.any(&PATTERNS);
     let year = YearShape { pattern: generator.pattern, weekly: generator.one_in(3) };
 
-    let optional = OPTIONAL.choose_multiple(&mut generator.rng, OPTIONAL_ACTIONS_PER_YEAR);
+    let optional = OPTIONAL.sample(&mut generator.rng, OPTIONAL_ACTIONS_PER_YEAR);
     let mut actions = COMMON.to_vec();
     actions.extend(optional.map(|action| (*action, 3)));
 

@@ -9,7 +9,7 @@ use outrider_state::storage::desired_layout::{LayoutChange, LayoutRefusal};
 use outrider_state::{Change, Command, Outcome, State};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::settings::StorageConfig;
@@ -103,7 +103,7 @@ impl World {
             return;
         }
         let id = self.committed.len() as u32;
-        for name in keepers.choose_multiple(rng, durable) {
+        for name in keepers.sample(rng, durable) {
             self.holds.get_mut(name).expect("known").insert(id);
         }
         self.committed.insert(id, pg);

@@ -13,7 +13,7 @@ use outrider_proto::record::Kind;
 use outrider_proto::rpc::FileChanges;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 pub(super) const PROGRAMS: [&str; 4] = ["mkntfs", "ntfscp", "mke2fs", "debugfs"];

@@ -1,6 +1,6 @@
 //! The restores and rollbacks of a year, with their options and their faults.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Generator, NAMES};
@@ -22,7 +22,7 @@ impl Generator {
         let numbered_vms = (0..).zip(&self.vms).filter(|(_, vm)| self.is_there(vm));
         let numbers = Vec::from_iter(numbered_vms.map(|(number, _)| number));
         let count = self.any(&[2, 2, 3]);
-        let vms = Vec::from_iter(numbers.choose_multiple(&mut self.rng, count).copied());
+        let vms = Vec::from_iter(numbers.sample(&mut self.rng, count).copied());
         if vms.is_empty() { None } else { self.overwrite_all(vms) }
     }
 
