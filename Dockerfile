@@ -1,9 +1,9 @@
 # One image for coordinators and storage nodes: the one binary. The chart also uses the base image's `sh` and `cp`.
 #
-#   docker build --build-arg OUTRIDER_COMMIT="$(git rev-parse --short HEAD)" -t outrider:0.6.0 .
-#   docker run --rm outrider:0.6.0 --help
+#   docker build --build-arg OUTRIDER_COMMIT="$(git rev-parse --short HEAD)" -t outrider:0.7.0 .
+#   docker run --rm outrider:0.7.0 --help
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # The C parts of ring and zstd; nothing else is compiled from C, nothing from C++.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends gcc libc6-dev make \

@@ -26,7 +26,7 @@ use crate::retention::RetentionChange;
 use crate::storage::desired_layout::LayoutChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub const LEVEL: u32 = 13;
+pub const LEVEL: u32 = 14;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
@@ -171,6 +171,8 @@ pub const VM_STARTS: u32 = 13;
 pub const BLOCKER_REMEDIES: u32 = 13;
 /// Since this level, the number of a commit is at least its time.
 pub const DATED_COMMITS: u32 = 13;
+/// Since this level, requests take the safe choice by default, and commands carry accepted risks.
+pub const SAFE_DEFAULTS: u32 = 14;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.

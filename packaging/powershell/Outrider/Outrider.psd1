@@ -1,6 +1,6 @@
 @{
     RootModule           = 'Outrider.psm1'
-    ModuleVersion        = '0.6.0'
+    ModuleVersion        = '0.7.0'
     GUID                 = 'b6a0f1de-3c57-4e92-8d14-5f7a9c20e6b3'
     Author               = 'Outrider'
     Description          = 'Manages an Outrider backup fabric through its HTTP API.'

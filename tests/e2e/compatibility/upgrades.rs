@@ -17,7 +17,7 @@ use rand::seq::SliceRandom;
 
 const VM: &str = "archive";
 /// The level of Raft commands that the last release understands.
-const LAST_RELEASED_LEVEL: u32 = 12;
+const LAST_RELEASED_LEVEL: u32 = 13;
 
 /// A process of the fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
