@@ -129,6 +129,10 @@ codes! {
     TARGET_REFUSED = "OUT-C-0141", Refused, "No such target, copy policy or off-site copy, or its name or address is in use.", "List them with `outrider target list`, `outrider target policy list` or `outrider target points`.";
     TARGET_FAILED = "OUT-C-0142", Refused, "The target did not pass its test, or no storage node could test it.", "Correct what the error names: the address, the credentials, the bucket's Object Lock, or the network of the storage node.";
     STANDBY_REFUSED = "OUT-C-0181", Refused, "The standby does not exist, or its state does not allow this operation.", "`outrider standby show VM` shows its state and what to do.";
+    RISK_NOT_ACCEPTED = "OUT-C-0201", Refused,
+        "The request would lose data, use the wrong data, expose data or harm production.",
+        "Nothing has changed. Take the safe way that the error describes, or add the option that \
+         it names.";
     BACKUP_WINDOW_CLOSED = "OUT-N-0121", Retry, "The backup was stopped because its backup window closed.", "Nothing: it continues in the next backup window and does not send again what storage has. If it never finishes, lengthen the window, or turn `--stop-at-end` off.";
     INTERNAL = "OUT-C-9999", Bug, "An internal error occurred.", "Report it with the log of the process named.";
 }

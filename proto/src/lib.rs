@@ -23,6 +23,7 @@ pub mod receipt;
 pub mod record;
 pub mod removal;
 pub mod restore_space;
+pub mod risk;
 pub mod role;
 pub mod root;
 pub mod rpc;

@@ -6,9 +6,11 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use outrider_proto::risk::Risk;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::CommandError;
 pub use crate::table::{fields, right, summary, table};
 
 /// Like the standard macro, but tolerates a reader that closes early:
@@ -147,6 +149,30 @@ pub fn bytes(n: u64) -> String {
         unit += 1;
     }
     if unit == 0 { format!("{n} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+}
+
+/// Prints a note to standard error. It only informs: what means a loss, wrong data, a leak or harm to
+/// production is a [`Risk`], and goes to [`accept`].
+pub fn note(text: impl fmt::Display) {
+    eprintln!("warning: {}", plain(&text.to_string()));
+}
+
+/// Continues only if the command has the risk's option, or if a person at a terminal agrees.
+///
+/// # Errors
+/// The risk is not accepted.
+pub fn accept(risk: Risk, has_option: bool) -> Result<(), CommandError> {
+    let Err(refusal) = risk.unless(has_option) else { return Ok(()) };
+
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        eprint!("{}. Continue? [y/N] ", plain(&refusal.harm));
+        let mut answer = String::new();
+        std::io::stdin().read_line(&mut answer)?;
+        if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+            return Ok(());
+        }
+    }
+    Err(tonic::Status::from(refusal).into())
 }
 
 /// Asks a person at a terminal a question whose default is no. A script always continues.
