@@ -112,7 +112,7 @@ async fn a_controller_whose_certificate_is_signed_with_sha_1_is_refused_with_the
 
     let certificate = CertificateDer::from_pem_file(file("dc.pem")).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(file("dc.key")).expect("a key");
-    let provider = Arc::new(outrider_process::identity::tls::ring_provider());
+    let provider = Arc::new(outrider_process::identity::ring_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider);
     let tls = tls.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
     let tls = Arc::new(tls.with_single_cert(vec![certificate], key).expect("they match"));
