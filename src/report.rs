@@ -156,6 +156,7 @@ fn classify_copy(report: CommandError, error: &ExternalCopyError) -> CommandErro
             let list = format!("outrider point list --offline --kit FILE --from {}", quote(name));
             report.with_exit(Exit::Refused).hint(format!("`{list}` shows what it has."))
         }
+        Doubtful { .. } => report.with_code(error_code::RISK_NOT_ACCEPTED.code),
         UnknownVerdict { newest, earlier, warning, .. } => {
             let hint = format!(
                 "{warning} Choose the newest point with --point {newest}, or an earlier one, such \

@@ -41,7 +41,7 @@ mod spellings;
 mod state_backups;
 pub mod verdicts;
 
-pub use api::operator::points::index::{AmbiguousPoint, PointIndex, latest_point};
+pub use api::operator::points::index::{PointIndex, UndecidedPoint, latest_point};
 pub use config::Config;
 pub use identity::kek::ActiveKek;
 pub use identity::keys::KeysError;

@@ -10,19 +10,25 @@
 //! 1. `intent` decides whether the VM is replaced, recovered, copied or tested.
 //! 2. `skips` leaves out a VM that needs no job.
 //! 3. `hosts` chooses the host.
-//! 4. `job` decides the id of the VM, what it replaces, and whose history it continues.
+//! 4. `job` decides what the VM replaces and whose history it continues, `identity` its GUID and its
+//!    role, and `network` whether it is connected.
 //! 5. `space` places each disk, and checks that it fits.
 //! 6. `claims` compares it with the other VMs of the request.
-//! 7. `obstacles` and `warnings` list what the operator has to know.
+//! 7. `obstacles` lists why it would fail, `risks` the harm that needs an option, and `notes` what
+//!    only informs.
 //!
 //! A rollback is planned as a restore in place that places no disks. `rollback` has its own rules.
 
 mod claims;
 mod facts;
 mod hosts;
+mod identity;
 mod intent;
 mod job;
+mod network;
+mod notes;
 mod obstacles;
+mod risks;
 mod rollback;
 mod skips;
 mod space;
@@ -30,12 +36,12 @@ pub mod successions;
 #[cfg(test)]
 mod tests;
 pub mod used_files;
-mod warnings;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{GroupId, JobId, VmKey};
+use outrider_proto::risk::{Risk, UnacceptedRisk};
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
@@ -44,15 +50,15 @@ use outrider_state::points::Point;
 
 use self::claims::Claims;
 pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
-pub use self::intent::{RestoreIntent, RestoreSpec, Selection, present_name};
+pub use self::intent::{AcceptedRisks, RestoreIntent, RestoreSpec, Selection, present_name};
 pub use self::job::outline;
+pub use self::network::running_stand_in;
 pub use self::obstacles::{PlanRefusal, require_feature, require_hypervisor};
 pub use self::rollback::{RollbackRefusal, expected_downtime_ms};
 use self::skips::EarlierJobs;
 pub use self::skips::LEFT_ALONE;
 use self::space::Volumes;
 pub use self::space::{DiskSpace, claims_before, place_single_disk};
-pub use self::warnings::running_stand_in;
 use crate::schedule::LeaderFacts;
 use crate::test_restores::only_reads;
 
@@ -115,12 +121,21 @@ pub struct Findings {
     pub refusal: Option<PlanRefusal>,
     /// Why the job would fail or wait.
     pub obstacles: Vec<String>,
-    /// Harm that the restore may do. Clients show these before they start it.
+    /// The harm that the request has not accepted. No job is created, and each is among the obstacles.
+    pub risks: Vec<UnacceptedRisk>,
+    /// The notes that clients show even without a dry run.
     pub warnings: Vec<String>,
     pub remarks: Vec<String>,
 }
 
 impl Findings {
+    fn meet(&mut self, risk: Option<Risk>, is_accepted: bool) {
+        if let Some(Err(refusal)) = risk.map(|risk| risk.unless(is_accepted)) {
+            self.obstacles.push(refusal.to_string());
+            self.risks.push(refusal);
+        }
+    }
+
     fn refuse(&mut self, refusal: PlanRefusal) {
         self.obstacles.push(refusal.to_string());
         self.refusal.get_or_insert(refusal);
@@ -220,7 +235,9 @@ impl<'a> Planner<'a> {
         if let Some(skip) = self.earlier.skip(intent) {
             vm.step = skip.step;
             vm.host = skip.host;
-            if skip.step == Step::Blocked {
+            if skip.is_repetition {
+                vm.findings.meet(Some(Risk::new(skip.reason, risks::AGAIN)), false);
+            } else if skip.step == Step::Blocked {
                 vm.findings.obstacles.push(skip.reason);
             } else {
                 vm.findings.remarks.push(skip.reason);
@@ -253,11 +270,13 @@ impl<'a> Planner<'a> {
             obstacles::of_reading(self.inputs, intent, &vm.host, &mut vm.findings);
         } else if restore.is_rollback() {
             self.find_obstacles(intent, &restore, &mut vm.findings);
-            self.find_rollback_warnings(intent, &restore, vm);
+            self.find_risks(intent, &restore, vm);
+            self.find_rollback_notes(intent, &restore, vm);
         } else {
             self.find_obstacles(intent, &restore, &mut vm.findings);
             self.volumes.place(intent, &mut restore, vm);
-            self.find_warnings(intent, &restore, vm);
+            self.find_risks(intent, &restore, vm);
+            self.find_notes(intent, &restore, vm);
 
             // The answer names the disks that the failed restore has kept, which decide the volume.
             if self.earlier.has_failed(intent) {

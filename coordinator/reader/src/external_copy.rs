@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_coordinator::recovery::open_keys;
-use outrider_coordinator::{KeysError, PointIndex, verdicts};
+use outrider_coordinator::{KeysError, PointIndex, UndecidedPoint, verdicts};
 use outrider_folder::{FolderError, FolderRepository};
 use outrider_offsite::{
     OffsiteError, PackReader, PointList, PointSource, Repository, StoredPoint, TargetConfig,
@@ -40,6 +40,8 @@ pub enum ExternalCopyError {
     UnknownPoint { name: String, id: String },
     #[error("in {name}, {candidates}")]
     Ambiguous { name: String, candidates: String },
+    #[error("in {name}, {doubt}")]
+    Doubtful { name: String, doubt: String },
     #[error(
         "it is unknown whether the newest recovery point of VM {vm:?} is suspect: {name} does not \
          deliver a note with its verdict"
@@ -345,7 +347,10 @@ impl ExternalCopy {
             (Ok(Some(point)), _) => return Ok(point),
             (Ok(None), "") => ExternalCopyError::UnknownVm { name, vm: vm.to_owned() },
             (Ok(None), id) => ExternalCopyError::UnknownPoint { name, id: id.to_owned() },
-            (Err(error), _) => ExternalCopyError::Ambiguous { name, candidates: error.to_string() },
+            (Err(UndecidedPoint::Ambiguous(candidates)), _) => {
+                ExternalCopyError::Ambiguous { name, candidates }
+            }
+            (Err(doubt), _) => ExternalCopyError::Doubtful { name, doubt: doubt.to_string() },
         })
     }
 

@@ -3,6 +3,7 @@
 pub mod ancestry;
 pub mod bindings;
 pub mod catalogue;
+pub mod choice;
 pub mod comparisons;
 pub mod damage;
 pub mod imports;

@@ -69,10 +69,14 @@ function Restore-OutriderVM {
     A recovery point; or a VM or its name, for its newest recovery point.
     .PARAMETER Overwrite
     Replace the VM of that name. It asks first, unless -Confirm:$false is given.
+    .PARAMETER Connect
+    Connect a copy to the network of its original.
+    .PARAMETER Again
+    Replace a VM that has run since it was restored, and discard what it has written.
     .PARAMETER Setting
     Any other fields of POST /restores.
     .EXAMPLE
-    Get-OutriderPoint web -First 1 | Restore-OutriderVM -Name web-copy -Disconnect -Wait
+    Restore-OutriderVM web -Name web-copy -Wait
     #>
     [CmdletBinding(SupportsShouldProcess)]
     param(
@@ -84,6 +88,8 @@ function Restore-OutriderVM {
         [switch] $KeepGuid,
         [switch] $HighlyAvailable,
         [switch] $Disconnect,
+        [switch] $Connect,
+        [switch] $Again,
         [switch] $PowerOn,
         [switch] $Instant,
         [hashtable] $Setting = @{},
@@ -98,6 +104,7 @@ function Restore-OutriderVM {
             name = $Name; to_host = $HostName; folder = $Folder
             overwrite = $Overwrite.IsPresent; keep_guid = $KeepGuid.IsPresent; highly_available = $HighlyAvailable.IsPresent
             disconnect = $Disconnect.IsPresent; power_on = $PowerOn.IsPresent; instant = $Instant.IsPresent
+            connect = $Connect.IsPresent; again = $Again.IsPresent
         }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
@@ -121,6 +128,8 @@ function Start-OutriderRollback {
     Compare only what change tracking names. The next backup then compares all data.
     .PARAMETER KeepReplaced
     Keep the present state as a checkpoint of the VM.
+    .PARAMETER Again
+    Roll a VM back that has run since it was restored, and discard what it has written.
     .PARAMETER Setting
     Any other fields of POST /rollbacks.
     .EXAMPLE
@@ -131,13 +140,14 @@ function Start-OutriderRollback {
         [Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Source,
         [switch] $Quick,
         [switch] $KeepReplaced,
+        [switch] $Again,
         [switch] $PowerOn,
         [hashtable] $Setting = @{},
         [switch] $Wait
     )
     begin { $jobs = [Collections.Generic.List[object]]::new() }
     process {
-        $body = @{ quick = $Quick.IsPresent; keep_replaced = $KeepReplaced.IsPresent; power_on = $PowerOn.IsPresent }
+        $body = @{ quick = $Quick.IsPresent; keep_replaced = $KeepReplaced.IsPresent; again = $Again.IsPresent; power_on = $PowerOn.IsPresent }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
         try {

@@ -233,6 +233,10 @@ pub struct VmDetails {
     pub points: Vec<RecoveryPoint>,
     /// The one that a restore takes by default.
     pub latest_point_id: Option<String>,
+    /// Why a restore that names only the VM is refused.
+    pub latest_point_doubt: Option<String>,
+    /// The last point that is free of that doubt.
+    pub safer_point_id: Option<String>,
     /// Those of the host that has it.
     pub host_features: Vec<String>,
     /// The guest in the VM, if its agent can restore files now.

@@ -58,11 +58,22 @@ pub struct RestoreRequest {
     pub name: String,
     pub folder: String,
     pub overwrite: bool,
+    /// Also for a copy. A VM that is replaced or recovered keeps its GUID anyway.
     pub keep_guid: bool,
+    /// Give a VM that is replaced or recovered a new GUID and new MAC addresses.
+    pub new_guid: bool,
     pub highly_available: bool,
     /// Maps switches of the VM (`*`: any other one) to switches of the host.
     pub switches: BTreeMap<String, String>,
     pub disconnect: bool,
+    /// Connect the VM although its original, or another copy, is on the same network.
+    pub connect: bool,
+    /// Replace a VM that has run since it was restored, and discard what it has written.
+    pub again: bool,
+    /// Restore although the VM would exist twice, lose later data, or leave its group.
+    pub force: bool,
+    /// Write encrypted disks in the clear.
+    pub decrypt: bool,
     pub discard_saved_state: bool,
     /// Restore lost data as zeros. The job then lists the ranges, and has an error code.
     pub zero_lost: bool,
@@ -101,6 +112,11 @@ impl From<RestoreRequest> for rpc::RestoreRequest {
             target_folder: request.folder,
             overwrite: request.overwrite,
             keep_guid: request.keep_guid,
+            new_guid: request.new_guid,
+            connect: request.connect,
+            again: request.again,
+            force: request.force,
+            decrypt: request.decrypt,
             highly_available: request.highly_available,
             switches: switches(request.switches),
             disconnect: request.disconnect,
@@ -131,6 +147,8 @@ view! {
         expected_ms: u64,
         /// Why it would fail or wait.
         obstacles: Vec<String>,
+        /// The fields of the request that accept obstacles, such as `again`.
+        risk_options: Vec<String>,
         remarks: Vec<String>,
         /// The remarks that need attention before the restore starts.
         warnings: Vec<String> = plan.copy_warnings.clone(),
@@ -256,7 +274,7 @@ pub struct BulkRestoreRequest {
     pub hosts: Vec<String>,
     /// Take the newest recovery points before this time; 0: the newest.
     pub before_unix_ms: u64,
-    /// For a VM with an unusual change, take a point before that change.
+    /// Take the point before each VM's unusual change. Without a time, no other VM is replaced.
     pub before_change: bool,
     /// For all VMs. `point_id`, `vm` and `to_host` are ignored; a `*` in `name` stands for the VM's own name.
     pub options: RestoreRequest,
@@ -331,7 +349,7 @@ view! {
     PlannedRestore from |restore: rpc::PlannedRestore| {
         vm_name: String,
         vm: String,
-        /// `restore`, `started`, `under way`, `there` or `blocked`.
+        /// `restore`, `started`, `under way`, `there`, `left out` or `blocked`.
         state: String,
         point: Option<RecoveryPoint>,
         host: String,
@@ -346,6 +364,8 @@ view! {
         delay_ms: u64,
         /// They need a decision: the VM is not restored.
         obstacles: Vec<String>,
+        /// The fields of the request that accept obstacles, such as `again`.
+        risk_options: Vec<String>,
         remarks: Vec<String>,
         /// The remarks that need attention before the restore starts.
         warnings: Vec<String>,

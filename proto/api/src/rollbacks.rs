@@ -34,6 +34,10 @@ pub struct RollbackRequest {
     pub quick: bool,
     /// Keep the present state as a checkpoint of the VM.
     pub keep_replaced: bool,
+    /// Roll a VM back that has run since it was restored, and discard what it has written.
+    pub again: bool,
+    /// Roll back although the VM would exist twice, or lose later data.
+    pub force: bool,
     pub power_on: bool,
     /// Start the VM, and check that it boots within this time.
     pub boot_check_seconds: u64,
@@ -52,7 +56,7 @@ pub struct BulkRollbackRequest {
     pub vms: Vec<String>,
     /// Take the newest recovery points before this time; 0: the newest.
     pub before_unix_ms: u64,
-    /// For a VM with an unusual change, take a point before that change.
+    /// Take the point before each VM's unusual change. Without a time, other VMs are left out.
     pub before_change: bool,
     /// For all VMs. `point_id` and `vm` are ignored.
     pub options: RollbackRequest,

@@ -38,7 +38,8 @@ pub(super) struct Args {
     /// The newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "point")]
     before: Option<u64>,
-    /// For a VM with an unusual change, the last recovery point before that change
+    /// For a VM with an unusual change, the last recovery point before that change. Without
+    /// --before, no other VM is replaced
     #[arg(long, conflicts_with_all = ["point", "without_coordinators"])]
     before_change: bool,
     /// The host to restore on; without it where the VM ran last. Several VMs are spread over the hosts given, or over those
@@ -58,9 +59,12 @@ pub(super) struct Args {
     /// Replace another VM that has the name: its id, as `outrider vm list` shows it
     #[arg(long, value_name = "ID")]
     replace: Option<String>,
-    /// Keep the VM's GUID
+    /// Keep the GUID also for a copy. A VM that is replaced or recovered keeps it anyway
     #[arg(long)]
     keep_guid: bool,
+    /// Give a VM that is replaced or recovered a new GUID and new MAC addresses
+    #[arg(long, conflicts_with = "keep_guid")]
+    new_guid: bool,
     /// Make it a clustered role
     #[arg(long)]
     highly_available: bool,
@@ -68,9 +72,21 @@ pub(super) struct Args {
     /// id; may be given several times; * is any other switch)
     #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
     switches: Vec<rpc::SwitchChoice>,
-    /// Leave the network adapters unconnected. Without it, a copy starts on the network of its original
+    /// Leave the network adapters unconnected, as those of a copy are while its original exists
     #[arg(long)]
     disconnect: bool,
+    /// Connect the VM although its original, or another copy, is on the same network
+    #[arg(long, conflicts_with = "disconnect")]
+    connect: bool,
+    /// Replace a VM that has run since it was restored, and discard what it has written
+    #[arg(long)]
+    again: bool,
+    /// Restore although the VM would exist twice, lose later data, or leave its group
+    #[arg(long)]
+    force: bool,
+    /// Write encrypted disks in the clear
+    #[arg(long)]
+    decrypt: bool,
     /// Discard a saved state that another host could not resume
     #[arg(long)]
     discard_saved_state: bool,
@@ -198,6 +214,11 @@ impl Args {
             overwrite: self.overwrite,
             power_on: self.power_on,
             keep_guid: self.keep_guid,
+            new_guid: self.new_guid,
+            connect: self.connect,
+            again: self.again,
+            force: self.force,
+            decrypt: self.decrypt,
             highly_available: self.highly_available,
             switches: self.switches,
             disconnect: self.disconnect,
@@ -395,9 +416,7 @@ async fn choose_point(
         .await?;
 
     announce(plan.point.as_ref());
-    for warning in &plan.copy_warnings {
-        eprintln!("warning: {}", output::plain(warning));
-    }
+    plan.copy_warnings.iter().for_each(output::note);
 
     if let Some(point) = plan.point {
         request.point_id = point.point_id;

@@ -23,7 +23,8 @@ pub(super) struct Args {
     /// 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "point")]
     before: Option<u64>,
-    /// For a VM with an unusual change, the last recovery point before that change
+    /// For a VM with an unusual change, the last recovery point before that change. Without
+    /// --before, other VMs are left out
     #[arg(long, conflicts_with = "point")]
     before_change: bool,
     /// Compare only what change tracking names. The next backup then compares all data
@@ -32,6 +33,12 @@ pub(super) struct Args {
     /// Keep the present state as a checkpoint of the VM
     #[arg(long)]
     keep_replaced: bool,
+    /// Roll a VM back that has run since it was restored, and discard what it has written
+    #[arg(long)]
+    again: bool,
+    /// Roll back although the VM would exist twice, or lose later data
+    #[arg(long)]
+    force: bool,
     /// Start the VM afterwards
     #[arg(long)]
     power_on: bool,
@@ -78,6 +85,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         rollback: true,
         quick: args.quick,
         keep_replaced: args.keep_replaced,
+        again: args.again,
+        force: args.force,
         power_on: args.power_on,
         boot_check,
         ..rpc::RestoreRequest::default()

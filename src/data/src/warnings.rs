@@ -2,23 +2,24 @@
 
 use outrider_proto::model::vm_key;
 use outrider_proto::rpc;
+use outrider_terminal::output;
 
-/// Warns before an operator relies on a recovery point that is damaged or lacks disks. Reads of a
-/// damaged point fail only where they reach the lost data.
+/// Names the flaws of a recovery point. The name of a VM never means a doubtful one, so the operator
+/// has accepted them by its id. Reads of a damaged point fail only where they reach the lost data.
 pub(crate) fn warn_of(point: Option<&rpc::Point>) {
     for missing in point.into_iter().flat_map(outrider_api::text::missing_disks) {
-        eprintln!("warning: {missing}");
+        output::note(missing);
     }
     if let Some(point) = point.filter(|point| !point.damage.is_empty()) {
         let rpc::Point { point_id, damage, remedy, .. } = point;
         let label = damage_label(point);
-        eprintln!("warning: recovery point {point_id} is {label}: {damage}; {remedy}");
+        output::note(format!("recovery point {point_id} is {label}: {damage}; {remedy}"));
     }
     if let Some(point) = point.filter(|point| !point.suspicion.is_empty()) {
-        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+        output::note(format!("recovery point {} is suspect: {}", point.point_id, point.suspicion));
     }
     if let Some(point) = point.filter(|point| !point.change_warning.is_empty()) {
-        eprintln!("warning: {}", outrider_terminal::output::plain(&point.change_warning));
+        output::note(&point.change_warning);
     }
 }
 
@@ -44,8 +45,7 @@ pub(crate) fn using(point: &rpc::Point) -> String {
         "using recovery point {} of {:?} ({}), taken {}",
         point.point_id,
         point.vm_name,
-        vm.map(|vm| outrider_terminal::output::plain(&vm.to_string()).into_owned())
-            .unwrap_or_default(),
-        outrider_terminal::output::time(point.taken_unix_ms)
+        vm.map(|vm| output::plain(&vm.to_string()).into_owned()).unwrap_or_default(),
+        output::time(point.taken_unix_ms)
     )
 }

@@ -62,14 +62,16 @@ impl PointSelector {
             return Ok((fabric.read(point, vm).await?, None));
         }
         let operator = connection.open()?;
-        let point = match &self.vm {
-            Some(vm) => newest_point(&operator, vm).await?,
-            None => point.to_owned(),
+        let request = rpc::ReadAccessRequest {
+            point_id: point.to_owned(),
+            vm: vm.to_owned(),
+            ..Default::default()
         };
-        // With the name, the coordinator refuses one that could also mean a lost VM.
-        let request =
-            rpc::ReadAccessRequest { point_id: point, vm: vm.to_owned(), ..Default::default() };
         let access = operator.grant_access(request).await?;
+
+        if let Some((vm, chosen)) = self.vm.as_ref().zip(access.point.as_ref()) {
+            note_later_point(&operator.points(vm).await?, chosen);
+        }
         announce(access.point.as_ref());
         Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
     }
@@ -82,13 +84,18 @@ pub(super) async fn newest_point(operator: &Operator, vm: &str) -> Result<String
         return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
             .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
     };
-    if let Some(last) = history.last().filter(|last| last.point_id != newest.point_id) {
+    note_later_point(&history, newest);
+    Ok(newest.point_id.clone())
+}
+
+fn note_later_point(history: &[rpc::Point], chosen: &rpc::Point) {
+    if let Some(last) = history.last().filter(|last| last.point_id != chosen.point_id) {
         eprintln!(
-            "note: the later recovery point {} is damaged or suspect; --point reads it all the same",
+            "note: the later recovery point {} is damaged, suspect or discarded; --point reads it \
+             all the same",
             last.point_id
         );
     }
-    Ok(newest.point_id.clone())
 }
 
 // A command adds further ways to choose with `group = "which"`.

@@ -62,6 +62,8 @@ fn shared_options(request: RollbackRequest) -> RestoreRequest {
         point_id: request.point_id,
         vm: request.vm,
         keep_replaced: request.keep_replaced,
+        again: request.again,
+        force: request.force,
         power_on: request.power_on,
         boot_check_seconds: request.boot_check_seconds,
         boot_text: request.boot_text,

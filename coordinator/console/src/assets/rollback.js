@@ -7,6 +7,7 @@ import { latest } from "./form.js";
 import { jobPage } from "./job-parts.js";
 import { failure, field, folded, option, pointSelect, problem, prose } from "./parts.js";
 import { restoreEffects, restoreOutline } from "./restore-effects.js";
+import { pointDoubt, riskChoices } from "./restore-risks.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
 
@@ -14,20 +15,23 @@ const BOOT_CHECK_SECONDS = 300;
 
 /** `pointId`: without it, the point before an unusual change is chosen, or else the newest good one. */
 export async function rollBack(wanted, pointId = null) {
-  const { vm, points, latest_point_id: latestId } = await ask("GET", `/vms/${encodeURIComponent(wanted)}`);
+  const details = await ask("GET", `/vms/${encodeURIComponent(wanted)}`);
+  const { vm, points } = details;
   if (points.length === 0) throw new Error(t("noPoints"));
   const name = vm?.name ?? points[0].vm_name;
 
-  const point = pointSelect(points, pointId ?? vm?.unusual_change?.held_point_id ?? latestId);
+  const point = pointSelect(points, pointId ?? details.safer_point_id ?? details.latest_point_id);
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
     h("input", { type: "checkbox", name: key }),
   );
+  const risks = riskChoices();
   const request = () => ({
     point_id: point.value,
     power_on: start.checked,
     keep_replaced: keep.checked,
     quick: quick.checked,
     boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
+    ...risks.accepted(),
   });
 
   const plan = h("div", { "aria-live": "polite" });
@@ -40,6 +44,7 @@ export async function rollBack(wanted, pointId = null) {
       ),
     (found) => {
       isBlocked = Boolean(found.error) || found.obstacles.length > 0;
+      risks.offer(found.risk_options);
       fill(plan, found.error ? failure(found.error) : planned(found));
       plan.dispatchEvent(new Event("input", { bubbles: true }));
     },
@@ -62,12 +67,13 @@ export async function rollBack(wanted, pointId = null) {
     field(t("pointToUse"), point),
     option(start, t("powerOn")),
     option(keep, t("rollback.keep"), t("rollback.keepHint")),
+    risks.labels,
     advanced,
   );
   return confirm({
     title: t("rollback.title", { vm: name }),
     text: t("rollback.note"),
-    content: [choices, plan],
+    content: [pointDoubt(details), choices, plan],
     name,
     yes: t("rollBack"),
     wide: true,

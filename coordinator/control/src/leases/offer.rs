@@ -274,6 +274,8 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         target_name: r.name.clone(),
         target_folder: r.folder.clone(),
         keep_guid: r.options.keep_guid,
+        keep_addresses: r.options.keep_addresses,
+        decrypt: r.options.decrypt,
         overwrite: r.options.overwrite,
         power_on: r.options.power_on,
         highly_available: r.options.highly_available,

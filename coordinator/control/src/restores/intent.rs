@@ -46,11 +46,26 @@ pub struct RestoreSpec {
     pub folder: String,
     /// The VM that the operator has named by its id to be replaced.
     pub replace: Option<VmKey>,
+    /// As they were asked for. The job's may be safer.
     pub options: RestoreOptions,
+    /// Whether a VM that takes the place of its original is to get a new identity.
+    pub new_guid: bool,
+    pub accepts: AcceptedRisks,
     /// Lower numbers are restored first, and VMs without a number last.
     pub order: Option<u32>,
     /// The pause after the restores with lower numbers, milliseconds.
     pub delay_ms: u64,
+}
+
+/// The options that accept harm. Each has the name of its flag.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AcceptedRisks {
+    /// The VM shares a network with another one of its computer name and addresses.
+    pub connect: bool,
+    /// What the VM has written since its last restore is discarded.
+    pub again: bool,
+    /// The VM exists twice, lacks later data, or leaves its group.
+    pub force: bool,
 }
 
 /// How the request has named a VM.
@@ -79,6 +94,8 @@ impl RestoreSpec {
             folder: String::new(),
             replace: None,
             options: RestoreOptions::default(),
+            new_guid: false,
+            accepts: AcceptedRisks::default(),
             order: None,
             delay_ms: 0,
         }
@@ -89,12 +106,13 @@ impl RestoreSpec {
         self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == host)
     }
 
-    /// Whether the request leaves the VM alone because `host` still has it.
+    /// Whether the request leaves the VM alone because `host` still has it. Hosts say where lost VMs
+    /// go, and not which VMs are restored, unless the request is a drill without a network.
     pub fn leaves_vm_alone(&self, host: &str) -> bool {
         matches!(self.selection, Selection::Listed | Selection::GroupMember)
             && self.name.is_none()
             && !self.options.overwrite
-            && self.allows_host(host)
+            && (self.allows_host(host) || !self.options.disconnect)
     }
 
     pub fn is_rollback(&self) -> bool {

@@ -10,7 +10,7 @@ use outrider_state::points::test_restores::test_vm_name;
 use outrider_state::{State, levels};
 
 use super::intent::{RestoreIntent, Selection, is_vm};
-use super::{PlanRefusal, PlannedVm, rollback};
+use super::{PlanRefusal, PlannedVm, identity, network, rollback};
 use crate::ids::IdSource;
 use crate::test_restores::{only_reads, recovery_plan};
 use crate::wire;
@@ -26,7 +26,6 @@ pub(super) fn parameters(
     let mut options = intent.spec.options.clone();
 
     let replaced_id = replaced_id(state, intent, host, namesakes)?;
-    options.keep_guid = can_keep_guid(state, intent, host, replaced_id)?;
     options.overwrite |= replaced_id.is_some();
     options.replace = replaced_id.map(|vm| vm.guid.to_string()).unwrap_or_default();
 
@@ -42,6 +41,8 @@ pub(super) fn parameters(
 
     options.continues = continuation(state, intent, host);
     options.purpose = Some(intent.purpose.clone());
+    options.disconnect |= network::is_isolated(state, intent, host);
+    identity::decide(state, intent, host, replaced_id, &mut options)?;
 
     Ok(Restore {
         kind: intent.spec.kind.clone(),
@@ -92,54 +93,14 @@ fn replaced_id<'a>(
     })
 }
 
-/// A host can only keep the GUID that is in the point. It does not see that a VM with another GUID is
-/// the same workload, and would start a second one beside it. Nor does it see that a VM without a
-/// cluster role has that GUID on another node.
-fn can_keep_guid(
-    state: &State,
-    intent: &RestoreIntent,
-    host: &str,
-    replaced_id: Option<&VmKey>,
-) -> Result<bool, PlanRefusal> {
-    if !intent.spec.options.keep_guid {
-        return Ok(false);
-    }
-
-    let instance = &intent.instance;
-    let target_host = state.hosts.get(host).filter(|host| host.realm == instance.realm);
-    let existing_vm =
-        state.vms.get(instance).filter(|vm| vm.gone_since_ms.is_none() && target_host.is_some());
-
-    let is_later_instance = instance.guid != intent.point.origin().guid && state.tracks_workloads();
-    let is_copy_in_cluster = intent.purpose == RestorePurpose::Copy
-        && target_host.is_some_and(|host| host.cluster_node.is_some());
-    let unseen_vm = existing_vm.filter(|vm| {
-        is_later_instance || is_copy_in_cluster && !vm.clustered && vm.host.as_deref() != Some(host)
-    });
-
-    match unseen_vm {
-        None => Ok(true),
-        Some(_) if replaced_id == Some(instance) => Ok(false),
-        Some(vm) => Err(PlanRefusal::CannotKeepGuid {
-            name: vm.name.clone(),
-            host: vm.host.clone().unwrap_or_else(|| "-".to_owned()),
-        }),
-    }
-}
-
 fn continuation(state: &State, intent: &RestoreIntent, host: &str) -> Continuation {
     if intent.spec.options.is_failback() {
         return Continuation::Undecided;
     }
 
     let instance = &intent.instance;
-    let existing_vm = state.vms.get(instance).filter(|vm| vm.gone_since_ms.is_none());
-    let is_lost = existing_vm.is_none();
-
-    // This job succeeds only if the VM was deleted a moment ago, which the state knows by its end.
-    let wants_its_place =
-        existing_vm.is_some_and(|vm| vm.name == intent.name && vm.host.as_deref() == Some(host));
-    if intent.purpose == RestorePurpose::Copy && wants_its_place {
+    let is_lost = state.vms.get(instance).is_none_or(|vm| vm.gone_since_ms.is_some());
+    if wants_its_place(state, intent, host) {
         return Continuation::Undecided;
     }
 
@@ -160,6 +121,14 @@ fn continuation(state: &State, intent: &RestoreIntent, host: &str) -> Continuati
     } else {
         Continuation::Nothing
     }
+}
+
+/// Such a job succeeds only if the VM was deleted a moment ago, which the state knows by its end.
+pub(super) fn wants_its_place(state: &State, intent: &RestoreIntent, host: &str) -> bool {
+    let existing_vm = state.vms.get(&intent.instance).filter(|vm| vm.gone_since_ms.is_none());
+
+    intent.purpose == RestorePurpose::Copy
+        && existing_vm.is_some_and(|vm| vm.name == intent.name && vm.host.as_deref() == Some(host))
 }
 
 impl PlannedVm {
@@ -226,7 +195,7 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         "create"
     } else if replaces_other_without_role(state, restore) {
         "none"
-    } else if replaced.is_some() || options.keep_guid {
+    } else if replaced.is_some() || options.keep_guid || options.keep_addresses {
         "keep"
     } else {
         "none"

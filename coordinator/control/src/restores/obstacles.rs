@@ -1,4 +1,4 @@
-//! Finds why a restore would fail, wait or do harm.
+//! Finds why a restore would fail or wait.
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
@@ -7,14 +7,12 @@ use outrider_proto::shell::quote;
 use outrider_proto::windows_names::ResourceName;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
-use outrider_state::inventory::vms::{Vm, is_primary};
+use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Restore, RestoreKind, RestorePurpose};
-use outrider_state::points::order;
 
-use super::intent::{RestoreIntent, Selection, is_vm};
-use super::job::starts_vm;
+use super::intent::{RestoreIntent, is_vm};
 use super::{Findings, PlanInputs, Planner};
-use crate::instances::{InstanceStatus, Instances, Presence, answers};
+use crate::instances::{Presence, answers};
 use crate::protection::flaws;
 use crate::test_restores::{can_read, recovery_plan};
 
@@ -137,96 +135,6 @@ impl<'a> Planner<'a> {
             conversion_obstacle(state, intent, &restore.host),
         ];
         findings.obstacles.extend(obstacles.into_iter().flatten());
-
-        match self.superseded_obstacle(intent, restore) {
-            Some(warning) if intent.spec.selection == Selection::Only => {
-                findings.warnings.push(warning);
-            }
-            obstacle => findings.obstacles.extend(obstacle),
-        }
-
-        if let Some(obstacle) =
-            self.moved_obstacle(intent).or_else(|| self.outdated_obstacle(intent))
-        {
-            // A request for one VM goes on, because the other VM may only be a clone.
-            if intent.spec.selection == Selection::Only {
-                findings.warnings.push(obstacle.clone());
-            }
-            findings.obstacles.push(obstacle);
-        }
-    }
-
-    /// A lost VM that has returned joins the group of its successor, and must stay off beside it.
-    fn superseded_obstacle(&self, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
-        let instances = Instances::now(self.inputs.state, self.inputs.live);
-        let former = &intent.instance;
-
-        let is_started = intent.purpose == RestorePurpose::Replace(former.clone())
-            && starts_vm(restore)
-            && !restore.options.disconnect
-            && !instances.is_running(former);
-        let successor = instances.successor(former).filter(|successor| {
-            successor.status != InstanceStatus::Lost && self.inputs.may_mention(&successor.key)
-        });
-
-        successor.filter(|_| is_started).map(|successor| {
-            format!(
-                "VM {:?} {} has taken the place of this one, {former}, and both would run: delete \
-                 this one if it is out of date, or name it alone and leave out --power-on",
-                successor.vm.name,
-                successor.place()
-            )
-        })
-    }
-
-    /// A VM that has moved without its history would come back in its old place, and exist twice.
-    fn moved_obstacle(&self, intent: &RestoreIntent) -> Option<String> {
-        let PlanInputs { state, live, .. } = self.inputs;
-        let instance = &intent.instance;
-
-        let takes_its_place = intent.purpose == RestorePurpose::Recover
-            || intent.purpose == RestorePurpose::Replace(instance.clone());
-        if !takes_its_place || !is_primary(instance) {
-            return None;
-        }
-
-        // A stopped VM that was there first is only what an earlier move has left.
-        let own_arrival_ms = state.vms.get(instance).map_or(0, Vm::arrived_ms);
-        let moved = Instances::now(state, live).possible_moves(instance).find(|twin| {
-            (twin.may_be_in_use() || twin.vm.arrived_ms() > own_arrival_ms)
-                && self.inputs.may_mention(&twin.key)
-        })?;
-
-        Some(format!(
-            "VM {:?} is in {:?} with the id of this VM, and would exist twice: if it has moved \
-             there, first run `outrider vm inherit {} --from {}`; if it is another VM, restore \
-             this one alone with `--point {}`",
-            moved.vm.name,
-            moved.key.realm,
-            quote(&moved.key),
-            quote(instance),
-            intent.point.id
-        ))
-    }
-
-    /// A VM that has moved back lists only the points from before it left, until its history follows.
-    fn outdated_obstacle(&self, intent: &RestoreIntent) -> Option<String> {
-        let state = self.inputs.state;
-        let instance = &intent.instance;
-        let source =
-            state.relocation_source(instance).filter(|key| self.inputs.may_mention(key))?;
-
-        let seems_latest = state.latest(instance)?.id == intent.point.id;
-        let is_outdated = order::is_later(state.latest(&source)?, &intent.point);
-        (seems_latest && is_outdated).then(|| {
-            format!(
-                "the VM has later recovery points from its time in {:?}: to restore one of those, \
-                 first run `outrider vm inherit {} --from {}`",
-                source.realm,
-                quote(instance),
-                quote(&source)
-            )
-        })
     }
 
     /// The VM on the restore's host that has its name or its GUID.
@@ -277,7 +185,8 @@ impl<'a> Planner<'a> {
             } else {
                 format!("`--replace {}`", quote(key))
             };
-            let shares_guid = restore.options.keep_guid && key.guid == intent.point.origin().guid;
+            let shares_guid =
+                intent.spec.options.keep_guid && key.guid == intent.point.origin().guid;
             let new_guid = if shares_guid { " and leave out --keep-guid" } else { "" };
             return Some(format!(
                 "a VM named {name:?} is on host {host} already: choose another name with \

@@ -11,7 +11,7 @@ use outrider_state::{State, levels};
 
 use super::intent::{RestoreIntent, is_vm};
 use super::job::starts_vm;
-use super::warnings::point_remarks;
+use super::notes::point_remarks;
 use super::{PlanInputs, PlannedVm, Planner};
 use crate::instances::Presence;
 use crate::protection::flaws;
@@ -84,7 +84,7 @@ pub(super) fn check(inputs: PlanInputs<'_>, intent: &RestoreIntent) -> Result<()
 }
 
 impl Planner<'_> {
-    pub(super) fn find_rollback_warnings(
+    pub(super) fn find_rollback_notes(
         &self,
         intent: &RestoreIntent,
         restore: &Restore,
@@ -113,8 +113,6 @@ impl Planner<'_> {
                     .push(format!("All data is compared in spite of --quick, because {reason}.")),
             }
         }
-        findings.warnings.extend(self.restored_before(intent));
-        findings.warnings.extend(self.discarded_point(intent));
     }
 }
 

@@ -23,6 +23,7 @@ use outrider_state::workloads::WorkloadId;
 
 use super::intent::{RestoreIntent, Selection};
 use super::job::starts_vm;
+use super::network::is_isolated;
 use super::{PlanInputs, Step};
 use crate::instances::{Presence, answers};
 use crate::protection::flaws::way_back;
@@ -41,6 +42,18 @@ pub(super) struct Skip {
     pub(super) step: Step,
     pub(super) host: String,
     pub(super) reason: String,
+    /// Whether `--again` restores it all the same.
+    pub(super) is_repetition: bool,
+}
+
+impl Skip {
+    fn new(step: Step, host: &str, reason: impl Into<String>) -> Self {
+        Self { step, host: host.to_owned(), reason: reason.into(), is_repetition: false }
+    }
+
+    fn repetition(earlier: &Restore, reason: String) -> Self {
+        Self { is_repetition: true, ..Self::new(Step::Blocked, &earlier.host, reason) }
+    }
 }
 
 /// The restores and test restores that the state remembers.
@@ -164,15 +177,40 @@ impl<'a> EarlierJobs<'a> {
             return self.running_test(intent);
         }
 
+        let starts_anew = intent.spec.accepts.again && intent.spec.options.overwrite;
+        let ended_restore =
+            || self.abandoned_restore(intent).or_else(|| self.finished_restore(intent));
+
         self.running_restore(intent)
-            .or_else(|| self.abandoned_restore(intent))
-            .or_else(|| self.finished_restore(intent))
+            .or_else(|| ended_restore().filter(|_| !starts_anew))
             .or_else(|| self.not_a_vm(intent))
             .or_else(|| self.existing_vm(intent))
     }
 
     pub(super) fn jobs_of(&self, intent: &RestoreIntent) -> &[(&'a Job, &'a Restore)] {
         self.by_workload.get(&intent.workload).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// What a VM that is replaced has written since an earlier restore. A command that is repeated by
+    /// mistake looks like any other; for many VMs, a backup in between may have changed its points.
+    pub(super) fn discarded_work(&self, intent: &RestoreIntent) -> Option<String> {
+        let RestorePurpose::Replace(key) = &intent.purpose else { return None };
+        let mut jobs = self.jobs_of(intent).iter();
+        let (job, earlier) = jobs.find(|(job, _)| job.restored_vm.as_ref() == Some(key))?;
+
+        let occasion = if earlier.point == intent.point.id {
+            "from this recovery point"
+        } else if intent.spec.selection != Selection::Only && self.is_recent(job) {
+            "recently"
+        } else {
+            return None;
+        };
+        has_run_since(self.inputs.state, job, earlier).then(|| {
+            format!(
+                "the VM was already restored {occasion}, and has run since: restoring it again \
+                 would discard what it has written"
+            )
+        })
     }
 
     fn running_test(&self, intent: &RestoreIntent) -> Option<Skip> {
@@ -190,11 +228,11 @@ impl<'a> EarlierJobs<'a> {
                 job.id,
                 way_to_end(job, restore)
             );
-            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+            return Some(Skip::new(Step::Blocked, &restore.host, reason));
         }
 
         let reason = "a test restore of it runs already".to_owned();
-        Some(Skip { step: Step::UnderWay(job.id), host: restore.host.clone(), reason })
+        Some(Skip::new(Step::UnderWay(job.id), &restore.host, reason))
     }
 
     fn running_restore(&self, intent: &RestoreIntent) -> Option<Skip> {
@@ -211,13 +249,13 @@ impl<'a> EarlierJobs<'a> {
                 intent.name,
                 way_to_end(job, restore)
             );
-            return Some(Skip { step: Step::Blocked, host, reason });
+            return Some(Skip::new(Step::Blocked, &host, reason));
         }
 
         let is_on_wanted_host = intent.spec.allows_host(&host)
             || job.attempts.iter().any(|attempt| intent.spec.allows_host(&attempt.host));
         let difference = if is_on_wanted_host {
-            unmet_option(intent, job, restore)
+            unmet_option(self.inputs.state, intent, job, restore)
         } else {
             Some("on another host")
         };
@@ -226,7 +264,7 @@ impl<'a> EarlierJobs<'a> {
                 "job {id} is restoring it from this point, but {difference}: {}",
                 way_to_end(job, restore)
             );
-            return Some(Skip { step: Step::Blocked, host, reason });
+            return Some(Skip::new(Step::Blocked, &host, reason));
         }
 
         let reason = if answers(self.inputs.state, self.inputs.live, &host) {
@@ -237,7 +275,7 @@ impl<'a> EarlierJobs<'a> {
                  elsewhere, cancel job {id} and repeat the command"
             )
         };
-        Some(Skip { step: Step::UnderWay(id), host, reason })
+        Some(Skip::new(Step::UnderWay(id), &host, reason))
     }
 
     /// A job that has not succeeded may have left its VM, which may be in service by now.
@@ -259,10 +297,10 @@ impl<'a> EarlierJobs<'a> {
 
         let reason = format!(
             "job {} did not succeed, but has restored it, so it may hold new data: start it if it \
-             is off, or restore it alone to replace it again",
+             is off",
             job.id
         );
-        Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason })
+        Some(Skip::repetition(restore, reason))
     }
 
     /// A VM that is replaced may have been damaged again since, so there only the jobs of an
@@ -279,11 +317,10 @@ impl<'a> EarlierJobs<'a> {
 
             let reason = format!(
                 "job {} has restored it from an earlier recovery point, for a command that is \
-                 unfinished: repeat that command with a fixed time for --before, or restore this \
-                 VM alone to replace it again",
+                 unfinished: repeat that command with a fixed time for --before",
                 job.id
             );
-            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+            return Some(Skip::repetition(restore, reason));
         }
 
         if intent.spec.options.overwrite
@@ -292,11 +329,10 @@ impl<'a> EarlierJobs<'a> {
         {
             let reason = format!(
                 "job {} has restored it recently, for a command with other VMs, points or options: \
-                 leave it out to keep what it has written since, or restore it alone to replace \
-                 it again",
+                 leave it out to keep what it has written since",
                 job.id
             );
-            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+            return Some(Skip::repetition(restore, reason));
         }
 
         let is_resumed = self.resumed_run().is_some_and(|run| run.covers(job));
@@ -304,22 +340,22 @@ impl<'a> EarlierJobs<'a> {
             return None;
         }
 
-        if let Some(difference) = unmet_option(intent, job, restore) {
+        if let Some(difference) = unmet_option(self.inputs.state, intent, job, restore) {
             let reason = format!(
                 "job {} has restored it already, but {difference}: change that in the \
-                 hypervisor, or restore this VM alone with --overwrite",
+                 hypervisor, or restore this VM with --overwrite --again",
                 job.id
             );
-            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+            return Some(Skip::new(Step::Blocked, &restore.host, reason));
         }
 
         if restore.point != intent.point.id {
             let reason = format!(
                 "job {} has restored it already, and it was backed up since: it is left as it is; \
-                 to replace it again, restore it alone",
+                 --again replaces it again",
                 job.id
             );
-            return Some(Skip { step: Step::There(None), host: restore.host.clone(), reason });
+            return Some(Skip::new(Step::There(None), &restore.host, reason));
         }
 
         // A request for lost VMs only wants them to exist. Any other wants the data of its point.
@@ -333,12 +369,12 @@ impl<'a> EarlierJobs<'a> {
                  since: leave it out, remove that VM, or choose another --name",
                 job.id, intent.name
             );
-            return Some(Skip { step: Step::Blocked, host: restore.host.clone(), reason });
+            return Some(Skip::new(Step::Blocked, &restore.host, reason));
         }
 
-        let reason = "it was restored already from this point; to do it again, restore it alone";
+        let reason = "it was restored already from this point; --overwrite --again does it again";
         let step = Step::There(Some(job.id));
-        Some(Skip { step, host: restore.host.clone(), reason: reason.to_owned() })
+        Some(Skip::new(step, &restore.host, reason))
     }
 
     /// Whether a request with `--overwrite` can neither count this job as its own, nor repeat it.
@@ -458,12 +494,12 @@ impl<'a> EarlierJobs<'a> {
         };
 
         if let Some(host) = running_on.filter(|host| spec.leaves_vm_alone(host)) {
-            return Some(Skip { step: Step::There(None), host: host.to_owned(), reason });
+            return Some(Skip::new(Step::There(None), host, reason));
         }
         let is_blocked = running_on.is_some()
             || spec.options.overwrite && spec.hosts.is_empty()
             || intent.point.vm_obstacle().is_some();
-        is_blocked.then(|| Skip { step: Step::Blocked, host: String::new(), reason })
+        is_blocked.then(|| Skip::new(Step::Blocked, "", reason))
     }
 
     fn existing_vm(&self, intent: &RestoreIntent) -> Option<Skip> {
@@ -472,11 +508,7 @@ impl<'a> EarlierJobs<'a> {
             return None;
         };
 
-        intent.spec.leaves_vm_alone(host).then(|| Skip {
-            step: Step::There(None),
-            host: host.to_owned(),
-            reason: LEFT_ALONE.to_owned(),
-        })
+        intent.spec.leaves_vm_alone(host).then(|| Skip::new(Step::There(None), host, LEFT_ALONE))
     }
 }
 
@@ -498,7 +530,7 @@ fn position(job: &Job) -> (u64, u64) {
 }
 
 /// Whether the VM that an ended job has restored may hold data that its point lacks.
-pub(super) fn has_run_since(state: &State, job: &Job, restore: &Restore) -> bool {
+fn has_run_since(state: &State, job: &Job, restore: &Restore) -> bool {
     let JobStage::Ended { at_ms, .. } = job.stage else { return false };
     let vm = job.restored_vm.as_ref().and_then(|key| state.vms.get(key));
 
@@ -528,13 +560,20 @@ fn way_to_end(job: &Job, restore: &Restore) -> String {
 }
 
 /// How the VM of an earlier job differs from the one that is wanted now.
-fn unmet_option(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<&'static str> {
+fn unmet_option(
+    state: &State,
+    intent: &RestoreIntent,
+    job: &Job,
+    restore: &Restore,
+) -> Option<&'static str> {
     let wanted = &intent.spec.options;
     let done = &restore.options;
     let could_keep_guid = job.vm.guid == intent.point.origin().guid;
 
     // A request that only asks for lost VMs says nothing about the network of those that exist.
-    let wants_its_network = wanted.power_on || wanted.overwrite || !wanted.switches.is_empty();
+    let asks_for_network = intent.spec.accepts.connect || !wanted.switches.is_empty();
+    let wants_its_network = (wanted.power_on || wanted.overwrite || asks_for_network)
+        && !is_isolated(state, intent, &restore.host);
 
     let wants_it_at_once = intent.spec.kind == RestoreKind::Instant && !job.has_ended();
     let folder = &intent.spec.folder;
@@ -545,6 +584,7 @@ fn unmet_option(intent: &RestoreIntent, job: &Job, restore: &Restore) -> Option<
         (wants_comparison && restore.is_quick_rollback(), "with --quick"),
         (!folder.is_empty() && *folder != restore.folder, "into another folder"),
         (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),
+        (intent.spec.new_guid && done.keep_guid, "without --new-guid"),
         (wanted.power_on && !starts_vm(restore), "without --power-on"),
         (wanted.keep_replaced && !done.keep_replaced, "without --keep-replaced"),
         (

@@ -11,6 +11,7 @@ use outrider_proto::letter_case::{self, AmbiguousName};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::{Vm, is_primary};
+use outrider_state::points::choice::PointDoubt;
 use outrider_state::points::{Point, order};
 
 /// Why a name cannot be resolved.
@@ -48,12 +49,20 @@ pub(crate) enum NameError {
         "recovery point {point} is not a point of VM {vm:?}: name only the VM, or only the point"
     )]
     PointOfOtherVm { point: PointId, vm: String },
+    #[error(transparent)]
+    DoubtfulPoint(Box<PointDoubt>),
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
     #[error(
         "{what} name {name:?} is empty, longer than 100 characters, or holds control characters; choose another one"
     )]
     Bad { what: &'static str, name: String },
+}
+
+impl From<PointDoubt> for NameError {
+    fn from(doubt: PointDoubt) -> Self {
+        Self::DoubtfulPoint(Box::new(doubt))
+    }
 }
 
 fn unknown_vm_advice(name: &str) -> &'static str {
@@ -479,7 +488,7 @@ pub(super) fn point_id(state: &State, text: &str) -> Result<PointId, NameError> 
     begun("recovery point", text, known)?.ok_or_else(|| NameError::UnknownPoint(text.to_owned()))
 }
 
-/// A point by its id, or the latest one of a VM if the id is empty or "latest".
+/// A point by its id, or the one that the name of a VM means if the id is empty or "latest".
 pub(super) fn point<'s>(state: &'s State, id: &str, vm: &str) -> Result<&'s Point, NameError> {
     if vm.is_empty() || !(id.is_empty() || id == "latest") {
         let found = point_id(state, id).and_then(|found| {
@@ -496,7 +505,8 @@ pub(super) fn point<'s>(state: &'s State, id: &str, vm: &str) -> Result<&'s Poin
         return Ok(point);
     }
     let key = vm_to_restore(state, vm)?;
-    state.latest(&key).ok_or_else(|| no_points(state, vm))
+    let choice = state.choose_point(&key, u64::MAX).ok_or_else(|| no_points(state, vm))?;
+    Ok(choice.beyond_doubt()?)
 }
 
 /// The point decides which VM a call acts on, so it must not contradict the VM that the caller names.

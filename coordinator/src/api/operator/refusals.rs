@@ -89,6 +89,7 @@ pub(super) fn named(error: NameError) -> Status {
         | NameError::OffsitePoint { .. }
         | NameError::NoPoints(_)
         | NameError::FormerPoints { .. } => &error_code::UNKNOWN_POINT,
+        NameError::DoubtfulPoint(_) => &error_code::RISK_NOT_ACCEPTED,
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
         NameError::Bad { .. } => &error_code::BAD_NAME,
         NameError::PointOfOtherVm { .. } => return Status::invalid_argument(error.to_string()),

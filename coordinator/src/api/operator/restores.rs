@@ -15,6 +15,7 @@ mod request;
 mod selection;
 #[cfg(test)]
 mod tests;
+mod unmeant;
 
 use outrider_control::restores::{PlanRefusal, PlannedVm, Step};
 use outrider_proto::error_code::{self, NO_LEADER, NOT_LEADER};
@@ -44,14 +45,15 @@ impl OperatorService {
             return Err(refused(refusal));
         }
 
-        let mut row = self.read(|state| answers::row(state, vm, &[]));
+        let mut row =
+            self.read(|state| answers::row(state, vm, planned.request.remarks_on(&vm.intent)));
         if wants_preview {
             self.add_previews(vec![(vm, &mut row)], deadline).await;
         }
         Ok(self.read(|state| answers::of_one_vm(state, row)))
     }
 
-    /// Only a refusal stops this call. With another obstacle, the job waits for its host, or fails
+    /// Only a refusal or a risk stops this call. With another obstacle, the job waits for its host, or fails
     /// there before it has changed anything.
     pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
         let deadline = self.preview_deadline();
@@ -164,6 +166,11 @@ impl OperatorService {
     }
 
     async fn start_job(&self, vm: &PlannedVm, run: Option<JobId>) -> Result<rpc::Job, Status> {
+        // One option may accept several risks, so the operator sees them all.
+        let risks = Vec::from_iter(vm.findings.risks.iter().map(ToString::to_string));
+        if !risks.is_empty() {
+            return Err(status(&error_code::RISK_NOT_ACCEPTED, risks.join(". Also, ")));
+        }
         if let Some(refusal) = &vm.findings.refusal {
             return Err(refused(refusal));
         }

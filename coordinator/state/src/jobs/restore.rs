@@ -62,6 +62,10 @@ pub enum RollbackScope {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RestoreOptions {
     pub keep_guid: bool,
+    /// The VM is its original although its GUID is new, so it keeps its MAC addresses and its role.
+    pub keep_addresses: bool,
+    /// Encrypted disks may be written in the clear.
+    pub decrypt: bool,
     pub overwrite: bool,
     pub power_on: bool,
     pub highly_available: bool,

@@ -139,6 +139,11 @@ impl State {
         })
     }
 
+    /// When a restore wrote the disks of an instance, if no backup has followed.
+    pub(super) fn written_ms(&self, vm: &VmKey) -> Option<u64> {
+        self.disk_sources.get(vm).filter(|source| source.is_written).map(|source| source.since_ms)
+    }
+
     /// Whether the next backup has to compare all data, because a quick rollback has not.
     pub fn awaits_comparison(&self, vm: &VmKey) -> bool {
         self.disk_sources.get(vm).is_some_and(|source| source.is_assumed)

@@ -12,13 +12,20 @@ impl State {
         sorted(self.points.of(vm))
     }
 
-    /// The latest point of a VM, by the rule of [`preferred`].
+    /// The latest point of a VM, by the rule of [`preferred`]. What brings data back asks
+    /// [`State::choose_point`] instead.
     pub fn latest(&self, vm: &VmKey) -> Option<&Point> {
         self.latest_before(vm, u64::MAX)
     }
 
     /// The same for the points that were taken before a time, Unix milliseconds.
     pub fn latest_before(&self, vm: &VmKey, before_ms: u64) -> Option<&Point> {
+        let history = self.history_before(vm, before_ms);
+
+        preferred(&history, |point| (self.missing(&point.id), self.suspicion(point))).copied()
+    }
+
+    pub(super) fn history_before(&self, vm: &VmKey, before_ms: u64) -> Vec<&Point> {
         let mut history = self.history(vm);
         // The times grow with the history.
         history.truncate(taken_by(&history).partition_point(|taken_ms| *taken_ms < before_ms));
@@ -27,7 +34,7 @@ impl State {
             let end_ms = || point.log_entry().and_then(|it| Some(it.base()?.consistent_ms));
             before_ms == u64::MAX || end_ms().is_none_or(|end_ms| end_ms <= before_ms)
         });
-        preferred(&history, |point| (self.missing(&point.id), self.suspicion(point))).copied()
+        history
     }
 }
 

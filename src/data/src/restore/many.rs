@@ -27,7 +27,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if let Some(path) = &args.map {
         let map = map::read(path)?;
         if !map.unused.is_empty() {
-            eprintln!("warning: these columns of the map are not used: {}", map.unused.join(", "));
+            output::note(format!(
+                "these columns of the map are not used: {}",
+                map.unused.join(", ")
+            ));
         }
         vms = map.vms;
     }
@@ -87,7 +90,7 @@ pub(crate) async fn run_request(
     let job_ids = job_ids(&started);
     if !wait {
         // No job is left whose success could finish the command.
-        if is_in_place && started.restores.iter().all(|restore| restore.state == "there") {
+        if is_in_place && started.restores.iter().all(is_settled) {
             confirm(operator, job_ids).await;
         }
         return Ok(begun(&started, json));
@@ -105,10 +108,10 @@ async fn confirm(operator: &Operator, job_ids: Vec<String>) {
     let request = ConfirmedRestores { job_ids };
 
     if let Err(error) = operator.call(restore_calls::confirm_bulk(), &request).await {
-        eprintln!(
-            "warning: the coordinators have not recorded that this command has succeeded, so \
-             repeating it may restore nothing: {error}"
-        );
+        output::note(format!(
+            "the coordinators have not recorded that this command has succeeded, so repeating it \
+             may restore nothing: {error}"
+        ));
     }
 }
 
@@ -127,9 +130,13 @@ async fn warn_before(
     let plan = operator.plan_restores(request).await?;
 
     for (text, vms) in by_text(&plan, |restore| &restore.warnings) {
-        eprintln!("warning: {}", output::plain(&format!("{}: {text}", listed(&vms))));
+        output::note(format!("{}: {text}", listed(&vms)));
     }
     Ok(())
+}
+
+fn is_settled(restore: &rpc::PlannedRestore) -> bool {
+    ["there", "left out"].contains(&restore.state.as_str())
 }
 
 fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
@@ -355,6 +362,7 @@ pub(super) fn check(args: &Args) -> Result<(), CommandError> {
         || args.overwrite
         || args.replace.is_some()
         || args.keep_guid
+        || args.connect
         || args.power_on
         || args.highly_available
         || args.instant

@@ -65,9 +65,14 @@ async fn list(call: Call, query: VmQuery) -> ApiResult<VmPage> {
 async fn show(call: Call) -> ApiResult<VmDetails> {
     let visible = call.visible();
     let key = visible.vm(&call.parameter("vm"))?;
-    let latest = visible.state.latest(&key).map(|point| point.id);
+    let choice = visible.state.choose_point(&key, u64::MAX);
+    let latest = choice.as_ref().map(|choice| choice.point.id);
+    let doubt = choice.and_then(|choice| choice.doubt);
+    let safer = doubt.as_ref().and_then(|doubt| Some(doubt.earlier?.id));
+
     let points = visible.state.history(&key).into_iter().rev().enumerate();
-    let points = points.filter(|(at, point)| *at < MAX_PAGE_SIZE || Some(point.id) == latest);
+    let points = points
+        .filter(|(at, point)| *at < MAX_PAGE_SIZE || [latest, safer].contains(&Some(point.id)));
     let own_jobs = JobFilter { vms: Some([key.clone()].into()), ..JobFilter::default() };
     let host =
         visible.state.vms.get(&key).and_then(|vm| visible.state.hosts.get(vm.host.as_ref()?));
@@ -75,6 +80,8 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
         vm: visible.show_vms([&key]).first().map(Into::into),
         points: points.map(|(_, point)| (&visible.show_point(point)).into()).collect(),
         latest_point_id: latest.map(|id| id.to_string()),
+        latest_point_doubt: doubt.map(|doubt| doubt.to_string()),
+        safer_point_id: safer.map(|id| id.to_string()),
         host_features: host.map(host_features).unwrap_or_default(),
         restoring_guest: visible.state.restoring_guest(&key).map(str::to_owned),
         jobs: own_jobs

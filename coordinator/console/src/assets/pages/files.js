@@ -126,12 +126,12 @@ function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]}
 
 export const files = definePage({
   async load({ vm }, query) {
-    const { vm: found, points, latest_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+    const { vm: found, points, latest_point_id, safer_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
     const change = found?.unusual_change;
     /** @type {Record<string, string>} */
-    const place = { point: change?.held_point_id ?? latest_point_id, ...Object.fromEntries(query) };
+    const place = { point: safer_point_id ?? latest_point_id, ...Object.fromEntries(query) };
     const call = query.get("name") ? "/files/search" : "/files";
     // A mistyped drive or folder leaves the search field in place.
     const refusal = (error) => (place.path && error.status === 400 ? { trouble: error.message } : Promise.reject(error));

@@ -8,6 +8,7 @@ import { bytes, moment, relative } from "../format.js";
 import { badge, failure, field, folded, may, option, pageTitle, problem, runsVms, say } from "../parts.js";
 import { definePage } from "../routes.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
+import { riskChoices } from "../restore-risks.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
 import { vmTree } from "../vm-tree.js";
@@ -29,12 +30,13 @@ export const restoreMany = definePage({
     const modes = MODES.map((value) => h("input", { type: "radio", name: "place", value, checked: value === "lost" }));
     const mode = () => modes.find((radio) => radio.checked).value;
     const before = h("input", { type: "datetime-local", name: "before" });
-    const beforeChange = h("input", { type: "checkbox", name: "before_change", checked: true });
+    const beforeChange = h("input", { type: "checkbox", name: "before_change" });
     const start = h("input", { type: "checkbox", name: "start" });
     const targets = hosts.filter(runsVms).map((host) => h("input", { type: "checkbox", name: "host", value: host.name }));
     const [folder, network] = ["folder", "switch"].map((name) => h("input", { name, autocomplete: "off" }));
     const button = h("button", { type: "submit", disabled: true });
     const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
+    const risks = riskChoices();
 
     const request = () => ({
       vms: [...ticked].map((vm) => ({ vm })),
@@ -45,7 +47,8 @@ export const restoreMany = definePage({
         power_on: start.checked,
         folder: folder.value.trim(),
         switches: network.value.trim() ? { "*": network.value.trim() } : {},
-        ...{ lost: { keep_guid: true }, copy: { name: t("copyOf", { vm: "*" }), disconnect: true }, replace: { keep_guid: true, overwrite: true } }[mode()],
+        ...{ lost: {}, copy: { name: t("copyOf", { vm: "*" }), disconnect: true }, replace: { overwrite: true } }[mode()],
+        ...risks.accepted(),
       },
     });
     let due = [];
@@ -53,6 +56,7 @@ export const restoreMany = definePage({
       async () => (ticked.size > 0 ? ask("POST", "/restores/bulk/plan", request()).then((answer) => answer.plan, (error) => ({ error })) : { restores: [], volumes: [] }),
       (found) => {
         due = found.restores?.filter((one) => one.state === "restore") ?? [];
+        risks.offer(found.restores?.flatMap((one) => one.risk_options));
         fill(plan, found.error ? failure(found.error) : planned(found));
         Object.assign(button, { disabled: due.length === 0, className: mode() === "replace" ? "danger" : "primary", textContent: t("restore.startMany", { n: due.length }) });
       },
@@ -95,7 +99,7 @@ export const restoreMany = definePage({
           option(start, t("restore.startAll")),
           folded(t("advanced"), advanced),
         ),
-        h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, refused, h("p", null, button)),
+        h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, risks.labels, refused, h("p", null, button)),
       ),
     ];
   },
@@ -115,7 +119,7 @@ function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
       h("div", { class: "spread" }, h("strong", null, one.name || one.vm_name), badge(level[one.state] ?? "plain", word("planned", one.state))),
       one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
       one.obstacles.map((what) => problem({ level: "bad", what })),
-      one.state === "restore" && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
+      ["restore", "left out"].includes(one.state) && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
       one.state === "restore" && one.outline && folded(t("plan"), restoreOutline(one.outline)),
       restoreEffects(one.effects),
     );

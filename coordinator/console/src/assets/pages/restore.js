@@ -9,6 +9,7 @@ import { badge, diskName, failure, field, folded, may, me, option, pageTitle, po
 import { definePage } from "../routes.js";
 import { mayRollBack, rollbackButton } from "../remedies.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
+import { pointDoubt, riskChoices } from "../restore-risks.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
 
@@ -31,13 +32,13 @@ export const restore = definePage({
     if (!data.points[0].actions.includes("restore_disk")) location.replace(`#/vms/${encodeURIComponent(wanted)}`);
     if (!data.points.some((one) => one.actions.includes("restore_vm"))) mode = "disk";
     const change = data.vm?.unusual_change;
-    const point = pointSelect(data.points, query.get("point") ?? change?.held_point_id ?? data.latest_point_id);
+    const point = pointSelect(data.points, query.get("point") ?? data.safer_point_id ?? data.latest_point_id);
     const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
     const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point"), data.points));
     point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value, data.points)));
     const standby = data.vm?.standby_host && !me.scoped && h("p", null, data.vm.is_failed_over ? t("restore.failedOver") : t("restore.hasStandby", { host: data.vm.standby_host }), " ", h("a", { href: "#/standbys" }, t("standbys")));
     const rollback = mode === "" && mayRollBack(data.vm) && h("p", null, t("rollback.first"), " ", rollbackButton(wanted, () => point.value));
-    return [title, standby, rollback, kinds, change && unusualChange(change), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
+    return [title, standby, rollback, kinds, change && unusualChange(change), pointDoubt(data), mode === "disk" ? diskForm(subject) : vmForm(subject, mode === "instant")];
   },
 });
 
@@ -84,6 +85,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const [folder, network, checkpoint] = ["folder", "switch", "checkpoint"].map((key) => input("text", key));
   const button = h("button", { type: "submit" }, instant ? t("restore.startNow") : t("startRestore"));
   const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
+  const risks = riskChoices();
   const inPlace = () => original.checked && !lost;
   // A VM is replaced where it is, unless its host is down.
   const staysOnItsHost = () => inPlace() && hosts.some((one) => one.name === vm.host && one.state.startsWith("up"));
@@ -99,7 +101,8 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     checkpoint: checkpoint.value.trim(),
     discard_saved_state: discard.checked,
     boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
-    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, highly_available: role.checked } : { keep_guid: true, overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
+    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, connect: connect.checked, highly_available: role.checked } : { overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
+    ...risks.accepted(),
   });
   const forCopy = h("div", { class: "more" }, field(t("copyName"), newName), option(connect, t("connect"), t("restore.connectHint")), option(role, t("restore.role")));
   const forReplace = h("div", { class: "more" }, h("p", null, badge("warn", t("restore.inPlaceNote", { vm: name }))), field(t("typeName", { name }), typed), option(keep, t("restore.keepReplaced")));
@@ -122,6 +125,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     (found) => {
       blocked = Boolean(found.error) || found.obstacles.length > 0;
       plannedHost = found.host ?? plannedHost;
+      risks.offer(found.risk_options);
       fill(plan, found.error ? failure(found.error) : planned(found, instant));
       show();
     },
@@ -160,7 +164,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
       !instant && option(start, t("powerOn")),
       folded(t("advanced"), advanced),
     ),
-    h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, refused, h("p", null, button)),
+    h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, risks.labels, refused, h("p", null, button)),
   );
 }
 

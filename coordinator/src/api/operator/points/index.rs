@@ -8,6 +8,7 @@ use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
 use outrider_proto::{model, rpc};
 use outrider_state::State;
 use outrider_state::facts::{BackupKind, Consistency, RunStats};
+use outrider_state::points::choice::{DoubtReason, PointDoubt};
 use outrider_state::points::{Point, order};
 use outrider_state::workloads::Lineage;
 
@@ -22,10 +23,15 @@ pub struct PointIndex {
     points: BTreeMap<PointId, rpc::Point>,
 }
 
-/// A name or the beginning of an id fits several VMs or points. The text names them.
+/// Why a request does not decide on one point.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct AmbiguousPoint(String);
+pub enum UndecidedPoint {
+    /// A name or the beginning of an id fits several VMs or points. The text names them.
+    #[error("{0}")]
+    Ambiguous(String),
+    #[error(transparent)]
+    Doubtful(Box<PointDoubt>),
+}
 
 impl PointIndex {
     /// Indexes the points that have a valid id and VM.
@@ -107,24 +113,39 @@ impl PointIndex {
     /// A point by the beginning of its id, or the latest one of a VM if `id` is empty.
     ///
     /// # Errors
-    /// [`AmbiguousPoint`].
-    pub fn find(&self, id: &str, vm: &str) -> Result<Option<&rpc::Point>, AmbiguousPoint> {
+    /// [`UndecidedPoint`].
+    pub fn find(&self, id: &str, vm: &str) -> Result<Option<&rpc::Point>, UndecidedPoint> {
         let found = match id {
-            "" => names::point(&self.state, id, vm).map(|point| Some(point.id)),
+            "" => names::point(&self.state, id, vm).and_then(|point| self.unless_changed(point)),
             // A folder holds few points, so any unique beginning will do.
             id => names::begun_with("recovery point", id, 1, self.points.keys().copied()),
         };
         match found {
             Ok(id) => Ok(id.and_then(|id| self.points.get(&id))),
             Err(error @ (NameError::Ambiguous { .. } | NameError::AmbiguousCase(_))) => {
-                Err(AmbiguousPoint(error.to_string()))
+                Err(UndecidedPoint::Ambiguous(error.to_string()))
             }
+            Err(NameError::DoubtfulPoint(doubt)) => Err(UndecidedPoint::Doubtful(doubt)),
             Err(_) => Ok(None),
         }
     }
+
+    /// Outside the state, only the points themselves tell of an unusual change.
+    fn unless_changed(&self, point: &Point) -> Result<Option<PointId>, NameError> {
+        let is_clean = |point: &Point| {
+            let listed = &self.points[&point.id];
+            listed.change_warning.is_empty() && listed.suspicion.is_empty()
+        };
+        if is_clean(point) {
+            return Ok(Some(point.id));
+        }
+
+        let earlier = self.state.history(&point.vm).into_iter().rfind(|other| is_clean(other));
+        Err(PointDoubt::new(DoubtReason::UnusualChange, point, earlier).into())
+    }
 }
 
-/// The point that "latest" means among those of one VM, as a coordinator lists them.
+/// The newest sound point among those of one VM, as a coordinator lists them.
 #[must_use]
 pub fn latest_point(history: &[rpc::Point]) -> Option<&rpc::Point> {
     order::preferred(history, |p| (p.missing_places, (!p.suspicion.is_empty()).then_some(())))
@@ -154,7 +175,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         log: LogEntry::from_json(&point.log).map(Into::into),
         taken_of: None,
         domain: None,
-        omitted: Vec::new(),
+        omitted: point.omitted_disks(),
         content: point.content(),
         excluded_disks: Vec::new(),
         ancestry: None,

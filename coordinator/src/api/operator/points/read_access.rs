@@ -12,7 +12,7 @@ use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
 use super::database;
-use crate::api::operator::refusals::named;
+use crate::api::operator::refusals::{self, named};
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
 use crate::identity::keys::{KeyRing, wrapped};
@@ -81,11 +81,16 @@ pub(in crate::api) fn choose(
     if named.is_none() && !r.wal_file.is_empty() {
         return database::fetch(state, vm, r, doubt);
     }
-    let latest = || Some(state.latest_before(vm, r.before_unix_ms.unwrap_or(u64::MAX))?.id);
-    named.or_else(latest).map(FetchAnswer::Point).ok_or_else(|| {
+    if let Some(id) = named {
+        return Ok(FetchAnswer::Point(id));
+    }
+
+    let choice = state.choose_point(vm, r.before_unix_ms.unwrap_or(u64::MAX)).ok_or_else(|| {
         let when = if r.before_unix_ms.is_some() { " before that time" } else { "" };
         status(&error_code::UNKNOWN_POINT, format!("{:?} has no recovery point{when}", r.vm))
-    })
+    })?;
+    let point = choice.beyond_doubt().map_err(|doubt| refusals::named(doubt.into()))?;
+    Ok(FetchAnswer::Point(point.id))
 }
 
 pub(in crate::api) fn point_of<'s>(state: &'s State, answer: &FetchAnswer) -> Option<&'s Point> {

@@ -1,6 +1,7 @@
 //! Describes a plan in the shapes that clients know. Pure.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use outrider_control::restores::{PlannedVm, Step, disk_bytes, outline};
 use outrider_proto::ids::VmKey;
@@ -16,6 +17,7 @@ const RESTORE: &str = "restore";
 const STARTED: &str = "started";
 const UNDER_WAY: &str = "under way";
 pub(super) const THERE: &str = "there";
+const LEFT_OUT: &str = "left out";
 const BLOCKED: &str = "blocked";
 
 /// Number of earlier restores that are used to estimate the duration.
@@ -40,6 +42,10 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
     };
     let first_place = vm.restore.as_ref().and_then(|restore| restore.options.disk_places.first());
 
+    let warnings = [&findings.warnings[..], choice_remarks].concat();
+    let flags = findings.risks.iter().map(|risk| risk.option.trim_start_matches('-').to_owned());
+    let risk_options = BTreeSet::from_iter(flags);
+
     rpc::PlannedRestore {
         vm_name: name_of(&intent.instance).unwrap_or_else(|| intent.point.vm_name.clone()),
         vm: Some((&intent.instance).into()),
@@ -55,13 +61,18 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
         order: intent.spec.order,
         delay_ms: intent.spec.delay_ms,
         obstacles: findings.obstacles.clone(),
+        risk_options: Vec::from_iter(risk_options),
         // Released clients show only the remarks.
-        remarks: [&findings.warnings[..], choice_remarks, &findings.remarks[..]].concat(),
-        warnings: findings.warnings.clone(),
+        remarks: [&warnings[..], &findings.remarks[..]].concat(),
+        warnings,
         outline: vm.restore.as_ref().and_then(|restore| outline(state, restore)),
         job: None,
         effects: None,
     }
+}
+
+pub(super) fn left_out(row: rpc::PlannedRestore, reason: String) -> rpc::PlannedRestore {
+    rpc::PlannedRestore { state: LEFT_OUT.to_owned(), remarks: vec![reason], ..row }
 }
 
 pub(super) fn mark_started(row: &mut rpc::PlannedRestore, job: rpc::Job) {
@@ -83,6 +94,7 @@ pub(super) fn of_many_vms(
     mut rows: Vec<rpc::PlannedRestore>,
 ) -> rpc::RestoresPlan {
     rows.extend(planned.request.unresolved);
+    rows.extend(planned.request.left_out);
     rows.sort_by_cached_key(|row| (row.order.unwrap_or(u32::MAX), row.name.clone()));
 
     rpc::RestoresPlan { restores: rows, volumes: planned.plan.volumes }
@@ -111,6 +123,7 @@ pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::Res
         replaces: row.replaces,
         disk_bytes: row.disk_bytes,
         obstacles: row.obstacles,
+        risk_options: row.risk_options,
         remarks: row.remarks,
         copy_warnings: row.warnings,
         outline: row.outline,

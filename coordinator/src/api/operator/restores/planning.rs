@@ -43,8 +43,9 @@ impl OperatorService {
         }
 
         let request = call.clone();
+        let now_ms = self.now();
         let questions = self.off_thread(move |state, live| {
-            Ok(room_questions(state, live, &request.resolve(state, live)?.intents))
+            Ok(room_questions(state, live, &request.resolve(state, live, now_ms)?.intents))
         });
         facts.rooms = self.leader.free_space(questions.await?, halfway_to(deadline)).await;
 
@@ -63,7 +64,7 @@ impl OperatorService {
         let now_ms = self.leader.member().clock().unix_millis();
 
         self.off_thread(move |state, live| {
-            let request = call.resolve(state, live)?;
+            let request = call.resolve(state, live, now_ms)?;
             let inputs = PlanInputs { state, live, facts: &facts, scope: &scope.0, now_ms };
             let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
             Ok(Planned { request, plan })

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use outrider_control::instances::{Presence, was_last_seen_running};
-use outrider_control::restores::{LEFT_ALONE, RestoreIntent, RestoreSpec, Selection, present_name};
+use outrider_control::restores::{
+    AcceptedRisks, LEFT_ALONE, RestoreIntent, RestoreSpec, Selection, present_name,
+};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::test_restores::test_options;
 use outrider_proto::ids::{PointId, VmKey};
@@ -18,7 +20,8 @@ use outrider_state::points::test_restores::TestRestore;
 use tonic::Status;
 
 use super::answers;
-use super::selection::{self, SelectedVm};
+use super::selection::{self, PointUse, SelectedVm};
+use super::unmeant;
 use crate::api::operator::names::{self, NameError};
 use crate::api::operator::refusals::named;
 use crate::api::operator::view;
@@ -46,6 +49,8 @@ pub(super) struct ResolvedRequest {
     pub(super) intents: Vec<RestoreIntent>,
     /// The VMs of a request for many that have no intent, each with the reason.
     pub(super) unresolved: Vec<rpc::PlannedRestore>,
+    /// The VMs that the request covers, but does not mean.
+    pub(super) left_out: Vec<rpc::PlannedRestore>,
     /// How each point was chosen, where that is not obvious.
     remarks: BTreeMap<PointId, Vec<String>>,
 }
@@ -63,10 +68,18 @@ impl RestoreCall {
         &self,
         state: &State,
         live: &LeaderFacts,
+        now_ms: u64,
     ) -> Result<ResolvedRequest, Status> {
         match self {
             Self::One(request) => resolve_one(state, live, request),
-            Self::Many(request) | Self::Lookup(request) => resolve_many(state, live, request),
+            Self::Many(request) if request.test => {
+                resolve_many(state, live, request, PointUse::Inspection)
+            }
+            Self::Many(request) => resolve_many(state, live, request, PointUse::Restore { now_ms }),
+            Self::Lookup(request) if request.before_unix_ms > 0 => {
+                resolve_many(state, live, request, PointUse::Reading)
+            }
+            Self::Lookup(request) => resolve_many(state, live, request, PointUse::Inspection),
         }
     }
 }
@@ -89,8 +102,11 @@ fn resolve_one(
     }
     spec.replace = vm_to_replace(state, &request.replace, point, &spec)?;
 
+    let choice = state.choose_point(&point.vm, u64::MAX).filter(|it| it.point.id == point.id);
+    let remarks = [(point.id, Vec::from_iter(choice.and_then(|choice| choice.note())))].into();
+
     let intents = vec![RestoreIntent::new(state, live, point, spec)];
-    Ok(ResolvedRequest { intents, ..ResolvedRequest::default() })
+    Ok(ResolvedRequest { intents, remarks, ..ResolvedRequest::default() })
 }
 
 /// The name of a workload means its current instance. While a former one runs under that name, too,
@@ -118,11 +134,12 @@ fn resolve_many(
     state: &State,
     live: &LeaderFacts,
     request: &rpc::RestoresRequest,
+    point_use: PointUse,
 ) -> Result<ResolvedRequest, Status> {
     if request.options.as_ref().is_some_and(|options| options.rollback) {
         check_rollback_of_many(request)?;
     }
-    let selected_vms = selection::select(state, request)?;
+    let selected_vms = selection::select(state, request, point_use)?;
 
     let common_name = request.options.as_ref().map_or("", |options| options.new_name.as_str());
     if selected_vms.len() > 1 && !common_name.is_empty() && !common_name.contains(OWN_NAME) {
@@ -135,6 +152,13 @@ fn resolve_many(
 
     let mut resolved = ResolvedRequest::default();
     for selected in selected_vms {
+        if let PointUse::Restore { now_ms } = point_use
+            && let Some(reason) = unmeant::reason(state, request, &selected, now_ms)
+        {
+            resolved.left_out.push(answers::left_out(row_of(state, &selected), reason));
+            continue;
+        }
+
         let intent = selected.point.clone().and_then(|point| {
             let intent = intent_of(state, live, request, &selected, point);
             intent.map_err(|error| error.message().to_owned())
@@ -148,6 +172,14 @@ fn resolve_many(
             Err(reason) => {
                 resolved.unresolved.push(unresolved(state, live, request, &selected, reason));
             }
+        }
+    }
+
+    // A request that means no VM at all is a mistake, and must not look like a success.
+    if resolved.intents.is_empty() && resolved.unresolved.is_empty() {
+        for row in &mut resolved.left_out {
+            let reasons = std::mem::take(&mut row.remarks);
+            answers::mark_blocked(row, reasons);
         }
     }
     Ok(resolved)
@@ -218,17 +250,7 @@ fn unresolved(
     reason: String,
 ) -> rpc::PlannedRestore {
     let wanted_name = &selected.wanted.name;
-    let name = if wanted_name.is_empty() { &selected.vm_name } else { wanted_name };
-
-    let mut row = rpc::PlannedRestore {
-        vm_name: selected.vm_name.clone(),
-        vm: selected.vm.as_ref().map(Into::into),
-        point: selected.point.as_ref().ok().map(|point| view::point(state, point)),
-        name: name.clone(),
-        order: selected.wanted.order,
-        delay_ms: selected.wanted.delay_ms,
-        ..rpc::PlannedRestore::default()
-    };
+    let mut row = row_of(state, selected);
 
     let common = request.options.clone().unwrap_or_default();
     let spec = RestoreSpec {
@@ -237,6 +259,7 @@ fn unresolved(
         hosts: known_hosts(state, &request.hosts).unwrap_or_else(|_| request.hosts.clone()),
         options: RestoreOptions {
             overwrite: common.overwrite || common.rollback,
+            disconnect: common.disconnect || selected.wanted.disconnect,
             ..RestoreOptions::default()
         },
         ..RestoreSpec::plain()
@@ -251,6 +274,22 @@ fn unresolved(
         _ => answers::mark_blocked(&mut row, [reason]),
     }
     row
+}
+
+/// The row of a VM that gets no intent.
+fn row_of(state: &State, selected: &SelectedVm<'_>) -> rpc::PlannedRestore {
+    let wanted_name = &selected.wanted.name;
+    let name = if wanted_name.is_empty() { &selected.vm_name } else { wanted_name };
+
+    rpc::PlannedRestore {
+        vm_name: selected.vm_name.clone(),
+        vm: selected.vm.as_ref().map(Into::into),
+        point: selected.point.as_ref().ok().map(|point| view::point(state, point)),
+        name: name.clone(),
+        order: selected.wanted.order,
+        delay_ms: selected.wanted.delay_ms,
+        ..rpc::PlannedRestore::default()
+    }
 }
 
 /// The options that do not depend on the VM.
@@ -271,6 +310,9 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
              one of the two",
         ));
     }
+    if request.keep_guid && request.new_guid {
+        return Err(Status::invalid_argument("a VM keeps its GUID or gets a new one: choose one"));
+    }
     if let Some(check) = request.boot_check.as_ref().filter(|check| !check.port.is_empty()) {
         check.port.parse::<GuestPort>().map_err(Status::invalid_argument)?;
     }
@@ -285,6 +327,7 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
         disconnect: request.disconnect,
         discard_saved_state: request.discard_saved_state,
         zero_lost: request.zero_lost,
+        decrypt: request.decrypt,
         with_checkpoints: request.with_checkpoints,
         checkpoint: request.checkpoint.clone(),
         keep_replaced: request.keep_replaced,
@@ -301,7 +344,9 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
     } else {
         RestoreKind::Vm
     };
-    Ok(RestoreSpec { kind, options, ..RestoreSpec::plain() })
+    let accepts =
+        AcceptedRisks { connect: request.connect, again: request.again, force: request.force };
+    Ok(RestoreSpec { kind, options, new_guid: request.new_guid, accepts, ..RestoreSpec::plain() })
 }
 
 /// An option that a rollback cannot meet must not be dropped silently.
@@ -311,6 +356,8 @@ fn check_rollback_options(request: &rpc::RestoreRequest) -> Result<(), Status> {
         vm: request.vm.clone(),
         rollback: true,
         quick: request.quick,
+        again: request.again,
+        force: request.force,
         keep_replaced: request.keep_replaced,
         power_on: request.power_on,
         boot_check: request.boot_check.clone(),

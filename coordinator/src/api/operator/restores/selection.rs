@@ -8,7 +8,8 @@ use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::points::{Point, order};
+use outrider_state::points::Point;
+use outrider_state::points::choice::{DoubtReason, PointChoice, PointDoubt};
 use tonic::Status;
 
 use super::namesakes::drop_predecessors;
@@ -29,6 +30,18 @@ pub(super) struct SelectedVm<'s> {
     pub(super) remarks: Vec<String>,
 }
 
+/// What the points of a request are for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PointUse {
+    Restore {
+        now_ms: u64,
+    },
+    /// Their files are read.
+    Reading,
+    /// They are tested, verified or copied, which does no harm with a doubtful point.
+    Inspection,
+}
+
 /// The VMs of a request. One that cannot be found is among them, with the reason.
 ///
 /// # Errors
@@ -36,6 +49,7 @@ pub(super) struct SelectedVm<'s> {
 pub(super) fn select<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
+    point_use: PointUse,
 ) -> Result<Vec<SelectedVm<'s>>, Status> {
     if request.vms.len() > MAX_RESTORES {
         return Err(Status::invalid_argument(format!(
@@ -54,12 +68,18 @@ pub(super) fn select<'s>(
         } else {
             Selection::Listed
         };
-        selected_vms.push(select_point(state, request, wanted.clone(), selection));
+        selected_vms.push(select_point(state, request, wanted.clone(), selection, point_use));
     }
 
     if !request.group.is_empty() {
         for wanted in members(state, request)? {
-            selected_vms.push(select_point(state, request, wanted, Selection::GroupMember));
+            selected_vms.push(select_point(
+                state,
+                request,
+                wanted,
+                Selection::GroupMember,
+                point_use,
+            ));
         }
         drop_successors(state, &mut selected_vms);
         if !request.test {
@@ -126,23 +146,12 @@ fn change_time(state: &State, vm: &VmKey) -> Option<u64> {
     Some(state.last_intact(held).taken_ms.saturating_add(1))
 }
 
-/// Refuses a point that may yet turn out to follow an unusual change.
-fn assessed<'s>(state: &State, point: &'s Point) -> Result<&'s Point, String> {
-    match state.point_before_unassessed(&point.vm) {
-        Some(before) if order::is_later(point, before) => Err(format!(
-            "a backup of it is still being checked for unusual change: try again in a few \
-             minutes, or choose the earlier recovery point {}",
-            before.id
-        )),
-        _ => Ok(point),
-    }
-}
-
 fn select_point<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
     wanted: rpc::WantedVm,
     selection: Selection,
+    point_use: PointUse,
 ) -> SelectedVm<'s> {
     let mut selected = SelectedVm {
         vm_name: wanted.vm.clone(),
@@ -152,7 +161,6 @@ fn select_point<'s>(
         wanted,
         selection,
     };
-    let mut before_ms = None;
 
     if selected.wanted.point_id.is_empty() {
         match names::vm_to_restore(state, &selected.wanted.vm) {
@@ -160,12 +168,14 @@ fn select_point<'s>(
                 let change_ms = change_time(state, &vm).filter(|_| request.before_change);
                 let limit_ms = requested_time(request).min(change_ms.unwrap_or(u64::MAX));
 
-                selected.point = latest_before(state, &vm, &selected.wanted.vm, limit_ms);
-                if request.before_change {
-                    selected.point = selected.point.and_then(|point| assessed(state, point));
+                match choose(state, &vm, limit_ms, point_use) {
+                    Some(choice) => {
+                        selected.remarks.extend(choice.note());
+                        selected.point = choice.beyond_doubt().map_err(|it| refusal(&it, request));
+                    }
+                    None => selected.point = Err(no_point(state, &vm, &selected.wanted.vm)),
                 }
                 selected.vm = Some(vm);
-                before_ms = Some(limit_ms);
             }
             Err(error) => selected.point = Err(error.to_string()),
         }
@@ -178,7 +188,7 @@ fn select_point<'s>(
     let listed_vm = selected.vm.as_ref().and_then(|vm| state.vms.get(vm));
     if let Ok(point) = selected.point {
         selected.vm_name.clone_from(&point.vm_name);
-        selected.remarks = remarks(state, point, listed_vm, before_ms);
+        selected.remarks.extend(listed_vm.and_then(|vm| off_remark(state, vm)));
 
         let has_change = selected.vm.as_ref().is_some_and(|vm| change_time(state, vm).is_some());
         if request.before_change && selected.wanted.point_id.is_empty() && !has_change {
@@ -192,42 +202,45 @@ fn select_point<'s>(
     selected
 }
 
-/// `typed_name` is what the operator has written for `vm`.
-fn latest_before<'s>(
+fn choose<'s>(
     state: &'s State,
     vm: &VmKey,
-    typed_name: &str,
     before_ms: u64,
-) -> Result<&'s Point, String> {
-    state.latest_before(vm, before_ms).ok_or_else(|| match state.points.of(vm).count() {
+    point_use: PointUse,
+) -> Option<PointChoice<'s>> {
+    match point_use {
+        PointUse::Restore { .. } | PointUse::Reading => state.choose_point(vm, before_ms),
+        PointUse::Inspection => state.newest_sound_point(vm, before_ms),
+    }
+}
+
+fn refusal(doubt: &PointDoubt, request: &rpc::RestoresRequest) -> String {
+    let could_go_back = doubt.reason == DoubtReason::UnusualChange
+        && request.options.is_some()
+        && !request.before_change;
+
+    if could_go_back {
+        format!("{doubt}; --before-change takes the point before each VM's change")
+    } else {
+        doubt.to_string()
+    }
+}
+
+/// `typed_name` is what the operator has written for `vm`.
+fn no_point(state: &State, vm: &VmKey, typed_name: &str) -> String {
+    match state.points.of(vm).count() {
         0 => names::no_points(state, typed_name).to_string(),
         1 => "its only recovery point was taken later than the time given".to_owned(),
         count => format!("all of its {count} recovery points were taken later than the time given"),
-    })
+    }
 }
 
-/// `before_ms`: set if the newest point that was taken before that time was wanted. Those after the
-/// selected one are damaged then.
-fn remarks(state: &State, point: &Point, vm: Option<&Vm>, before_ms: Option<u64>) -> Vec<String> {
-    let mut remarks = Vec::new();
-    let damaged = before_ms.map_or(0, |before_ms| {
-        let history = state.history(&point.vm);
-        let times = order::taken_by(&history);
-        let newer = history.iter().zip(times).skip_while(|(p, _)| p.id != point.id).skip(1);
-        newer.filter(|(_, taken_ms)| *taken_ms < before_ms).count()
-    });
-    if damaged > 0 {
-        remarks.push(format!(
-            "{damaged} newer recovery points are damaged: the newest intact one is used"
-        ));
-    }
-    if let Some(vm) = vm.filter(|vm| state.is_off(vm)) {
-        remarks.push(format!(
-            "it may only be turned off on host {}, which lists VMs while they run",
-            vm.host.as_deref().unwrap_or_default()
-        ));
-    }
-    remarks
+fn off_remark(state: &State, vm: &Vm) -> Option<String> {
+    let host = vm.host.as_deref().unwrap_or_default();
+
+    state.is_off(vm).then(|| {
+        format!("it may only be turned off on host {host}, which lists VMs while they run")
+    })
 }
 
 #[cfg(test)]
@@ -245,7 +258,8 @@ mod tests {
         let (job, epoch) = w.leased(&vm, "hv1");
         assert!(matches!(w.commit(job, epoch), Outcome::Committed(_)));
         let wanted = rpc::WantedVm { point_id: first.to_string(), ..rpc::WantedVm::default() };
-        let chosen = select_point(&w.state, &Default::default(), wanted, Selection::Only);
+        let chosen =
+            select_point(&w.state, &Default::default(), wanted, Selection::Only, PointUse::Reading);
         assert_eq!(chosen.point.map(|point| point.id), Ok(first));
         assert_eq!(chosen.remarks, Vec::<String>::new());
     }
@@ -260,12 +274,16 @@ mod tests {
         let compare_with = Some(first);
         let pending = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
         w.state.changes.pending.insert(vm.clone(), (second, pending));
-        let [newest, clean] = [false, true].map(|before_change| {
+        let choose = |before_change, point_use| {
             let vms = vec![rpc::WantedVm { vm: vm.to_string(), ..Default::default() }];
             let request = rpc::RestoresRequest { vms, before_change, ..Default::default() };
-            select(&w.state, &request).expect("valid").remove(0).point.map(|point| point.id)
-        });
-        assert_eq!(newest, Ok(second));
-        assert!(clean.expect_err("refused").contains(&first.to_string()));
+            select(&w.state, &request, point_use).expect("valid").remove(0).point.map(|it| it.id)
+        };
+
+        assert_eq!(choose(false, PointUse::Inspection), Ok(second));
+        for before_change in [false, true] {
+            let refusal = choose(before_change, PointUse::Reading).expect_err("refused");
+            assert!([first, second].iter().all(|id| refusal.contains(&id.to_string())));
+        }
     }
 }

@@ -38,7 +38,7 @@ fn plan(
     request: &rpc::RestoresRequest,
     now_ms: u64,
 ) -> Result<Plan, Status> {
-    let request = RestoreCall::Many(request.clone()).resolve(state, live)?;
+    let request = RestoreCall::Many(request.clone()).resolve(state, live, now_ms)?;
     let facts = HostFacts { rooms: rooms.clone(), ..HostFacts::default() };
     let inputs = PlanInputs { state, live, facts: &facts, scope: &BTreeSet::new(), now_ms };
     let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
@@ -47,8 +47,8 @@ fn plan(
     for vm in plan.vms {
         vms.push(Row { step: vm.step, shown: answers::row(state, &vm, &[]), planned: Some(vm) });
     }
-    for shown in request.unresolved {
-        let step = if shown.state == answers::THERE { Step::There(None) } else { Step::Blocked };
+    for shown in request.unresolved.into_iter().chain(request.left_out) {
+        let step = if shown.obstacles.is_empty() { Step::There(None) } else { Step::Blocked };
         vms.push(Row { step, shown, planned: None });
     }
 
@@ -340,8 +340,9 @@ fn a_member_that_a_vm_outside_the_group_has_replaced_is_blocked() {
 fn a_request_has_a_limit() {
     let vms = vec![rpc::WantedVm::default(); crate::MAX_RESTORES + 1];
     let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
-    let refused =
-        RestoreCall::Many(request).resolve(&World::new().state, &live(&[])).expect_err("too many");
+    let refused = RestoreCall::Many(request)
+        .resolve(&World::new().state, &live(&[]), 0)
+        .expect_err("too many");
     assert!(refused.message().contains("at most 5000"), "{refused}");
 }
 
@@ -425,7 +426,7 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
             point_id: point.to_string(),
             ..rpc::RestoreRequest::default()
         };
-        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default())
+        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default(), w.now)
     };
 
     resolve(&own_vm).expect("they agree");
@@ -466,7 +467,7 @@ fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
             replace,
             ..Default::default()
         };
-        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default())
+        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default(), w.now)
     };
     resolve(&w, String::new()).expect("only one runs");
 

@@ -32,6 +32,10 @@ pub(super) struct StoredRestore {
     discard_saved_state: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     zero_lost: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    keep_addresses: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    decrypt: bool,
     #[serde(default)]
     with_checkpoints: bool,
     #[serde(default)]
@@ -90,6 +94,8 @@ impl From<StoredRestore> for Restore {
             disconnect: stored.disconnect,
             discard_saved_state: stored.discard_saved_state,
             zero_lost: stored.zero_lost,
+            keep_addresses: stored.keep_addresses,
+            decrypt: stored.decrypt,
             with_checkpoints: stored.with_checkpoints,
             checkpoint: stored.checkpoint,
             keep_replaced: stored.keep_replaced,
@@ -150,6 +156,8 @@ impl From<Restore> for StoredRestore {
             disconnect: options.disconnect,
             discard_saved_state: options.discard_saved_state,
             zero_lost: options.zero_lost,
+            keep_addresses: options.keep_addresses,
+            decrypt: options.decrypt,
             with_checkpoints: options.with_checkpoints,
             checkpoint: options.checkpoint,
             keep_replaced: options.keep_replaced,

@@ -1,0 +1,30 @@
+// The boxes with which an operator accepts the risks of a restore or a rollback.
+
+import { h } from "./dom.js";
+import { option, problem } from "./parts.js";
+import { word } from "./texts.js";
+import "./texts/restore.js";
+
+const RISK_OPTIONS = ["again", "connect", "force"];
+
+/** A box appears when a plan names its option, and stays while it is ticked. */
+export function riskChoices() {
+  const boxes = RISK_OPTIONS.map((name) => h("input", { type: "checkbox", name: `accept-${name}`, value: name }));
+  const labels = boxes.map((box) => Object.assign(option(box, word("accept", box.value)), { hidden: true }));
+
+  return {
+    labels,
+    /** The fields of the request. */
+    accepted: () => Object.fromEntries(boxes.filter((box) => box.checked).map((box) => [box.value, true])),
+    offer(/** @type {string[]} */ riskOptions = []) {
+      for (const [index, box] of boxes.entries()) {
+        labels[index].hidden = !box.checked && !riskOptions.includes(box.value);
+      }
+    },
+  };
+}
+
+/** Says why the newest point is not the one that is chosen at first. An unusual change has a notice of its own. */
+export function pointDoubt(/** @type {Api.VmDetails} */ { vm, latest_point_doubt: doubt }) {
+  return doubt && !vm?.unusual_change && h("div", { class: "notice bad" }, problem({ what: doubt, actions: null }));
+}

@@ -1,0 +1,203 @@
+//! Which recovery point the name of a workload means when its data is brought back. Restores,
+//! rollbacks, exports, file restores and failovers all ask this rule.
+//!
+//! A point that is known to be worse than an earlier one is passed over: it is damaged or suspect, or
+//! a restore has discarded its data. Where only the operator knows which of two points is better, the
+//! name means neither, and the refusal names both.
+
+use std::fmt;
+
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::windows_names;
+
+use super::{Point, order};
+use crate::State;
+use crate::retention::moment;
+
+/// The newest point that nothing is known to be better than.
+#[derive(Debug, Clone)]
+pub struct PointChoice<'s> {
+    pub point: &'s Point,
+    /// Why the operator has to choose by id.
+    pub doubt: Option<PointDoubt>,
+    /// The newest of the later points that were passed over, and why.
+    passed_over: Option<(PointId, &'static str)>,
+}
+
+/// Why a name does not decide on a recovery point.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PointDoubt {
+    pub vm_name: String,
+    pub reason: DoubtReason,
+    pub newest: DatedPoint,
+    /// The last point without this flaw.
+    pub earlier: Option<DatedPoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DoubtReason {
+    /// The alarm may be false, and then an earlier point would lose data.
+    UnusualChange,
+    /// The check for an unusual change has not ended.
+    OpenCheck,
+    /// The suspicion. No point without one is intact.
+    Suspect(String),
+    /// The slot of a disk that an earlier point has.
+    MissingDisk(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DatedPoint {
+    pub id: PointId,
+    pub taken_ms: u64,
+}
+
+impl State {
+    /// Chooses among the points that were taken before a time, Unix milliseconds; `u64::MAX` for all.
+    /// `None` if there are none.
+    pub fn choose_point(&self, vm: &VmKey, before_ms: u64) -> Option<PointChoice<'_>> {
+        let history = self.history_before(vm, before_ms);
+        let newest = *history.last()?;
+
+        let is_left_behind = |point: &Point| {
+            self.is_rolled_back(vm, point) && self.written_ms(vm).is_some_and(|ms| ms < before_ms)
+        };
+        let present_line = newest.ancestry.as_deref().filter(|_| !is_left_behind(newest));
+        let is_discarded = |point: &Point| {
+            is_left_behind(point) || present_line.is_some_and(|line| line.excludes(point))
+        };
+
+        let flaws = |point: &&Point| (self.missing(&point.id), self.suspicion(point));
+        let mut candidates = history.clone();
+        candidates.retain(|point| !is_discarded(point));
+        if candidates.iter().all(|point| self.missing(&point.id) > 0) {
+            candidates = history;
+        }
+        let point = *order::preferred(&candidates, flaws)?;
+
+        let flaw = if is_discarded(newest) {
+            "has data that a restore or a rollback has discarded"
+        } else {
+            self.flaw_of(newest)
+        };
+        let passed_over = (newest.id != point.id).then_some((newest.id, flaw));
+
+        candidates.truncate(candidates.iter().position(|other| other.id == point.id)?);
+        candidates.retain(|earlier| flaws(earlier) == (0, None));
+        Some(PointChoice { point, doubt: self.doubt_about(point, &candidates), passed_over })
+    }
+
+    /// The point to test, verify or copy. That does no harm, so nothing is in doubt.
+    pub fn newest_sound_point(&self, vm: &VmKey, before_ms: u64) -> Option<PointChoice<'_>> {
+        let point = self.latest_before(vm, before_ms)?;
+        let newest = self.history_before(vm, before_ms).pop().filter(|last| last.id != point.id);
+        let passed_over = newest.map(|newest| (newest.id, self.flaw_of(newest)));
+
+        Some(PointChoice { point, doubt: None, passed_over })
+    }
+
+    fn flaw_of(&self, unsound_point: &Point) -> &'static str {
+        if self.missing(&unsound_point.id) > 0 { "is damaged" } else { "is suspect" }
+    }
+
+    /// `earlier_points` are sound, and the oldest comes first.
+    fn doubt_about(&self, point: &Point, earlier_points: &[&Point]) -> Option<PointDoubt> {
+        let (reason, earlier) = if let Some((held, _)) = self.change_before(point) {
+            (DoubtReason::UnusualChange, Some(self.last_intact(held)))
+        } else if self.is_unassessed(point) {
+            (DoubtReason::OpenCheck, self.point_before_unassessed(&point.vm))
+        } else if let Some(suspicion) = self.suspicion(point) {
+            (DoubtReason::Suspect(suspicion), None)
+        } else {
+            let (slot, earlier) = self.lost_disk(point, earlier_points)?;
+            (DoubtReason::MissingDisk(slot), Some(earlier))
+        };
+
+        Some(PointDoubt::new(reason, point, earlier))
+    }
+
+    /// A disk that the point lacks, and the last point that has it.
+    fn lost_disk<'s>(
+        &self,
+        point: &Point,
+        earlier_points: &[&'s Point],
+    ) -> Option<(String, &'s Point)> {
+        if self.policy_of(&point.vm).is_some_and(|policy| policy.accept_incomplete) {
+            return None;
+        }
+
+        let has_disk = |earlier: &Point, slot: &str| {
+            earlier.disks.iter().any(|disk| disk.slot == slot) && !earlier.has_damaged_volume(slot)
+        };
+        point.missing_disks().into_iter().find_map(|disk| {
+            let earlier = earlier_points.iter().rfind(|earlier| has_disk(earlier, &disk.slot))?;
+            Some((disk.slot, *earlier))
+        })
+    }
+}
+
+impl<'s> PointChoice<'s> {
+    /// The point, for a request that has named none.
+    ///
+    /// # Errors
+    /// The operator has to choose.
+    pub fn beyond_doubt(&self) -> Result<&'s Point, PointDoubt> {
+        self.doubt.clone().map_or(Ok(self.point), Err)
+    }
+
+    /// Says why the newest point was not chosen.
+    pub fn note(&self) -> Option<String> {
+        let (newest, flaw) = self.passed_over?;
+
+        Some(format!(
+            "The newer recovery point {newest} {flaw}, so that of {} is used.",
+            moment(self.point.taken_ms)
+        ))
+    }
+}
+
+impl PointDoubt {
+    pub fn new(reason: DoubtReason, newest: &Point, earlier: Option<&Point>) -> Self {
+        let dated = |point: &Point| DatedPoint { id: point.id, taken_ms: point.taken_ms };
+
+        Self {
+            vm_name: newest.vm_name.clone(),
+            reason,
+            newest: dated(newest),
+            earlier: earlier.map(dated),
+        }
+    }
+}
+
+impl fmt::Display for PointDoubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (flaw, alternative) = match &self.reason {
+            DoubtReason::UnusualChange => (
+                "follows an unusual change, and may hold encrypted files".to_owned(),
+                "before the change",
+            ),
+            DoubtReason::OpenCheck => (
+                "has changed much, and its check for encrypted files has not ended".to_owned(),
+                "before the change",
+            ),
+            DoubtReason::Suspect(suspicion) => (format!("is suspect ({suspicion})"), "before it"),
+            DoubtReason::MissingDisk(slot) => {
+                (format!("lacks the disk at {}", windows_names::slot(slot)), "with that disk")
+            }
+        };
+
+        write!(f, "the newest recovery point of {:?} {flaw}: choose ", self.vm_name)?;
+        if let Some(earlier) = self.earlier {
+            write!(f, "the last one {alternative} with {earlier}, or ")?;
+        }
+        write!(f, "the newest one with {}", self.newest)
+    }
+}
+
+impl std::error::Error for PointDoubt {}
+
+impl fmt::Display for DatedPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--point {} (taken {})", self.id, moment(self.taken_ms))
+    }
+}
