@@ -96,7 +96,7 @@ async fn messages_name_a_vm_and_their_advice_brings_it_back_as_it_was() {
 
     let original_id = fabric.seen("web").await.id;
     fabric.lab.delete_vm("web").await.expect("deleted");
-    let advice = "restore --vm web --keep-guid --power-on --wait";
+    let advice = "restore --vm web --power-on --wait";
     eventually("the restore is advised", async || {
         let vm = fabric.operator.vm("web").await.map_err(|error| error.to_string())?;
         if vm.condition_next.contains(advice) { Ok(()) } else { Err(vm.condition_next) }

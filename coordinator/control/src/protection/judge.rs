@@ -389,8 +389,7 @@ impl<'s> ProtectionEvaluator<'s> {
             );
         }
 
-        // Without these options a VM returns turned off, with a new GUID and no cluster role.
-        let options = if key.profile().has_definition { " --keep-guid --power-on" } else { "" };
+        let options = if key.profile().has_definition { " --power-on" } else { "" };
         let restore = format!("restore it with `outrider restore --vm {vm}{options} --wait`");
         let next = match (moved, subject.newest) {
             (Some(moved), _) => moved,

@@ -2,6 +2,7 @@ mod backups;
 mod claims;
 mod groups;
 mod hosts;
+mod identity;
 mod repetition;
 mod rollback;
 mod space;
@@ -185,7 +186,15 @@ impl Site {
             ..AttemptReport::default()
         });
         self.world.apply(Change::Finish { job, epoch, report, retry_at_ms: None });
+
+        if let Some(vm) = self.world.state.vms.get_mut(restored_vm) {
+            vm.state = "off".into();
+        }
     }
+}
+
+fn risk_options(vm: &PlannedVm) -> Vec<&str> {
+    vm.findings.risks.iter().map(|risk| risk.option).collect()
 }
 
 /// Each way in which a request can name a VM.
@@ -269,29 +278,6 @@ fn a_lost_vm_goes_to_the_owner_of_its_remaining_role() {
 }
 
 #[test]
-fn a_copy_that_starts_on_the_network_of_its_running_original_gets_a_warning() {
-    let mut site = Site::new([100, 100]);
-    let (_, point) = site.vm(1, &["V1"]);
-    let mut spec = copy_named("twin");
-    let warnings =
-        |site: &Site, spec: &RestoreSpec| site.plan(point, spec).findings.warnings.concat();
-
-    assert_eq!(warnings(&site, &spec), "", "it stays off");
-
-    spec.options.power_on = true;
-    assert!(warnings(&site, &spec).contains("--disconnect"));
-    assert_eq!(site.plan(point, &spec).question, Some(PointQuestion::Network));
-
-    spec.options.disconnect = true;
-    assert_eq!(warnings(&site, &spec), "");
-
-    spec.options.disconnect = false;
-    let on_other_switches = PointFacts { keeps_a_switch: Some(false), ..PointFacts::default() };
-    site.facts.points.insert((point, "twin".into()), on_other_switches);
-    assert_eq!(warnings(&site, &spec), "");
-}
-
-#[test]
 fn the_host_is_told_the_guid_of_the_vm_to_replace_unless_that_gets_another_name() {
     let mut site = Site::new([100, 100]);
     let (vm, point) = site.vm(1, &["V1"]);
@@ -329,7 +315,7 @@ fn a_copy_on_another_node_of_the_cluster_needs_its_own_name() {
     for spec in [RestoreSpec::plain(), in_place()] {
         let findings = site.plan(point, &on_sibling(spec)).findings;
         assert!(findings.obstacles.concat().contains("without --to-host"), "{findings:?}");
-        assert!(findings.warnings.is_empty(), "{findings:?}");
+        assert!(findings.risks.is_empty(), "{findings:?}");
     }
     assert_eq!(site.plan(point, &on_sibling(copy_named("drill"))).step, Step::Restore);
 }
@@ -360,31 +346,12 @@ fn replacing_the_copy_from_a_drill_recovers_a_vm_whose_host_is_unreachable() {
     site.live.attached.remove("hv1");
     let planned = site.plan(point, &spec);
     let warnings = planned.findings.warnings.concat();
-    assert!(warnings.contains("unreachable") && !warnings.contains("running VM"), "{warnings}");
+    assert!(
+        warnings.contains("does not answer") && !warnings.contains("disconnected"),
+        "{warnings}"
+    );
     let workload = Continuation::Workload(site.world.state.workload_id(&vm));
     assert_eq!(planned.restore.expect("planned").options.continues, workload);
-}
-
-#[test]
-fn a_vm_that_replaces_a_copy_without_a_role_is_promised_none() {
-    let mut site = Site::new([100, 100]);
-    let (vm, point) = site.vm(1, &["V1"]);
-    let copy = site.world.vm(2, "hv2");
-    site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "vm1"))));
-    site.world.apply(Change::VmGone { vm });
-    site.world.state.hosts.get_mut("hv2").expect("known").cluster_node = Some("hv2".into());
-    site.world.state.vms.get_mut(&copy).expect("known").clustered = false;
-
-    let mut spec = RestoreSpec { replace: Some(copy), ..RestoreSpec::plain() };
-    for (highly_available, role) in [(false, "none"), (true, "create")] {
-        spec.options.highly_available = highly_available;
-        let planned = site.plan(point, &spec);
-
-        let shown = outline(&site.world.state, planned.restore.as_ref().expect("planned"));
-        assert_eq!(shown.expect("an outline").cluster_role, role);
-        let is_warned = planned.findings.warnings.concat().contains("--highly-available");
-        assert_eq!(is_warned, !highly_available);
-    }
 }
 
 #[test]
@@ -420,15 +387,4 @@ fn a_silent_host_gets_neither_its_own_vm_nor_a_copy() {
 
     let copy = site.plan(point, &copy_named("copy"));
     assert_eq!((copy.step, copy.host.as_str()), (Step::Restore, "hv2"));
-}
-
-#[test]
-fn a_copy_gets_a_warning_although_its_original_is_off() {
-    let mut site = Site::new([100, 100]);
-    let (vm, point) = site.vm(1, &["V1"]);
-    site.world.state.vms.get_mut(&vm).expect("known").state = "off".into();
-    let mut spec = copy_named("twin");
-    spec.options.power_on = true;
-
-    assert!(site.plan(point, &spec).findings.warnings.concat().contains("must not be started"));
 }

@@ -99,7 +99,7 @@ fn an_operator_can_exclude_a_vm_while_it_is_restored() {
 }
 
 #[test]
-fn the_plan_warns_if_the_group_of_another_vm_that_is_replaced_cannot_be_kept() {
+fn it_is_a_risk_if_the_group_of_another_vm_that_is_replaced_cannot_be_kept() {
     let mut site = Site::new([100, 100]);
     let (_, point) = site.vm(1, &["V1"]);
     let other_vm = site.world.vm(2, "hv2");
@@ -107,6 +107,7 @@ fn the_plan_warns_if_the_group_of_another_vm_that_is_replaced_cannot_be_kept() {
 
     let spec = RestoreSpec { replace: Some(other_vm), ..copy_named("vm2") };
 
-    let warnings = site.plan(point, &spec).findings.warnings.concat();
-    assert!(warnings.contains("leaves its group \"lab\""), "{warnings}");
+    let planned = site.plan(point, &spec);
+    assert_eq!(risk_options(&planned), ["--force"]);
+    assert!(planned.findings.obstacles.concat().contains("leave its group \"lab\""));
 }

@@ -33,7 +33,7 @@ fn the_vm_of_a_host_that_its_cluster_calls_down_is_recovered_on_another_node() {
             let planned = site.plan(point, &RestoreSpec { selection, ..spec });
 
             assert_eq!((planned.step, planned.host.as_str()), (Step::Restore, "hv2"));
-            assert!(planned.findings.warnings.concat().contains("MAC addresses"), "{planned:?}");
+            assert!(planned.restore.expect("planned").options.keep_guid);
         }
     }
 }

@@ -94,7 +94,7 @@ fn a_replacement_of_other_vms_does_not_finish_an_earlier_one() {
 
     site.complete(&other.vms[1], None, &third.0);
     let repeated = site.plan_all(&[first.1, third.1], &spec);
-    assert!(repeated.vms[0].findings.obstacles.concat().contains("restore it alone"));
+    assert!(repeated.vms[0].findings.obstacles.concat().contains("--again"));
 }
 
 #[test]
@@ -227,15 +227,13 @@ fn a_vm_that_a_cancelled_job_has_left_is_not_replaced_again() {
 }
 
 #[test]
-fn a_plan_warns_if_its_vm_has_run_since_it_was_restored_from_the_same_point() {
+fn a_vm_that_has_run_since_its_restore_is_replaced_again_only_with_that_option() {
     for selection in SELECTIONS {
         let mut site = Site::new([100, 100]);
         let (vm, other_point) = site.vm(1, &["V1"]);
         let point = site.back_up(&vm, 1);
         let spec = RestoreSpec { selection, ..group_in_place() };
-        let is_warned = |site: &Site, point| {
-            site.plan(point, &spec).findings.warnings.concat().contains("has run since")
-        };
+        let is_refused = |site: &Site, point| risk_options(&site.plan(point, &spec)) == ["--again"];
         let report = |site: &mut Site, state: &str| {
             let report = VmReport { state: state.into(), ..sighting(&vm, "vm1") };
             site.world.apply(Change::VmSeen(Box::new(report)));
@@ -243,11 +241,18 @@ fn a_plan_warns_if_its_vm_has_run_since_it_was_restored_from_the_same_point() {
 
         site.complete(&site.plan(point, &spec), None, &vm);
         report(&mut site, "off");
-        assert!(!is_warned(&site, point));
+        assert!(!is_refused(&site, point));
 
         report(&mut site, "running");
         report(&mut site, "off");
-        assert!(is_warned(&site, point) && !is_warned(&site, other_point));
+        assert!(is_refused(&site, point));
+        assert_eq!(is_refused(&site, other_point), selection != Selection::Only);
+
+        site.world.now += RESUME_WINDOW_MS;
+        assert!(is_refused(&site, point) && !is_refused(&site, other_point));
+
+        let accepts = AcceptedRisks { again: true, ..AcceptedRisks::default() };
+        assert_eq!(site.plan(point, &RestoreSpec { accepts, ..spec }).step, Step::Restore);
     }
 }
 
@@ -264,9 +269,9 @@ fn the_copy_of_another_request_counts_neither_as_done_nor_as_under_way() {
 
     site.start(&site.plan(point, &copy_named("vm3")), None);
     let elsewhere = RestoreSpec { hosts: vec!["hv2".into()], ..listed("vm3") };
-    let mut disconnected = listed("vm3");
-    disconnected.options.disconnect = true;
-    for spec in [elsewhere, disconnected] {
+    let mut connected = listed("vm3");
+    connected.accepts.connect = true;
+    for spec in [elsewhere, connected] {
         assert_eq!(site.plan(point, &spec).step, Step::Blocked);
     }
 }

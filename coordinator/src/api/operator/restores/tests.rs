@@ -497,3 +497,51 @@ fn the_name_of_a_copy_without_points_is_refused_with_its_id_and_that_of_the_lost
     let refusal = names::point(&w.state, "", "erp").expect_err("it has no point").to_string();
     assert!([lost, copy].iter().all(|vm| refusal.contains(&vm.to_string())), "{refusal}");
 }
+
+#[test]
+fn a_group_leaves_out_the_vms_that_were_deleted_earlier_but_never_all_of_them() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let mut w = World::new();
+    let [deleted, lost] = [1, 2].map(|number| backed_up(&mut w, number, "hv1", 1).0);
+    group(&mut w);
+    w.apply(Change::VmGone { vm: deleted });
+    w.now += 1000;
+    let between_ms = w.now;
+    w.now += 1000;
+    w.apply(Change::VmGone { vm: lost });
+
+    let states = |before_unix_ms, now_ms| {
+        let request = rpc::RestoresRequest { before_unix_ms, ..of_group() };
+        let plan = plan(&w.state, &live(&["hv1"]), &rooms(&["hv1"], 100, &[]), &request, now_ms);
+        Vec::from_iter(plan.expect("planned").vms.into_iter().map(|row| row.shown.state))
+    };
+    assert_eq!(states(0, w.now), ["restore", "restore"]);
+    assert_eq!(states(between_ms, w.now), ["left out", "restore"]);
+    assert_eq!(states(0, between_ms + WEEK_MS), ["left out", "restore"]);
+    assert_eq!(states(0, w.now + 2 * WEEK_MS), ["blocked", "blocked"]);
+}
+
+#[test]
+fn going_back_before_a_change_replaces_no_vm_that_has_none_unless_a_time_is_given() {
+    let mut w = World::new();
+    let [attacked, _] = [1, 2].map(|number| backed_up(&mut w, number, "hv1", 1));
+    back_up(&mut w, &attacked.0, "hv1", 1);
+    w.state.changes.unusual.insert(attacked.1, Default::default());
+    group(&mut w);
+
+    let rows = |before_change, before_unix_ms| {
+        let options = Some(rpc::RestoreRequest { overwrite: true, ..Default::default() });
+        let request = rpc::RestoresRequest { before_change, before_unix_ms, options, ..of_group() };
+        let plan = plan(&w.state, &live(&["hv1"]), &rooms(&["hv1"], 100, &[]), &request, w.now);
+        Vec::from_iter(plan.expect("planned").vms.into_iter().map(|row| row.shown))
+    };
+    let states =
+        |rows: &[rpc::PlannedRestore]| Vec::from_iter(rows.iter().map(|it| it.state.clone()));
+
+    assert_eq!(states(&rows(false, 0)), ["blocked", "restore"]);
+    assert_eq!(states(&rows(true, w.now + 1)), ["restore", "restore"]);
+
+    let repair = rows(true, 0);
+    assert_eq!(states(&repair), ["restore", "left out"]);
+    assert_eq!(repair[0].point.as_ref().expect("a point").point_id, attacked.1.to_string());
+}

@@ -1,9 +1,11 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{ChunkId, TargetId, VmGuid};
+use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc::StandbyPhase;
 
 use super::*;
+use crate::facts::DiskInfo;
 use crate::jobs::Restore;
 use crate::offsite::TargetSettings;
 use crate::points::CommitProposal;
@@ -289,4 +291,79 @@ fn a_change_from_before_an_upgrade_is_judged_as_it_was() {
     vm.incarnation = vm.incarnation.next();
     sites.back_up();
     assert_eq!(sites.clear(), [encrypted, later].into());
+}
+
+/// The ids that the name of the VM means, or that its refusal names: the earlier one first.
+fn choice(sites: &Sites, before_ms: u64) -> Result<PointId, [PointId; 2]> {
+    let choice = sites.world.state.choose_point(&sites.original, before_ms).expect("it has points");
+    let named = choice.beyond_doubt().map(|point| point.id);
+
+    named.map_err(|doubt| [doubt.earlier.expect("a better point").id, doubt.newest.id])
+}
+
+#[test]
+fn a_name_means_no_point_that_a_restore_has_discarded() {
+    let mut sites = Sites::new(levels::LEVEL);
+    let [first, second, third] = [(); 3].map(|()| sites.back_up());
+    let before_restore_ms = sites.world.now + 1;
+
+    sites.restore(first);
+    assert_eq!(choice(&sites, u64::MAX), Ok(first));
+    assert_eq!(choice(&sites, sites.world.now + 1), Ok(first));
+    assert_eq!(choice(&sites, before_restore_ms), Ok(third), "that undoes the restore");
+
+    sites.restore(second);
+    assert_eq!(choice(&sites, u64::MAX), Ok(second));
+
+    let next = sites.back_up();
+    assert_eq!(choice(&sites, u64::MAX), Ok(next));
+}
+
+#[test]
+fn a_name_means_no_point_after_an_unusual_change_until_that_is_undone_or_expected() {
+    for is_false_alarm in [false, true] {
+        let mut sites = Sites::new(levels::LEVEL);
+        let clean = sites.back_up();
+        sites.back_up_encrypted(clean);
+        let newest = sites.back_up();
+        for before_ms in [u64::MAX, sites.world.now + 1] {
+            assert_eq!(choice(&sites, before_ms), Err([clean, newest]));
+        }
+
+        if is_false_alarm {
+            sites.world.state.clear_unusual_change(&sites.original, true);
+        } else {
+            sites.restore(clean);
+        }
+        assert_eq!(choice(&sites, u64::MAX), Ok(if is_false_alarm { newest } else { clean }));
+    }
+}
+
+#[test]
+fn a_name_means_no_point_that_lacks_a_disk_of_an_earlier_one() {
+    let mut sites = Sites::new(levels::LEVEL);
+    let back_up_without = |sites: &mut Sites, missing_slots: &[&str]| {
+        let (job, epoch) = sites.world.leased(&sites.vm, "hv1");
+        let mut proposal = sites.world.proposal(job, epoch);
+        let slots = ["system", "data"].into_iter().filter(|slot| !missing_slots.contains(slot));
+        let disk = |slot: &str| DiskInfo { id: slot.into(), size_bytes: 1, slot: slot.into() };
+        let omitted = |slot: &&str| OmittedDisk {
+            slot: (*slot).into(),
+            path: String::new(),
+            message: "it is busy".into(),
+        };
+        proposal.disks = slots.map(disk).collect();
+        proposal.omitted = missing_slots.iter().map(omitted).collect();
+
+        let outcome = sites.world.apply(Change::Commit(proposal.into()));
+        let Outcome::Committed(id) = outcome else { panic!("{outcome:?}") };
+        sites.world.finish(job, epoch, true, None);
+        id
+    };
+
+    let complete = back_up_without(&mut sites, &["pass-through"]);
+    assert_eq!(choice(&sites, u64::MAX), Ok(complete), "no point has that disk");
+
+    let partial = back_up_without(&mut sites, &["pass-through", "data"]);
+    assert_eq!(choice(&sites, u64::MAX), Err([complete, partial]));
 }
