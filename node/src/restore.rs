@@ -259,7 +259,7 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
         &mut restore.warnings,
     )
     .await?;
-    restore.warn_of_twin(vm).await?;
+    restore.check_for_twin(vm).await?;
 
     match mode {
         RestoreMode::Full | RestoreMode::Test => restore.start(vm).await?,

@@ -20,16 +20,24 @@ use super::write::takeover;
 use crate::job::JobError;
 
 impl VmRestore<'_> {
-    /// Warns if the VM is about to start on the network of its running original. The plan knew only
+    /// Looks whether the VM would start on the network of its running original. The plan knew only
     /// whether that ran before the disks were written.
-    pub(super) async fn warn_of_twin(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        if let Some(twin) = self.running_twin(vm).await? {
-            self.warnings.push(format!(
-                "VM {twin:?} is running with the same computer name and static IP addresses: if \
-                 both are on one network, turn one of them off or disconnect it; --disconnect \
-                 avoids this"
-            ));
-        }
+    ///
+    /// A VM that was taken for lost then stays off. A copy is on that network only on request.
+    pub(super) async fn check_for_twin(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let Some(twin) = self.running_twin(vm).await? else { return Ok(()) };
+
+        let consequence = if self.request.is_recovery {
+            self.has_left_unstarted = true;
+            self.new.stays_off = true;
+            "the restored VM was not started: delete the one that you do not need"
+        } else {
+            "the two conflict on one network; --disconnect avoids this"
+        };
+        self.warnings.push(format!(
+            "VM {twin:?} is running with the same computer name and static IP addresses, so \
+             {consequence}"
+        ));
         Ok(())
     }
 
@@ -65,6 +73,7 @@ impl VmRestore<'_> {
         let request = self.request;
 
         match &request.start {
+            _ if self.has_left_unstarted => Ok(()),
             StartMode::LeaveOff => Ok(()),
             StartMode::PowerOn => {
                 self.context.phase("starting the VM");

@@ -120,7 +120,7 @@ async fn an_instant_copy_is_announced_as_a_twin_and_not_restarted_beside_its_ori
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_does_not_take_the_static_address_of_an_original_with_a_new_guid() {
     let (fabric, point) = protected(STATIC_MAC).await;
-    report(&fabric, rpc::RestoreRequest { keep_guid: false, ..in_place(&point) }).await;
+    report(&fabric, rpc::RestoreRequest { new_guid: true, ..in_place(&point) }).await;
     assert!(fabric.seen(VM).await.nics[0].1.is_some());
 
     let notes = report(&fabric, copy_to(&point, "alpha", "copy")).await;
@@ -225,7 +225,7 @@ async fn only_the_vm_itself_always_starts_with_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_warns_if_the_host_of_its_original_returns_meanwhile() {
+async fn a_recovered_vm_stays_off_if_the_host_of_its_original_returns_meanwhile() {
     let (mut fabric, point) = unclustered().await;
     fabric.agent("alpha").kill();
     plan_says(&fabric, &["--to-host", "beta"], "recover the lost VM").await;
@@ -233,7 +233,8 @@ async fn a_recovery_warns_if_the_host_of_its_original_returns_meanwhile() {
     let method = "RealizePlannedSystem".into();
     let spec = HoldSpec { method, vm: None, host: Some("beta".into()), when: When::Before };
     let hold = fabric.lab.hold(spec).await.expect("a hold");
-    let job = fabric.operator.restore(copy_to(&point, "beta", "")).await.expect("starts");
+    let request = rpc::RestoreRequest { force: true, ..copy_to(&point, "beta", "") };
+    let job = fabric.operator.restore(request).await.expect("starts");
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the disks are written");
 
     fabric.agent("alpha").restart();
@@ -241,7 +242,10 @@ async fn a_recovery_warns_if_the_host_of_its_original_returns_meanwhile() {
     fabric.lab.release(hold).await.expect("released");
 
     let job = fabric.operator.ended(&job.job_id).await;
-    assert!(job.warnings.concat().contains("is running with the same computer name"), "{job:?}");
+    assert!(job.warnings.concat().contains("the restored VM was not started"), "{job:?}");
+    let vms = fabric.lab.vms().await.expect("listed");
+    let running_hosts = vms.iter().filter(|vm| vm.enabled_state == 2).map(|vm| vm.host.as_str());
+    assert_eq!(Vec::from_iter(running_hosts), ["alpha"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -250,7 +254,8 @@ async fn a_lost_vm_keeps_its_points_and_needs_no_remedy_during_its_instant_recov
     fabric.lab.delete_vm(VM).await.expect("deleted");
     plan_says(&fabric, &[], "recover the lost VM").await;
 
-    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "") };
+    let request =
+        rpc::RestoreRequest { instant: true, new_guid: true, ..copy_to(&point, "alpha", "") };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
 
