@@ -13,6 +13,7 @@ mod migration;
 mod orphans;
 mod restore;
 mod rollback;
+mod shortest;
 mod standby;
 mod switches;
 mod tracked_vm;

@@ -18,6 +18,7 @@ mod priority;
 mod replacement;
 #[cfg(target_os = "linux")]
 pub(crate) mod served_disks;
+pub(crate) mod shortest;
 pub(crate) mod single_disks;
 #[cfg(target_os = "linux")]
 pub(crate) mod smb_shares;

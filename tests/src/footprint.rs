@@ -202,8 +202,9 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
         world
     }
 
+    /// An audit restores one point many times.
     fn run(&self, arguments: &[String], more: &[&str]) -> Outcome {
-        let mut words = vec![self.command, "--json"];
+        let mut words = vec![self.command, "--json", "--again"];
         words.extend(arguments.iter().map(String::as_str));
         words.extend(more);
         tokio::task::block_in_place(|| self.hypervisors.operator().cli(&words))

@@ -10,7 +10,7 @@ use crate::operator::Operator;
 use crate::process::Process;
 use crate::{Fabric, eventually};
 
-/// A request for a running copy of the VM on this host, under another name.
+/// A request for a running, connected copy of the VM on this host, under another name.
 #[must_use]
 pub fn copy_to(point: &rpc::Point, host: &str, name: &str) -> rpc::RestoreRequest {
     rpc::RestoreRequest {
@@ -18,17 +18,18 @@ pub fn copy_to(point: &rpc::Point, host: &str, name: &str) -> rpc::RestoreReques
         to_host: host.to_owned(),
         new_name: name.to_owned(),
         power_on: true,
+        connect: true,
         ..Default::default()
     }
 }
 
-/// A request that restores the VM itself in place, without starting it.
+/// A request that restores the VM itself in place, also repeatedly, without starting it.
 #[must_use]
 pub fn in_place(point: &rpc::Point) -> rpc::RestoreRequest {
     rpc::RestoreRequest {
         point_id: point.point_id.clone(),
         overwrite: true,
-        keep_guid: true,
+        again: true,
         ..Default::default()
     }
 }

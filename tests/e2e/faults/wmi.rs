@@ -162,14 +162,11 @@ impl Round<'_> {
             Scenario::InPlaceWithNewGuid => {
                 // The VM gets another identity in each round.
                 let replace = fabric.seen(VM).await.id.to_string();
-                rpc::RestoreRequest { keep_guid: false, replace, ..in_place }
+                rpc::RestoreRequest { new_guid: true, replace, ..in_place }
             }
-            Scenario::Rollback => rpc::RestoreRequest {
-                rollback: true,
-                overwrite: false,
-                keep_guid: false,
-                ..in_place
-            },
+            Scenario::Rollback => {
+                rpc::RestoreRequest { rollback: true, overwrite: false, ..in_place }
+            }
         };
 
         // The cleanup after the last round may still be running.

@@ -61,7 +61,7 @@ async fn untidy_domains_keep_their_shared_disks_their_folders_and_their_other_de
         &fabric,
         "virsh dumpxml node | sed s/shared-old/shared-new/ >new.xml; virsh define new.xml",
     );
-    for options in ["--keep-guid --power-on", "--keep-guid --keep-replaced", "--power-on"] {
+    for options in ["--power-on", "--keep-replaced", "--new-guid --power-on"] {
         audit.restore(&format!("--vm node --overwrite {options}")).await;
     }
 

@@ -71,7 +71,7 @@ async fn restores_in_a_row_keep_role_group_and_standby_with_any_options() {
         "--keep-guid",
         "--keep-guid --keep-replaced --power-on",
         "--keep-guid --power-on",
-        "--power-on",
+        "--new-guid --power-on",
         "--keep-replaced",
         "--power-on",
     ] {
@@ -105,7 +105,7 @@ async fn a_lost_vm_returns_to_its_role_and_its_group() {
     for (name, loses_disks, options) in [
         ("web", true, "--keep-guid"),
         ("db", false, "--keep-guid"),
-        ("mail", true, "--highly-available"),
+        ("mail", true, "--new-guid --highly-available"),
     ] {
         let disk = folder.join(name).join("os.vhdx");
         fabric.vm_with(name, "alpha", vec![create_disk(&disk, DiskKind::Dynamic)]).await;

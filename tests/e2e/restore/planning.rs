@@ -198,7 +198,7 @@ async fn a_lost_vm_avoids_a_drained_node_and_a_plan_names_the_adapter_that_it_di
     fabric.lab.set_up_vm("web", setup).await.expect("set up");
     fabric.operator.backed_up("web", BackupKind::Full).await;
 
-    let copy = run(&fabric, "restore --vm web --name copy --dry-run");
+    let copy = run(&fabric, "restore --vm web --name copy --connect --dry-run");
     assert!(copy.stdout.contains("MAC address 00155D0A0B0C"), "{copy:?}");
 
     fabric.lab.delete_vm("web").await.expect("deleted");

@@ -161,7 +161,7 @@ async fn a_vm_that_is_renamed_and_moved_meanwhile_is_replaced_and_the_job_says_w
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     fabric.write(VM, MIB, 7).await;
 
-    let request = rpc::RestoreRequest { keep_guid: false, ..started_in_place(&point) };
+    let request = rpc::RestoreRequest { new_guid: true, ..started_in_place(&point) };
     let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", async || {
         fabric.lab.rename_vm(VM, "broken").await.expect("renamed");
         fabric.lab.migrate_storage("broken", "Volume2").await.expect("moved");
@@ -187,7 +187,7 @@ async fn a_vm_that_is_deleted_meanwhile_comes_back_with_its_role_and_a_warning()
     fabric.vm(VM, "alpha", 4 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    let request = rpc::RestoreRequest { keep_guid: false, ..started_in_place(&point) };
+    let request = rpc::RestoreRequest { new_guid: true, ..started_in_place(&point) };
     let delete = async || fabric.lab.delete_vm(VM).await.expect("deleted");
     let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", delete).await;
 

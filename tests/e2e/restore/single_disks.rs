@@ -80,7 +80,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     // In place, the VM keeps its excluded disk, also under a new GUID.
     let content = std::fs::read(&scratch).expect("there");
     let reported =
-        report(&fabric, rpc::RestoreRequest { keep_guid: false, ..in_place(&partial) }).await;
+        report(&fabric, rpc::RestoreRequest { new_guid: true, ..in_place(&partial) }).await;
     assert_eq!(fabric.seen(VM).await.disks[1].chain, std::slice::from_ref(&scratch), "{reported}");
     // A point that holds an old state of the disk replaces it, but its file has no backup and stays.
     let replace = fabric.seen(VM).await.id.to_string();
@@ -90,8 +90,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     })
     .await;
     let reported =
-        report(&fabric, rpc::RestoreRequest { replace, keep_guid: false, ..in_place(&whole) })
-            .await;
+        report(&fabric, rpc::RestoreRequest { replace, new_guid: true, ..in_place(&whole) }).await;
     fabric.assert_disks_are(&fabric.seen(VM).await, &whole).await;
     assert!(std::fs::read(&scratch).expect("kept") == content, "{reported}");
 }

@@ -9,6 +9,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use crate::backup::page_files::{as_vhdx, have_tools, make, run};
+use crate::restore::shortest::offered_points;
 
 /// Overwrites the start of a VM's first disk with noise.
 pub(crate) async fn encrypt(fabric: &Fabric, vm: &str, bytes: u64) {
@@ -25,18 +26,18 @@ async fn wait_for_points(fabric: &Fabric, expected: &[&String]) {
     .await;
 }
 
-/// The newest point stays the default, with a warning.
+/// A name means neither point.
 fn assert_restores_name_the_clean_point(fabric: &Fabric, clean: &str, newest: &str) {
-    let advice = format!("--point {clean}");
-    let plan = ["restore", "--group", "all", "--name", "*-copy", "--dry-run"];
-    for (more, expected) in [(&[][..], newest), (&["--before-change"][..], clean)] {
-        let planned = &done(fabric, &[&plan[..], more].concat())["plan"]["restores"][0];
-        assert_eq!(planned["point"]["point_id"], expected, "{planned}");
-        assert_eq!(planned["remarks"].to_string().contains(&advice), expected == newest);
-    }
+    let plan = ["restore", "--group", "all", "--name", "*-copy", "--dry-run", "--json"];
+    let by_name = cli(fabric, &plan).json()["plan"]["restores"][0]["obstacles"].to_string();
+    assert!(by_name.contains(clean) && by_name.contains(newest), "{by_name}");
+
+    let before_change = cli(fabric, &[&plan[..], &["--before-change"]].concat()).json();
+    assert_eq!(before_change["plan"]["restores"][0]["point"]["point_id"], clean);
+
     let folder = fabric.dir().join("newest");
-    let exported = fabric.operator.cli(&["export", "--vm", "erp", "--to", text(&folder)]);
-    assert!(exported.code == Some(0) && format!("{exported:?}").contains(&advice), "{exported:?}");
+    let exported = cli(fabric, &["export", "--vm", "erp", "--to", text(&folder)]);
+    assert_eq!(offered_points(&exported), [clean, newest]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -40,7 +40,7 @@ async fn shared_and_pass_through_disks_are_those_of_the_replaced_vm() {
     fabric.lab.remove_disk("removed", 1).await.expect("removed");
     create_shared_files(&fabric).await;
 
-    for options in ["--keep-guid --power-on", "--power-on"] {
+    for options in ["--power-on", "--new-guid --power-on"] {
         for name in names {
             audit.restore(&format!("--vm {name} --overwrite {options}")).await;
         }
@@ -61,7 +61,7 @@ async fn own_disks_return_with_their_kind_and_those_outside_the_point_are_kept_o
     let fixed_disks =
         ["data.vhdx", "legacy.vhd"].map(|file| create_disk(&folder.join(file), DiskKind::Fixed));
     fabric.vm_with("sql", "alpha", [&[OWN_DISK], &fixed_disks[..]].concat()).await;
-    for options in ["--keep-guid", "--keep-guid --with-checkpoints", ""] {
+    for options in ["", "--with-checkpoints", "--new-guid"] {
         fabric.lab.user_checkpoint("sql", &format!("before {options}")).await.expect("made");
         fabric.write("sql", MIB, 3).await;
         audit.back_up("sql").await;
@@ -166,6 +166,6 @@ async fn a_junction_stays_although_windows_would_remove_it_like_an_empty_folder(
         audit.back_up(name).await;
 
         audit.restore(&format!("--vm {name} --overwrite --keep-guid --power-on")).await;
-        audit.restore(&format!("--vm {name} --overwrite --power-on")).await;
+        audit.restore(&format!("--vm {name} --overwrite --new-guid --power-on")).await;
     }
 }

@@ -76,7 +76,7 @@ fn a_repeated_replacement_spares_a_restored_vm_that_was_backed_up_or_renamed_sin
 
     let resumed = site.plan_all(&points, &spec);
     site.complete(&resumed.vms[1], resumed.resumed_run, &missing_vm);
-    assert_eq!(steps(&site), [Step::Restore; 2], "this is a second rollback");
+    assert_eq!(steps(&site), [Step::Blocked, Step::Restore], "the first one has new work");
 }
 
 #[test]

@@ -243,7 +243,8 @@ mod tests {
         for (mark, expected) in [(marked, sound), (sound, marked)] {
             w.state.comparisons.marked.insert(mark, finding.clone());
             let (state, name) = (&w.state, vm.to_string());
-            assert_eq!(names::point(state, "", &name).expect("a point").id, expected);
+            let named = names::point(state, "", &name).map(|point| point.id).ok();
+            assert_eq!(named, Some(sound).filter(|_| mark == marked), "a suspect one needs its id");
             assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
             let listed = crate::api::operator::list_points(state, &name).expect("a VM");
             assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());

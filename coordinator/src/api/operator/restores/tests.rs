@@ -150,7 +150,7 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     let vm3 = &first.vms[2];
     assert_eq!((vm2.shown.volume.as_str(), vm2.shown.needed_bytes), ("V1", 20 * GIB));
     assert_ne!(vm2.shown.host, vm3.shown.host, "one for each host");
-    assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is unreachable")), "{vm3:?}");
+    assert!(vm3.shown.remarks.iter().any(|r| r.contains("hv3 is down")), "{vm3:?}");
     assert_eq!((first.volumes[0].needed_bytes, first.volumes[0].vms), (30 * GIB, 2));
 
     let id = start(&mut w, vm2);
@@ -200,7 +200,7 @@ fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
     request.before_unix_ms = 1;
     assert!(obstacle(&planned(&w, &request), "vm1").contains("later than the time"));
 
-    // The VM may have been damaged again, so even the same point is restored again.
+    // The VM may have been damaged again, so even the same point is not skipped.
     request.before_unix_ms = 0;
     let id = start(&mut w, &newest.vms[0]);
     assert_eq!(planned(&w, &request).vms[0].step, Step::UnderWay(id));
@@ -213,7 +213,9 @@ fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
         ..AttemptReport::default()
     };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
-    assert_eq!(planned(&w, &request).vms[0].step, Step::Restore, "it is wanted again");
+    assert!(obstacle(&planned(&w, &request), "vm1").contains("--again"), "it runs");
+    request.options.get_or_insert_default().again = true;
+    assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
     request.before_unix_ms = before;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
 }
