@@ -243,7 +243,7 @@ async fn a_recovered_vm_stays_off_if_the_host_of_its_original_returns_meanwhile(
 
     let job = fabric.operator.ended(&job.job_id).await;
     assert!(job.warnings.concat().contains("the restored VM was not started"), "{job:?}");
-    let vms = fabric.lab.vms().await.expect("listed");
+    let vms = fabric.lab.state().await.expect("listed").vms;
     let running_hosts = vms.iter().filter(|vm| vm.enabled_state == 2).map(|vm| vm.host.as_str());
     assert_eq!(Vec::from_iter(running_hosts), ["alpha"]);
 }
