@@ -79,6 +79,8 @@ pub struct Leader {
     introduced: tokio::sync::Mutex<Option<u64>>,
     /// Operators change settings in turn, so that the old values in audit entries are true.
     changing_settings: tokio::sync::Mutex<()>,
+    /// Held from the check of a change of access until its last command has been applied.
+    pub(crate) changing_access: tokio::sync::Mutex<()>,
 }
 
 /// All controllers. The lock is held for one decision, and never while anything waits.
@@ -132,6 +134,7 @@ impl Leader {
             events,
             protection: protection::ProtectionCache::default(),
             changing_settings: tokio::sync::Mutex::default(),
+            changing_access: tokio::sync::Mutex::default(),
             introduced: tokio::sync::Mutex::default(),
         });
         (Arc::clone(&leader), Runner { leader, queue })

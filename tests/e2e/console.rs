@@ -31,3 +31,4 @@ mod screenshots;
 #[cfg(target_os = "linux")]
 mod standbys;
 mod targets;
+mod withdrawals;

@@ -95,6 +95,11 @@ impl From<Status> for ApiError {
             Code::NotFound => {
                 Self { status: StatusCode::NOT_FOUND, hint: String::new(), ..failure }
             }
+            Code::Unavailable => Self {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                hint: String::new(),
+                ..Self::new(&error_code::BUSY, status.message())
+            },
             _ => Self::new(&error_code::INTERNAL, status.message()),
         }
     }

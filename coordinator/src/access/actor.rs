@@ -154,6 +154,12 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
             ("confirm recovery", String::new())
         }
         Change::Users(change) => return person(change),
+        Change::Many(all)
+            if let [Change::Users(first), _] = &all[..]
+                && let UserChange::RemoveToken { name } = &**first =>
+        {
+            ("take over API token", name.clone())
+        }
         Change::Distrust(new) => ("distrust host", new.host.clone()),
         Change::RotateKey { key_id, .. } => ("rotate key-encryption key", key_id.clone()),
         Change::ClearUnusualChange { vm: key, expected } => {

@@ -19,6 +19,7 @@ pub(super) async fn forget(
         Ok(_) => {
             tracing::info!(host, by, force, "a host was removed from the fabric");
             leader.forget_host(host).await;
+            leader.await_durability().await;
             Ok(())
         }
         Err(error) => Err(super::proposal(leader, error)),

@@ -20,6 +20,8 @@ use super::Leader;
 const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an import waits until its keys are on the storage nodes.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for the state backup that contains its change.
+const DURABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A new leader first commits a few entries, and then starts its controllers.
 const TERM_START_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -163,6 +165,18 @@ impl Leader {
         }
         let failure = self.state_backups(|backups, _| backups.failure().map(str::to_owned));
         Err(failure.map_or(NotBackedUp::InProgress, NotBackedUp::Failed))
+    }
+
+    /// Waits for a state backup with all changes so far. Returns why there is none in time, or an
+    /// empty text.
+    pub(crate) async fn await_durability(&self) -> String {
+        // Without a layout there are no recovery points, and no place for a state backup.
+        if self.member.replica().read(|state| state.storage.layout.pgs.is_empty()) {
+            return String::new();
+        }
+
+        let written = self.back_up_state(DURABILITY_TIMEOUT).await;
+        written.err().map(|why| why.to_string()).unwrap_or_default()
     }
 
     /// Returns the number of the request, or `None` if state backups are disabled.

@@ -6,4 +6,5 @@ pub mod enrolment;
 pub mod keys;
 pub mod revocation;
 pub mod secrets;
+pub mod token_owners;
 pub mod users;

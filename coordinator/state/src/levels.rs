@@ -305,6 +305,8 @@ pub fn level_of(change: &Change) -> u32 {
         Change::RaiseLevel { level } => (*level).max(1),
         Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
         Change::Users(change) => match **change {
+            UserChange::AddUser { ref groups, .. } if !groups.is_empty() => SAFE_DEFAULTS,
+            UserChange::AddToken { ref ancestors, .. } if !ancestors.is_empty() => SAFE_DEFAULTS,
             UserChange::SeeFailures { .. } => MOVES,
             UserChange::SetDirectoryUser { .. } => DIRECTORY_USERS,
             UserChange::CreateSetupLink { .. } | UserChange::AddFirstUser { .. } => FIRST_RUN,

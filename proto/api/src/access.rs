@@ -44,15 +44,15 @@ calls! {
     /// change a user's role, password or scope, or remove the second factor
     change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin,
         grpc(&["People.ChangeUser"]), example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
-    /// remove a user and end its sessions
-    remove_user: DELETE "/users/{user}" () -> Empty, Admin, grpc(&["People.RemoveUser"]);
+    /// remove a user with its sessions and tokens
+    remove_user: DELETE "/users/{user}" (RemoveAccessRequest) -> AccessWithdrawal, Admin, grpc(&["People.RemoveUser"]);
     /// API tokens
     list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
     /// create an API token; only this answer shows it
     create_token: POST "/tokens" (NewApiToken) -> CreatedApiToken, Admin,
         example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#);
-    /// remove an API token
-    remove_token: DELETE "/tokens/{token}" () -> Empty, Admin;
+    /// remove an API token with the tokens that were created through it
+    remove_token: DELETE "/tokens/{token}" (RemoveAccessRequest) -> AccessWithdrawal, Admin;
 }
 
 calls! {
@@ -176,7 +176,29 @@ pub struct UserList {
 view! {
     UserAnswer from |user: rpc::User| {
         user: User = user.into(),
+        #[serde(skip_serializing_if = "Option::is_none")]
+        withdrawal: Option<AccessWithdrawal>,
     }
+}
+
+view! {
+    /// What has ended together with somebody's access.
+    #[derive(Deserialize)]
+    AccessWithdrawal from |withdrawal: rpc::AccessWithdrawal| {
+        /// Names of API tokens.
+        ended_tokens: Vec<String>,
+        /// Ids of join tokens.
+        ended_join_tokens: Vec<String>,
+        /// Why no state backup contains the change yet; empty if one does.
+        not_durable: String,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RemoveAccessRequest {
+    /// Hand the tokens that it has created over to the caller, instead of ending them.
+    pub keep_tokens: bool,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -186,6 +208,9 @@ pub struct NewUser {
     #[schema(value_type = UserRole)]
     pub role: String,
     pub password: String,
+    /// The user's scope; omitted: all groups.
+    #[serde(default)]
+    pub groups: Vec<String>,
 }
 
 /// Omitted and empty texts keep their values.
@@ -199,8 +224,15 @@ pub struct UserChanges {
     pub password: String,
     /// `false` removes it.
     pub second_factor: Option<bool>,
-    /// Scopes the user to these groups; an empty list removes the limit.
+    /// Scopes the user to these groups.
     pub groups: Option<Vec<String>>,
+    /// Removes the scope.
+    #[serde(default)]
+    pub all_groups: bool,
+    /// Hand the tokens that allow more than the user now may over to the caller, instead of ending
+    /// them.
+    #[serde(default)]
+    pub keep_tokens: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

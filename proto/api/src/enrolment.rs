@@ -4,6 +4,7 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::access::AccessWithdrawal;
 use crate::call::calls;
 use crate::view::view;
 
@@ -124,6 +125,9 @@ pub struct RevokeRequest {
     /// Accept the certificates again.
     #[serde(default)]
     pub undo: bool,
+    /// Hand the tokens that it has created over to the caller, instead of ending them.
+    #[serde(default)]
+    pub keep_tokens: bool,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -132,4 +136,6 @@ pub struct RevocationResult {
     pub revoked: bool,
     /// Its latest entry in the audit log. Null suggests a misspelled name.
     pub last_action_unix_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<AccessWithdrawal>,
 }

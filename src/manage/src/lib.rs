@@ -19,6 +19,7 @@ mod token;
 mod user;
 mod vm;
 pub mod wait;
+pub mod withdrawal;
 
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;

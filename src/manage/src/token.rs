@@ -3,14 +3,15 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_api::access::{ApiToken, CreatedApiToken, NewApiToken, user_calls};
-use outrider_api::general::Empty;
+use outrider_api::access::{
+    ApiToken, CreatedApiToken, NewApiToken, RemoveAccessRequest, user_calls,
+};
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
-use super::show;
+use super::{show, withdrawal};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -39,10 +40,13 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Remove a token; scripts that use it are refused from now on
+    /// Remove a token, and those that were created with it; their scripts are refused from now on
     Remove {
         /// Name
         name: String,
+        /// Take over the tokens that were created with it, instead of ending them
+        #[arg(long)]
+        keep_tokens: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -80,10 +84,13 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 show::one("user token", &name, list.tokens.iter().filter(|t| t.name == name))?;
             show::print(json, ("token", token), HEADERS.into_iter().zip(row(token)));
         }
-        Command::Remove { name, connection } => {
-            connection.open()?.call(user_calls::remove_token().of(&name), &()).await?;
+        Command::Remove { name, keep_tokens, connection } => {
+            let call = user_calls::remove_token().of(&name);
+            let ended = connection.open()?.call(call, &RemoveAccessRequest { keep_tokens }).await?;
+
+            withdrawal::report(&ended);
             if json {
-                output::result(true, &Empty {});
+                output::result(true, &ended);
             } else {
                 eprintln!("the token {name:?} is removed");
             }

@@ -3,19 +3,20 @@
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
-use clap::Subcommand;
-use outrider_api::access::{User, UserAnswer, UserList};
+use clap::{Args, Subcommand};
+use outrider_api::access::{AccessWithdrawal, User, UserAnswer, UserList};
 use outrider_api::general::Empty;
 use outrider_api::list;
 use outrider_api::setup::setup_calls;
 use outrider_client::{Operator, new_password};
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
-use super::show;
+use super::{show, withdrawal};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -26,6 +27,9 @@ pub(super) enum Command {
         /// What the user may do; each role includes those before it
         #[arg(long, value_enum, default_value_t = UserRole::Viewer)]
         role: UserRole,
+        /// Let the user see and change only the VMs of this group; may be given several times
+        #[arg(long = "group", value_name = "GROUP")]
+        groups: Vec<String>,
         /// Read the password from standard input instead of making one
         #[arg(long)]
         password_stdin: bool,
@@ -43,10 +47,12 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Remove a user and end its sessions
+    /// Remove a user with its sessions and tokens
     Remove {
         /// Name
         name: String,
+        #[command(flatten)]
+        options: WithdrawalOptions,
         #[command(flatten)]
         connection: Connection,
     },
@@ -71,9 +77,12 @@ pub(super) enum Command {
     Groups {
         /// Name
         name: String,
-        /// Protection groups; none: all groups again
+        /// Protection groups
         #[arg(value_name = "GROUP")]
         groups: Vec<String>,
+        /// Give the user all groups again
+        #[arg(long, conflicts_with = "groups")]
+        all: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -88,8 +97,20 @@ pub(super) enum Command {
         #[arg(value_enum)]
         role: UserRole,
         #[command(flatten)]
+        options: WithdrawalOptions,
+        #[command(flatten)]
         connection: Connection,
     },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct WithdrawalOptions {
+    /// Take over the user's tokens, instead of ending those that allow more than the user may
+    #[arg(long)]
+    keep_tokens: bool,
+    /// Also if no user is an administrator afterwards
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Serialize)]
@@ -141,10 +162,14 @@ async fn with_password(
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
-        Command::Add { name, role, password_stdin, connection } => {
+        Command::Add { name, role, groups, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;
-            let request =
-                rpc::AddUserRequest { name, role: role.to_string(), password: password.clone() };
+            let request = rpc::AddUserRequest {
+                name,
+                role: role.to_string(),
+                password: password.clone(),
+                groups,
+            };
             let operator = connection.open()?;
             let user = operator.add_user(request).await?;
             with_password(&operator, &user, &password, made, json).await;
@@ -155,13 +180,18 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let request =
                 rpc::ChangeUserRequest { name, password: password_of, ..Default::default() };
             let operator = connection.open()?;
-            let user = operator.change_user(request).await?;
+            let user = change(&operator, request).await?;
             with_password(&operator, &user, &password, made, json).await;
         }
-        Command::Role { name, role, connection } => {
-            let request =
-                rpc::ChangeUserRequest { name, role: role.to_string(), ..Default::default() };
-            let user = connection.open()?.change_user(request).await?;
+        Command::Role { name, role, options, connection } => {
+            let request = rpc::ChangeUserRequest {
+                name,
+                role: role.to_string(),
+                keep_tokens: options.keep_tokens,
+                force: options.force,
+                ..Default::default()
+            };
+            let user = change(&connection.open()?, request).await?;
             if json {
                 output::result(true, &UserAnswer::from(&user));
             } else {
@@ -171,22 +201,30 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::ResetCode { name, connection } => {
             let request =
                 rpc::ChangeUserRequest { name, remove_second_factor: true, ..Default::default() };
-            let user = connection.open()?.change_user(request).await?;
+            let user = change(&connection.open()?, request).await?;
             if json {
                 output::result(true, &UserAnswer::from(&user));
             } else {
                 eprintln!("{:?} logs in with the password alone now", user.name);
             }
         }
-        Command::Groups { name, groups, connection } => {
-            let all_groups = groups.is_empty();
-            let request = rpc::ChangeUserRequest { name, groups, all_groups, ..Default::default() };
+        Command::Groups { name, groups, all, connection } => {
             let operator = connection.open()?;
-            let old_users = operator.list_users(rpc::ListUsersRequest {}).await?.users;
-            let user = operator.change_user(request).await?;
+            let users = operator.list_users(rpc::ListUsersRequest {}).await?.users;
+            let old_groups = users.into_iter().find(|user| user.name == name).map(|it| it.groups);
+            let old_groups = old_groups.unwrap_or_default();
 
-            if !all_groups && let Some(old) = old_users.iter().find(|old| old.name == user.name) {
-                output::warn_of_dropped_entries("this command", &old.groups, &user.groups);
+            let all_groups = groups.is_empty();
+            if all_groups && !old_groups.is_empty() {
+                let scope = old_groups.join(", ");
+                let harm = format!("without a group, this gives {name:?} all, not only {scope}");
+                output::accept(Risk::new(harm, "--all"), all)?;
+            }
+
+            let request = rpc::ChangeUserRequest { name, groups, all_groups, ..Default::default() };
+            let user = change(&operator, request).await?;
+            if !all_groups {
+                output::warn_of_dropped_entries("this command", &old_groups, &user.groups);
             }
             if json {
                 output::result(true, &UserAnswer::from(&user));
@@ -206,10 +244,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::Token(command) => return super::token::run(command, json).await,
-        Command::Remove { name, connection } => {
-            connection.open()?.remove_user(rpc::RemoveUserRequest { name: name.clone() }).await?;
+        Command::Remove { name, options: WithdrawalOptions { keep_tokens, force }, connection } => {
+            let request = rpc::RemoveUserRequest { name: name.clone(), keep_tokens, force };
+            let reply = connection.open()?.remove_user(request).await?;
+            let ended = AccessWithdrawal::from(&reply.withdrawal.unwrap_or_default());
+
+            withdrawal::report(&ended);
             if json {
-                output::result(true, &Empty {});
+                output::result(true, &ended);
             } else {
                 eprintln!("{name:?} is removed");
             }
@@ -231,6 +273,17 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn change(
+    operator: &Operator,
+    request: rpc::ChangeUserRequest,
+) -> Result<rpc::User, CommandError> {
+    let user = operator.change_user(request).await?;
+    if let Some(ended) = &user.withdrawal {
+        withdrawal::report(&ended.into());
+    }
+    Ok(user)
 }
 
 const HEADERS: [&str; 7] =

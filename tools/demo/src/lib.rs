@@ -427,6 +427,7 @@ async fn console_login(demo: &LabDemo) -> Result<String, CommandError> {
         name: "demo".to_owned(),
         role: "admin".to_owned(),
         password: password.clone(),
+        groups: Vec::new(),
     };
     demo.operator.add_user(user).await?;
     Ok(format!(

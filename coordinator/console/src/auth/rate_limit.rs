@@ -9,14 +9,32 @@ use std::collections::BTreeMap;
 const FREE_FAILURES: [u32; 3] = [5, 20, 50];
 /// The first pause, milliseconds. It doubles with each failure.
 const FIRST_PAUSE_MS: u64 = 2_000;
-/// The longest pause, milliseconds. FailureCount are forgotten after the same time without a new one.
+/// The longest pause, milliseconds. Failures are forgotten after the same time without a new one.
 const MAX_PAUSE_MS: u64 = 15 * 60_000;
 /// Maximum number of entries. Beyond that, the oldest are dropped.
 const MAX_ENTRIES: usize = 10_000;
 
-/// Failed logins.
+/// The position in [`FREE_FAILURES`], and what is counted.
+type CounterKey = (usize, String);
+
+/// Failed logins, and those that are being checked.
 #[derive(Debug, Default)]
-pub(crate) struct LoginRateLimit(BTreeMap<(usize, String), FailureCount>);
+pub(crate) struct LoginRateLimit {
+    failures: BTreeMap<CounterKey, FailureCount>,
+    running: BTreeMap<CounterKey, u32>,
+}
+
+/// Whether a login may be checked now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// It counts as running until [`LoginRateLimit::end`].
+    Admitted,
+    /// It would pass the limit if the running ones fail, so it has to wait for their results.
+    Queued,
+    Paused {
+        wait_ms: u64,
+    },
+}
 
 #[derive(Debug, Clone, Copy)]
 struct FailureCount {
@@ -37,17 +55,48 @@ impl FailureCount {
     }
 }
 
-fn keys(user: &str, address: &str) -> [(usize, String); 3] {
+fn keys(user: &str, address: &str) -> [CounterKey; 3] {
     // Limit the length, because a client may send anything as a name.
     let user: String = user.chars().take(100).collect();
     [(0, format!("{address} {user}")), (1, address.to_owned()), (2, user)]
 }
 
 impl LoginRateLimit {
+    /// Admits no more logins at once than it would admit one after the other.
+    pub(crate) fn begin(&mut self, user: &str, address: &str, now_ms: u64) -> Admission {
+        let wait_ms = self.wait_ms(user, address, now_ms);
+        if wait_ms > 0 {
+            return Admission::Paused { wait_ms };
+        }
+
+        let keys = keys(user, address);
+        let may_pass_limit = |key: &CounterKey| {
+            let failed = self.failures.get(key).map_or(0, |failures| failures.count);
+            let running = self.running.get(key);
+            running.is_some_and(|count| failed.saturating_add(*count) > FREE_FAILURES[key.0])
+        };
+        if keys.iter().any(may_pass_limit) {
+            return Admission::Queued;
+        }
+
+        for key in keys {
+            *self.running.entry(key).or_default() += 1;
+        }
+        Admission::Admitted
+    }
+
+    /// Ends an admitted login, after its result has been recorded.
+    pub(crate) fn end(&mut self, user: &str, address: &str) {
+        for key in keys(user, address) {
+            self.running.entry(key).and_modify(|count| *count -= 1);
+        }
+        self.running.retain(|_, count| *count > 0);
+    }
+
     /// How long to wait before another attempt, milliseconds; 0: no wait.
-    pub(crate) fn wait_ms(&self, user: &str, address: &str, now_ms: u64) -> u64 {
+    fn wait_ms(&self, user: &str, address: &str, now_ms: u64) -> u64 {
         let waits = keys(user, address).into_iter().filter_map(|key| {
-            let failures = self.0.get(&key)?;
+            let failures = self.failures.get(&key)?;
             let until = failures.last_ms.saturating_add(failures.pause_ms(FREE_FAILURES[key.0]));
             Some(until.saturating_sub(now_ms))
         });
@@ -55,13 +104,15 @@ impl LoginRateLimit {
     }
 
     pub(crate) fn failed(&mut self, user: &str, address: &str, now_ms: u64) {
-        self.0.retain(|_, failures| now_ms.saturating_sub(failures.last_ms) < MAX_PAUSE_MS);
-        while self.0.len() + 3 > MAX_ENTRIES {
-            let oldest = self.0.iter().min_by_key(|(_, f)| f.last_ms).map(|(key, _)| key.clone());
-            self.0.remove(&oldest.unwrap_or_default());
+        self.failures.retain(|_, failures| now_ms.saturating_sub(failures.last_ms) < MAX_PAUSE_MS);
+        while self.failures.len() + 3 > MAX_ENTRIES {
+            let oldest =
+                self.failures.iter().min_by_key(|(_, f)| f.last_ms).map(|(key, _)| key.clone());
+            self.failures.remove(&oldest.unwrap_or_default());
         }
         for key in keys(user, address) {
-            let failures = self.0.entry(key).or_insert(FailureCount { count: 0, last_ms: now_ms });
+            let failures =
+                self.failures.entry(key).or_insert(FailureCount { count: 0, last_ms: now_ms });
             failures.count = failures.count.saturating_add(1);
             failures.last_ms = now_ms;
         }
@@ -71,7 +122,7 @@ impl LoginRateLimit {
     /// prove a password.
     pub(crate) fn succeeded(&mut self, user: &str, address: &str) {
         let [both, _, _] = keys(user, address);
-        self.0.remove(&both);
+        self.failures.remove(&both);
     }
 }
 
@@ -116,11 +167,31 @@ mod tests {
     }
 
     #[test]
+    fn logins_at_the_same_time_get_no_more_tries_than_in_turn() {
+        let mut limit = LoginRateLimit::default();
+        let admissions = [(); 60].map(|()| limit.begin("ann", "a", 0));
+        assert_eq!(admissions[..6], [Admission::Admitted; 6]);
+        assert_eq!(admissions[6..], [Admission::Queued; 54]);
+
+        limit.end("ann", "a");
+        assert_eq!(limit.begin("ann", "a", 0), Admission::Admitted, "a right one frees its place");
+
+        for _ in 0..6 {
+            limit.failed("ann", "a", 0);
+            limit.end("ann", "a");
+        }
+        assert_eq!(limit.begin("ann", "a", 0), Admission::Paused { wait_ms: FIRST_PAUSE_MS });
+
+        let after_pause = [(); 2].map(|()| limit.begin("ann", "a", FIRST_PAUSE_MS));
+        assert_eq!(after_pause, [Admission::Admitted, Admission::Queued]);
+    }
+
+    #[test]
     fn memory_is_bounded() {
         let mut limit = LoginRateLimit::default();
         for n in 0..5_000 {
             limit.failed(&format!("{n}"), &format!("{n}"), n);
         }
-        assert!(limit.0.len() <= MAX_ENTRIES);
+        assert!(limit.failures.len() <= MAX_ENTRIES);
     }
 }

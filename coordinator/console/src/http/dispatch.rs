@@ -70,6 +70,8 @@ async fn dispatch(
     let body = to_bytes(body, max_body_bytes(&parts.uri))
         .await
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    // Clients commonly send a `DELETE` without a body.
+    let body = if body.is_empty() && parts.method == Method::DELETE { "{}".into() } else { body };
     let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
     let parameters = parameters.map_err(|error| ApiError::bad_request(error.body_text()))?;
     let RequestOrigin { from, stale, by } = parts.extensions.remove().unwrap_or_default();

@@ -6,3 +6,4 @@ mod keys;
 mod recovery_kit;
 mod revocation;
 pub mod users;
+mod withdrawals;

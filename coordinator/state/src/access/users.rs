@@ -111,6 +111,9 @@ pub struct ApiToken {
     /// See [`User::groups`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<GroupId>,
+    /// Names of the tokens through which it was created, directly or by way of others.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ancestors: BTreeSet<String>,
 }
 
 /// A change of users, sessions or tokens.
@@ -121,6 +124,8 @@ pub enum UserChange {
         role: UserRole,
         password: String,
         by: String,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        groups: BTreeSet<GroupId>,
     },
     /// Replaces the setup link. Refused if there is a user.
     CreateSetupLink {
@@ -160,6 +165,8 @@ pub enum UserChange {
         by: String,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         groups: BTreeSet<GroupId>,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        ancestors: BTreeSet<String>,
     },
     RemoveToken {
         name: String,
@@ -393,9 +400,11 @@ impl UserDirectory {
         }
     }
 
-    fn change(&mut self, change: UserChange, now: u64) -> Result<(), UserRefusal> {
+    /// # Errors
+    /// The change is refused.
+    pub fn change(&mut self, change: UserChange, now: u64) -> Result<(), UserRefusal> {
         match change {
-            UserChange::AddUser { name, role, password, by } => {
+            UserChange::AddUser { name, role, password, by, groups } => {
                 if self.users.contains_key(&name) {
                     return Err(UserRefusal::UserExists(name));
                 }
@@ -411,7 +420,7 @@ impl UserDirectory {
                     failures_seen_ms: 0,
                     second_factor: None,
                     subject: None,
-                    groups: BTreeSet::new(),
+                    groups,
                 };
                 self.insert(name, user);
             }
@@ -425,7 +434,8 @@ impl UserDirectory {
             UserChange::AddFirstUser { digest, name, password } => {
                 self.check_setup_link(&digest, now)?;
                 let (role, by) = (UserRole::Admin, "setup link".to_owned());
-                self.change(UserChange::AddUser { name, role, password, by }, now)?;
+                let groups = BTreeSet::new();
+                self.change(UserChange::AddUser { name, role, password, by, groups }, now)?;
             }
             UserChange::ChangeUser { name, role, password, keep } => {
                 let Some(user) = self.users.get_mut(&name) else {
@@ -457,7 +467,7 @@ impl UserDirectory {
             UserChange::EndSession { digest } => {
                 self.sessions.remove(&digest);
             }
-            UserChange::AddToken { digest, name, role, valid_ms, by, groups } => {
+            UserChange::AddToken { digest, name, role, valid_ms, by, groups, ancestors } => {
                 self.tokens.retain(|_, token| now < token.expires_ms);
                 if self.tokens.values().any(|token| token.name == name) {
                     return Err(UserRefusal::TokenExists(name));
@@ -466,8 +476,15 @@ impl UserDirectory {
                     return Err(UserRefusal::TooMany(MAX_ACCOUNTS));
                 }
                 let expires_ms = now.saturating_add(valid_ms);
-                let token =
-                    ApiToken { name, role, created_ms: now, created_by: by, expires_ms, groups };
+                let token = ApiToken {
+                    name,
+                    role,
+                    created_ms: now,
+                    created_by: by,
+                    expires_ms,
+                    groups,
+                    ancestors,
+                };
                 self.tokens.insert(digest, token);
             }
             UserChange::SeeFailures { user } => self.known(&user)?.failures_seen_ms = now,
@@ -515,6 +532,7 @@ mod tests {
             role: UserRole::Viewer,
             password: "hash".into(),
             by: "operator/op".into(),
+            groups: BTreeSet::new(),
         };
         people.change(add.clone(), 1).expect("new");
         assert_eq!(people.change(add, 2), Err(UserRefusal::UserExists(name.into())));
@@ -590,6 +608,7 @@ mod tests {
             role: UserRole::Viewer,
             valid_ms: HOUR,
             by: "ann".into(),
+            ancestors: BTreeSet::new(),
             groups: BTreeSet::new(),
         };
         people.change(add("x"), 0).expect("new");

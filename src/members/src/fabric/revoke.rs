@@ -28,6 +28,9 @@ pub(crate) struct Revoke {
     /// Also revoke the certificate that this command uses
     #[arg(long, conflicts_with = "undo")]
     force: bool,
+    /// Take over the API tokens and join tokens that the operator has created, instead of ending them
+    #[arg(long, conflicts_with = "undo")]
+    keep_tokens: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -58,13 +61,29 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
     let whole = key.is_empty();
     let who = format!("{role}/{name}");
     let (accept, force) = (options.undo, options.force);
-    let request = rpc::RevokeRequest { role: role.to_string(), name, key, accept, force };
-    let last = options.connection.open()?.revoke(request).await?.last_action_unix_ms;
+    let request = rpc::RevokeRequest {
+        role: role.to_string(),
+        name,
+        key,
+        accept,
+        force,
+        keep_tokens: options.keep_tokens,
+    };
+    let reply = options.connection.open()?.revoke(request).await?;
+    let last = reply.last_action_unix_ms;
+    let withdrawal = reply.withdrawal.as_ref().map(Into::into);
+    withdrawal.iter().for_each(outrider_cli_manage::withdrawal::report);
+
     if json {
         let last = (last != 0).then_some(last);
         output::result(
             true,
-            &RevocationResult { member: who, revoked: !accept, last_action_unix_ms: last },
+            &RevocationResult {
+                member: who,
+                revoked: !accept,
+                last_action_unix_ms: last,
+                withdrawal,
+            },
         );
         return Ok(ExitCode::SUCCESS);
     }
@@ -83,7 +102,8 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
         );
     } else if !accept {
         eprintln!(
-            "it last changed something on {}. Look at what it may have left: `outrider fabric token list`, `outrider user list`",
+            "it last changed something on {}. \
+             Users that it has added stay; see `outrider user list`",
             output::time(last)
         );
     }

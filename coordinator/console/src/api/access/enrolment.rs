@@ -67,7 +67,7 @@ async fn list_revoked(call: Call) -> ApiResult<RevocationList> {
 
 async fn revoke(
     call: Call,
-    RevokeRequest { member, key, undo }: RevokeRequest,
+    RevokeRequest { member, key, undo, keep_tokens }: RevokeRequest,
 ) -> ApiResult<RevocationResult> {
     let Some((role, name)) = member.split_once('/') else {
         return Err(ApiError::bad_request(format!(
@@ -89,11 +89,14 @@ async fn revoke(
         key,
         accept: undo,
         force: false,
+        keep_tokens,
     };
-    let last = call.operator().revoke(request).await?.last_action_unix_ms;
+    let reply = call.operator().revoke(request).await?;
+    let last = reply.last_action_unix_ms;
     Ok(RevocationResult {
         member,
         revoked: !undo,
         last_action_unix_ms: (last != 0).then_some(last),
+        withdrawal: reply.withdrawal.as_ref().map(Into::into),
     })
 }

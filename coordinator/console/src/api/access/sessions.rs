@@ -1,6 +1,8 @@
 //! Login and logout: by password, with a second factor if the user has one, by the directory, or
 //! by the identity provider.
 
+use std::time::Duration;
+
 use axum::http::{StatusCode, header};
 use outrider_api::access::{
     LoginRequest, NewSession, PasswordChange, ProviderCallback, ProviderRedirect,
@@ -20,6 +22,7 @@ use outrider_state::access::users::UserChange;
 use crate::auth::caller::{Caller, OpenSession, SESSION_COOKIE, cookie, cookie_value, new_secret};
 use crate::auth::directory::{self, Directory};
 use crate::auth::provider::{IdentityProvider, ProviderUser};
+use crate::auth::rate_limit::Admission;
 use crate::auth::totp;
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
@@ -37,6 +40,10 @@ const PROVIDER_COOKIE: &str = "__Host-outrider-login";
 
 /// Stands for the name in failed logins by the identity provider. No user can have it.
 const BY_PROVIDER: &str = "/";
+
+/// How often, and how many times, a queued login asks for its turn.
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_QUEUE_POLLS: u32 = 200;
 
 const CLOCK_HINT: &str =
     "If it happens again, compare the clocks of the phone and the coordinators.";
@@ -91,7 +98,7 @@ async fn complete_provider_login(
     ProviderCallback { code, state }: ProviderCallback,
 ) -> ApiResult<WithCookies<NewSession>> {
     let (provider, host) = provider(&call)?;
-    check_rate_limit(&call, BY_PROVIDER)?;
+    let _attempt = LoginAttempt::begin(&call, BY_PROVIDER).await?;
     let secret = cookie_value(&call.headers, PROVIDER_COOKIE).unwrap_or_default();
     let user = provider.end(secret, host, call.console.now_ms(), code, &state).await.inspect_err(
         |error| {
@@ -220,7 +227,7 @@ pub(crate) async fn confirm(
 /// Checks a password, and the code of a second factor if the user has one. Repeated failures are
 /// slowed down.
 async fn check(call: &Call, name: &str, password: String, code: &str) -> ApiResult<()> {
-    check_rate_limit(call, name)?;
+    let _attempt = LoginAttempt::begin(call, name).await?;
     let console = &call.console;
     let user = console.read(|state| state.access.users.get(name).cloned());
     let hash = user.as_ref().map(|user| user.password.clone()).filter(|hash| !hash.is_empty());
@@ -254,13 +261,14 @@ async fn check_in_directory(
 ) -> ApiResult<String> {
     const REFUSED: &str = "the name or the password is wrong, the password has to be changed, or \
         the account is disabled, locked, expired or restricted (Protected Users, \"Log On To\")";
-    check_rate_limit(call, typed)?;
+    let typed_attempt = LoginAttempt::begin(call, typed).await?;
     let login = async {
         let mut connection = directory.connect().await?;
         let account = connection.account_named(typed).await?;
         let account = account.ok_or_else(|| failed_login(call, typed, REFUSED))?;
         // All spellings of a name share one limit.
-        check_rate_limit(call, &account.name)?;
+        drop(typed_attempt);
+        let _attempt = LoginAttempt::begin(call, &account.name).await?;
         let groups = connection.groups_of(&account).await?;
         if !connection.accepts(&account, password).await?
             || !account.is_enabled(call.console.now_ms())
@@ -277,16 +285,39 @@ async fn check_in_directory(
     Ok(account.name)
 }
 
-/// Refuses a login if too many failed before.
-fn check_rate_limit(call: &Call, name: &str) -> ApiResult<()> {
-    let console = &call.console;
-    let wait_ms = console.logins.lock().wait_ms(name, &call.from, console.now_ms());
-    if wait_ms == 0 {
-        return Ok(());
+/// A login that counts against the limit while it is being checked.
+struct LoginAttempt<'c> {
+    call: &'c Call,
+    name: String,
+}
+
+impl<'c> LoginAttempt<'c> {
+    /// Refuses a login if too many failed before.
+    async fn begin(call: &'c Call, name: &str) -> ApiResult<Self> {
+        let console = &call.console;
+
+        for _ in 0..MAX_QUEUE_POLLS {
+            let admission = console.logins.lock().begin(name, &call.from, console.now_ms());
+            match admission {
+                Admission::Admitted => return Ok(Self { call, name: name.to_owned() }),
+                Admission::Queued => tokio::time::sleep(QUEUE_POLL_INTERVAL).await,
+                Admission::Paused { wait_ms } => {
+                    let seconds = wait_ms.div_ceil(1000);
+                    let text = format!("too many logins failed; try again in {seconds} s");
+                    return Err(ApiError::new(&LOGIN_RATE_LIMITED, text).retry_after(seconds));
+                }
+            }
+        }
+
+        let text = "too many logins are being checked; try again in a moment";
+        Err(ApiError::new(&LOGIN_RATE_LIMITED, text).retry_after(1))
     }
-    let seconds = wait_ms.div_ceil(1000);
-    let text = format!("too many logins failed; try again in {seconds} s");
-    Err(ApiError::new(&LOGIN_RATE_LIMITED, text).retry_after(seconds))
+}
+
+impl Drop for LoginAttempt<'_> {
+    fn drop(&mut self) {
+        self.call.console.logins.lock().end(&self.name, &self.call.from);
+    }
 }
 
 fn failed_login(call: &Call, name: &str, text: &str) -> ApiError {
@@ -324,7 +355,7 @@ async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
     };
     let actor = Actor { name: name.clone(), from: call.from.clone(), ..Actor::default() };
     let arrive = UserChange::ProviderLogin { name: name.clone(), subject, role };
-    acting(actor, users::propose(&call.console.leader, arrive)).await?;
+    acting(actor, users::follow_provider(&call.console.leader, &name, arrive)).await?;
     Ok(name)
 }
 

@@ -31,10 +31,31 @@ function form(title, fields, submit) {
   return h("form", { class: "inline", onsubmit: send }, fields, h("button", { type: "submit" }, title));
 }
 
+/** Removes a user or a token. What it has created ends with it, unless the person takes that over. */
 async function remove(path, title, text) {
-  if (!(await confirm({ title, text, yes: t("remove") }))) return;
-  await ask("DELETE", path);
-  frame.reload(true);
+  const keep = h("input", { type: "checkbox", name: "keep_tokens" });
+  const submit = () => ask("DELETE", path, { keep_tokens: keep.checked });
+  const ended = await confirm({ title, text, content: option(keep, t("people.keepTokens")), yes: t("remove"), submit });
+  if (ended) report(ended);
+}
+
+/** Shows the page as it is now, and what has ended with somebody's access. */
+async function report(/** @type {Api.AccessWithdrawal} */ withdrawal) {
+  await frame.reload(true);
+  const tokens = [...(withdrawal?.ended_tokens ?? []), ...(withdrawal?.ended_join_tokens ?? [])];
+  const notices = [tokens.length > 0 && t("people.endedTokens", { tokens: tokens.join(", ") }), withdrawal?.not_durable && t("people.notDurable", { why: withdrawal.not_durable })];
+  if (notices.some(Boolean)) say(notices.filter(Boolean).join(" "));
+}
+
+/** Asks first, because an arrow key is enough to change the list. */
+async function changeRole(/** @type {Api.User} */ user, /** @type {HTMLSelectElement} */ list) {
+  const role = list.value;
+  const keep = h("input", { type: "checkbox", name: "keep_tokens" });
+  const submit = () => ask("PATCH", userPath(user), { role, keep_tokens: keep.checked });
+  const title = t("people.roleOf", { name: user.name, role: word("role", role) });
+  const answer = await dialog({ title, content: user.role === "admin" && option(keep, t("people.keepTokens")), yes: t("save"), submit });
+  if (answer) await report(answer.withdrawal);
+  else list.value = user.role;
 }
 
 function userPath(user) {
@@ -54,18 +75,30 @@ async function resetPassword(/** @type {Api.User} */ user) {
   return dialog({ title: t("people.passwordOf", { name: user.name }), text: t("people.passwordNote"), content: field(t("password"), password), yes: t("save"), submit });
 }
 
-function groupsOf(user) {
-  // A leader of an older release does not send them.
-  return user.groups ?? [];
+/** All groups, or some. Having none ticked never means all. */
+function scopeChoice(/** @type {Api.Group[]} */ groups, /** @type {string[]} */ chosen) {
+  const all = h("input", { type: "checkbox", name: "all_groups", checked: chosen.length === 0 });
+  const boxes = groups.map((group) => h("input", { type: "checkbox", name: "group", value: group.group_id, checked: chosen.includes(group.name), onclick: () => (all.checked = false) }));
+  all.addEventListener("click", () => boxes.forEach((box) => (box.checked = false)));
+
+  const read = () => {
+    const ticked = boxes.filter((box) => box.checked).map((box) => box.value);
+    if (ticked.length === 0 && !all.checked) throw new Error(t("people.chooseGroups"));
+    return ticked;
+  };
+  const element = h("fieldset", null, h("legend", null, t("groups")), option(all, t("allGroups")), boxes.map((box, place) => option(box, groups[place].name)));
+  return { element, read };
 }
 
 /** Asks to which groups the role of a user is scoped. */
 async function confine(/** @type {Api.User} */ user, /** @type {Api.Group[]} */ groups) {
-  const boxes = groups.map((group) => ({ group, input: h("input", { type: "checkbox", checked: groupsOf(user).includes(group.name) }) }));
-  const content = boxes.map(({ group, input }) => option(input, group.name));
-  if (!(await confirm({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content, yes: t("save"), kind: "primary" }))) return;
-  await ask("PATCH", userPath(user), { groups: boxes.filter(({ input }) => input.checked).map(({ group }) => group.group_id) });
-  frame.reload(true);
+  const scope = scopeChoice(groups, user.groups);
+  const submit = () => {
+    const ticked = scope.read();
+    return ask("PATCH", userPath(user), { groups: ticked, all_groups: ticked.length === 0 });
+  };
+  const answer = await dialog({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content: scope.element, yes: t("save"), submit });
+  if (answer) await report(answer.withdrawal);
 }
 
 function loginOf(/** @type {Api.User} */ user) {
@@ -86,13 +119,7 @@ export const people = definePage({
     const token = h("input", { required: true, maxlength: 100, autocomplete: "off" });
     const tokenRole = roles("viewer");
     const days = h("input", { type: "number", min: 1, max: 366, value: 90, required: true });
-    const change = (user) => async (event) => {
-      try {
-        await ask("PATCH", userPath(user), { role: event.target.value });
-      } catch (error) {
-        say(error);
-      }
-    };
+    const scope = scopeChoice(groups, []);
     const show = async () => {
       const made = await ask("POST", "/tokens", { name: token.value, role: tokenRole.value, valid_days: Number(days.value) });
       await dialog({ title: token.value, text: t("tokenOnce"), content: copyable(made.token) });
@@ -103,8 +130,8 @@ export const people = definePage({
       table(
         [
           { title: t("name"), main: true, sort: (user) => user.name, cell: (user) => h("span", { class: "name" }, user.name) },
-          { title: t("role"), cell: (user) => (user.provider ? word("role", user.role) : roles(user.role, change(user))) },
-          { title: t("groups"), text: true, cell: (user) => groupsOf(user).join(", ") || t("allGroups") },
+          { title: t("role"), cell: (user) => (user.provider ? word("role", user.role) : roles(user.role, (event) => changeRole(user, event.target))) },
+          { title: t("groups"), text: true, cell: (user) => user.groups.join(", ") || t("allGroups") },
           { title: t("logsInBy"), cell: loginOf },
           { title: t("sessions"), number: true, cell: (user) => user.sessions },
           { title: t("created"), cell: (user) => when(user.created_unix_ms) },
@@ -115,7 +142,7 @@ export const people = definePage({
               h(
                 "span",
                 { class: "buttons" },
-                user.role !== "admin" && groups.length > 0 && action(t("groups"), () => confine(user, groups)),
+                (user.groups.length > 0 || (user.role !== "admin" && groups.length > 0)) && action(t("groups"), () => confine(user, groups)),
                 !user.provider && user.name !== me.name && action(t("people.resetPassword"), () => resetPassword(user), { done: t("people.passwordSet") }),
                 user.second_factor && user.name !== me.name && action(t("resetCode"), () => resetCode(user)),
                 user.name !== me.name && action(t("remove"), () => remove(userPath(user), t("removeUser", { name: user.name }), t("removeUserNote", { name: user.name }))),
@@ -125,8 +152,8 @@ export const people = definePage({
         users,
         { label: t("users"), key: (user) => user.name },
       ),
-      form(t("addUser"), [field(t("name"), name), field(t("password"), password), field(t("role"), role)], () =>
-        ask("POST", "/users", { name: name.value, password: password.value, role: role.value }),
+      form(t("addUser"), [field(t("name"), name), field(t("password"), password), field(t("role"), role), groups.length > 0 && scope.element], () =>
+        ask("POST", "/users", { name: name.value, password: password.value, role: role.value, groups: scope.read() }),
       ),
       h("h2", null, t("tokens")),
       tokens.length === 0 && h("p", { class: "quiet" }, t("noTokens")),

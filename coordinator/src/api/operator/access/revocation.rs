@@ -12,6 +12,7 @@ use outrider_state::access::revocation::{CertificateSelector, RevocationChange, 
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
+use super::withdrawals::AccessChange;
 use crate::api::guard::CallerCertificate;
 use crate::api::operator::{OperatorService, no_keys};
 use crate::api::refused;
@@ -22,6 +23,7 @@ impl OperatorService {
         let shown = self.caller.certificate.clone();
         let certificates = parse(&r)?;
         let last_action_unix_ms = self.read(|state| last_action(state, &certificates.member));
+        let member = certificates.member.clone();
         let change = if r.accept {
             RevocationChange::Accept { certificates }
         } else {
@@ -35,8 +37,16 @@ impl OperatorService {
             RevocationChange::Revoke { certificates, by: by.clone() }
         };
         tracing::info!(operator = by, ?change, "asked to change what certificates are accepted");
-        self.propose(Change::Revocation(Box::new(change))).await?;
-        Ok(rpc::RevokeReply { last_action_unix_ms })
+
+        let mut access_change = AccessChange::begin(&self.leader).await;
+        if !r.accept && member.starts_with("operator/") {
+            let tokens = access_change.tokens_of_person(&member, |_| false);
+            access_change.end(tokens, r.keep_tokens).await?;
+        }
+        access_change.propose(Change::Revocation(Box::new(change))).await?;
+
+        let withdrawal = access_change.make_final().await;
+        Ok(rpc::RevokeReply { last_action_unix_ms, withdrawal: Some(withdrawal) })
     }
 
     pub async fn list_revoked(
@@ -74,6 +84,7 @@ impl OperatorService {
             self.propose(change).await?;
             self.leader.forget_host(&host).await;
             tracing::warn!(host, since_ms, "a host is distrusted");
+            self.leader.await_durability().await;
         }
         Ok(consequences(&state, &host))
     }

@@ -2,14 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api::access::NewApiToken;
 use outrider_proto::ids::GroupId;
+use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::{ExternalSubject, User, UserChange, UserRefusal};
+use outrider_state::access::users::{
+    ExternalSubject, User, UserChange, UserDirectory, UserRefusal,
+};
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
+use super::withdrawals::AccessChange;
 use crate::access::{actor, passwords};
 use crate::api::operator::{OperatorService, group_named};
 use crate::leader::Leader;
@@ -38,8 +43,7 @@ impl OperatorService {
         &self,
         request: rpc::RemoveUserRequest,
     ) -> Result<rpc::RemoveUserReply, Status> {
-        remove(&self.leader, request.name).await?;
-        Ok(rpc::RemoveUserReply {})
+        Ok(rpc::RemoveUserReply { withdrawal: Some(remove(&self.leader, request).await?) })
     }
 }
 
@@ -65,6 +69,7 @@ fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
         second_factor: user.second_factor.is_some(),
         groups: group_names(state, &user.groups),
         provider: user.subject.as_ref().map(|who| who.issuer.clone()).unwrap_or_default(),
+        withdrawal: None,
     }
 }
 
@@ -94,9 +99,22 @@ pub fn scope_of(
 pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<rpc::User, Status> {
     let name = valid_name(&r.name)?;
     let role = role(&r.role)?;
+    let groups = scope_of(leader, &r.groups, role)?;
     let password = passwords::hash(r.password).await?;
-    let add = UserChange::AddUser { name: name.clone(), role, password, by };
-    propose(leader, add).await?;
+
+    let change = AccessChange::begin(leader).await;
+    let mut names = change.state.access.users.keys();
+    if let Some(namesake) = names.find(|other| other.to_lowercase() == name.to_lowercase())
+        && *namesake != name
+    {
+        return Err(crate::api::refused(&Refusal::Users(UserRefusal::UserExists(
+            namesake.clone(),
+        ))));
+    }
+
+    change
+        .change_users(UserChange::AddUser { name: name.clone(), role, password, by, groups })
+        .await?;
     one(leader, &name)
 }
 
@@ -139,6 +157,9 @@ pub async fn change(
     let subject = |state: &State| state.access.users.get(&r.name)?.subject.clone();
     let changes = new_role.is_some() || !r.password.is_empty();
     let sets_scope = r.all_groups || !r.groups.is_empty();
+    if r.all_groups && !r.groups.is_empty() {
+        return Err(Status::invalid_argument("name some groups or all of them, not both"));
+    }
     let role = |state: &State| state.access.users.get(&r.name).map(|user| user.role);
     let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
     let groups = scope_of(leader, &r.groups, role)?;
@@ -166,29 +187,193 @@ pub async fn change(
             "nothing would change: name a new role or a new password",
         ));
     }
+
+    let mut steps = Vec::new();
     if changes {
         let name = r.name.clone();
-        propose(leader, UserChange::ChangeUser { name, role: new_role, password, keep }).await?;
+        steps.push(UserChange::ChangeUser { name, role: new_role, password, keep });
     }
     if sets_scope {
-        propose(leader, UserChange::SetScope { user: r.name.clone(), groups }).await?;
+        // Between two steps, the user never may do more than before or afterwards.
+        let position = if groups.is_empty() { steps.len() } else { 0 };
+        steps.insert(position, UserChange::SetScope { user: r.name.clone(), groups });
     }
     if r.remove_second_factor {
-        let remove = UserChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 };
-        propose(leader, remove).await?;
+        steps.push(UserChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 });
     }
-    one(leader, &r.name)
+
+    let withdrawal = apply(leader, &r.name, steps, r.keep_tokens, r.force).await?;
+    Ok(rpc::User { withdrawal: Some(withdrawal), ..one(leader, &r.name)? })
 }
 
-/// Removes a user with all sessions.
-pub async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
-    propose(leader, UserChange::RemoveUser { name }).await
+/// Removes a user with all sessions and tokens.
+pub async fn remove(
+    leader: &Leader,
+    request: rpc::RemoveUserRequest,
+) -> Result<rpc::AccessWithdrawal, Status> {
+    let rpc::RemoveUserRequest { name, keep_tokens, force } = request;
+    let removal = UserChange::RemoveUser { name: name.clone() };
+
+    apply(leader, &name, vec![removal], keep_tokens, force).await
+}
+
+/// Gives a user the role that the identity provider has sent, and ends the tokens that allow more.
+pub async fn follow_provider(leader: &Leader, name: &str, login: UserChange) -> Result<(), Status> {
+    apply(leader, name, vec![login], false, true).await.map(drop)
+}
+
+/// Changes or removes the user `name`, together with the tokens that depend on what the user loses.
+async fn apply(
+    leader: &Leader,
+    name: &str,
+    steps: Vec<UserChange>,
+    keep_tokens: bool,
+    force: bool,
+) -> Result<rpc::AccessWithdrawal, Status> {
+    let mut change = AccessChange::begin(leader).await;
+    let before = &change.state.access;
+    let mut after = before.clone();
+
+    for step in &steps {
+        check_authority(leader, step)?;
+        if let Err(refusal) = after.change(step.clone(), leader.now().unix_ms) {
+            // It is proposed all the same, so that the audit log has it.
+            change.change_users(step.clone()).await?;
+            return Err(crate::api::refused(&Refusal::Users(refusal)));
+        }
+    }
+    check_administrators(before, &after, name, &actor::name(), force)?;
+
+    let user = after.users.get(name);
+    let loses_rights = before.users.get(name).is_some_and(|old| {
+        user.is_none_or(|new| {
+            !new.is_administrator() && (new.role != old.role || new.groups != old.groups)
+        })
+    });
+    if loses_rights {
+        if keep_tokens && before.person_behind(&actor::name()) == name {
+            return Err(Status::failed_precondition(
+                "you cannot take over your own tokens; let another administrator make this change",
+            ));
+        }
+
+        let tokens = change.tokens_of_person(name, |token| user.is_some_and(|it| it.covers(token)));
+        change.end(tokens, keep_tokens).await?;
+    }
+
+    for step in steps {
+        change.change_users(step).await?;
+    }
+    Ok(change.make_final().await)
+}
+
+/// Refuses a change of the user `name` that makes a scoped administrator, or leaves no administrator.
+/// An operator's certificate stays valid, so its holder may accept the latter.
+fn check_administrators(
+    before: &UserDirectory,
+    after: &UserDirectory,
+    name: &str,
+    caller: &str,
+    force: bool,
+) -> Result<(), Status> {
+    let is_scoped_admin = |directory: &UserDirectory| {
+        let user = directory.users.get(name);
+        user.is_some_and(|user| user.role == UserRole::Admin && !user.groups.is_empty())
+    };
+    if is_scoped_admin(after) && !is_scoped_admin(before) {
+        return Err(Status::failed_precondition(format!(
+            "user {name:?} is scoped to groups, and an administrator manages all of them; give the \
+             user all groups first"
+        )));
+    }
+
+    if force || !before.has_administrator() || after.has_administrator() {
+        return Ok(());
+    }
+
+    let harm = format!("{name:?} is the only administrator; make another user one first");
+    if !caller.starts_with("operator/") {
+        return Err(Status::failed_precondition(harm));
+    }
+    // Without any user, a setup link creates an administrator again.
+    Ok(Risk::new(harm, "--force").unless(after.users.is_empty())?)
+}
+
+/// Creates an API token that ends with the access of the caller.
+pub async fn add_token(
+    leader: &Leader,
+    digest: String,
+    new: &NewApiToken,
+    valid_ms: u64,
+) -> Result<(), Status> {
+    let change = AccessChange::begin(leader).await;
+    let directory = &change.state.access;
+    let caller = actor::name();
+
+    // The caller was admitted before this turn, and may have been shut out since.
+    let has_access = directory.token_of_caller(&caller).is_some()
+        || directory.users.get(&caller).is_some_and(User::is_administrator)
+        || caller.starts_with("operator/") && change.state.revoked(&caller, "").is_none();
+    if !has_access {
+        return Err(status(&error_code::ROLE_TOO_LOW, format!("{caller} has just lost access")));
+    }
+
+    let addition = UserChange::AddToken {
+        digest,
+        name: valid_name(&new.name)?,
+        role: new.role,
+        groups: scope_of(leader, &new.groups, new.role)?,
+        valid_ms,
+        by: directory.person_behind(&caller).to_owned(),
+        ancestors: directory.ancestors_through(&caller),
+    };
+    change.change_users(addition).await
+}
+
+/// Removes an API token with those that were created through it.
+pub async fn remove_token(
+    leader: &Leader,
+    name: String,
+    keep_tokens: bool,
+) -> Result<rpc::AccessWithdrawal, Status> {
+    let mut change = AccessChange::begin(leader).await;
+
+    let token = change.state.access.tokens.values().find(|token| token.name == name);
+    if let Some(tokens) = token.map(|token| change.tokens_through(token)) {
+        change.end(tokens, keep_tokens).await?;
+    }
+
+    change.change_users(UserChange::RemoveToken { name }).await?;
+    Ok(change.make_final().await)
 }
 
 /// Proposes a change of users, sessions or tokens.
 pub async fn propose(leader: &Leader, change: UserChange) -> Result<(), Status> {
+    check_authority(leader, &change)?;
+
+    // These make an earlier secret useless, or narrow a role. Nobody waits for their state backup.
+    let withdraws_access = matches!(
+        change,
+        UserChange::EndSession { .. }
+            | UserChange::SetSecondFactor { .. }
+            | UserChange::SetDirectoryUser { .. }
+            | UserChange::RemoveUser { .. }
+    );
+    match leader.propose(Change::Users(Box::new(change))).await {
+        Ok(Outcome::Refused(refusal)) => return Err(crate::api::refused(&refusal)),
+        Err(error) => return Err(crate::api::proposal(leader, error)),
+        Ok(_) => {}
+    }
+
+    if withdraws_access {
+        leader.request_state_backup();
+    }
+    Ok(())
+}
+
+fn check_authority(leader: &Leader, change: &UserChange) -> Result<(), Status> {
     let is_barred =
-        |state: &State| state.access.manages_local_user(&change) && !actor::is_local(state);
+        |state: &State| state.access.manages_local_user(change) && !actor::is_local(state);
     if leader.settings().retention.local_approver && leader.member().replica().read(is_barred) {
         return Err(status(
             &error_code::ROLE_TOO_LOW,
@@ -196,11 +381,7 @@ pub async fn propose(leader: &Leader, change: UserChange) -> Result<(), Status> 
              certificate manage local users",
         ));
     }
-    match leader.propose(Change::Users(Box::new(change))).await {
-        Ok(Outcome::Refused(refusal)) => Err(crate::api::refused(&refusal)),
-        Ok(_) => Ok(()),
-        Err(error) => Err(crate::api::proposal(leader, error)),
-    }
+    Ok(())
 }
 
 fn one(leader: &Leader, name: &str) -> Result<rpc::User, Status> {

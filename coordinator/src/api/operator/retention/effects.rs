@@ -2,7 +2,6 @@
 //! change would survive the loss of all coordinators.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::RetentionEffect;
@@ -12,21 +11,10 @@ use outrider_state::retention::policy::{KeepReason, RetentionVerdict};
 
 use crate::api::operator::OperatorService;
 
-/// How long a command waits for the state backup that contains its change.
-const STATE_BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
-
 impl OperatorService {
     /// Waits for a state backup with all changes so far. If there is none in time, the effect says why.
     pub(crate) async fn made_durable(&self, effect: RetentionEffect) -> RetentionEffect {
-        // Without a layout there are no recovery points, and no place for a state backup.
-        if self.read(|state| state.storage.layout.pgs.is_empty()) {
-            return effect;
-        }
-        let written = self.leader.back_up_state(STATE_BACKUP_TIMEOUT).await;
-        RetentionEffect {
-            not_durable: written.err().map(|why| why.to_string()).unwrap_or_default(),
-            ..effect
-        }
+        RetentionEffect { not_durable: self.leader.await_durability().await, ..effect }
     }
 }
 
