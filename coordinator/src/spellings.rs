@@ -23,6 +23,31 @@ pub(crate) fn stored_rule(text: &str) -> String {
     with_plain_interval(&text).or_else(|| with_plain_rate(&text)).unwrap_or(text)
 }
 
+/// The bandwidth limits of a target as they are stored, where a rate of 0 is a pause. As people write
+/// them, 0 is no limit, as everywhere; only in a timetable does it close its hours.
+pub(crate) fn stored_limits(rules: &[String]) -> Vec<String> {
+    let rules = Vec::from_iter(rules.iter().map(|rule| rule.trim()).filter(|it| !it.is_empty()));
+    if let [only] = rules[..]
+        && quantity::rate(only) == Ok(0)
+    {
+        return Vec::new();
+    }
+
+    let stored = |rule: &str| match rule.strip_suffix(quantity::PAUSE) {
+        Some(window) => stored_rule(&format!("{window}0")),
+        None => stored_rule(rule),
+    };
+    rules.into_iter().map(stored).collect()
+}
+
+/// The reverse of [`stored_limits`].
+pub(crate) fn written_limits(rules: &[String]) -> Vec<String> {
+    match rules {
+        [only] if quantity::rate(only.trim()) == Ok(0) => vec![quantity::PAUSE.to_owned()],
+        rules => rules.to_vec(),
+    }
+}
+
 /// `every 1,5h` becomes `every 1h 30m`. `None` if there is nothing to convert.
 fn with_plain_interval(rule: &str) -> Option<String> {
     let rule = rule.to_lowercase();
@@ -68,7 +93,9 @@ pub(crate) fn convert_settings(settings: &mut FabricSettings) {
     }
 
     for target in &mut settings.targets {
-        convert_times(target.settings.bandwidth.iter_mut().flatten());
+        if let Some(rules) = &mut target.settings.bandwidth {
+            *rules = written_limits(&stored_limits(rules));
+        }
         convert_zone(&mut target.settings.zone);
     }
     for policy in &mut settings.copy_policies {
@@ -81,7 +108,18 @@ pub(crate) fn convert_settings(settings: &mut FabricSettings) {
 
 #[cfg(test)]
 mod tests {
-    use super::stored_rule;
+    use super::*;
+
+    #[test]
+    fn a_limit_of_zero_is_none_and_a_pause_survives_an_export() {
+        let stored =
+            |rules: &[&str]| stored_limits(&Vec::from_iter(rules.iter().map(|&it| it.into())));
+
+        assert!(stored(&["0"]).is_empty() && stored(&["0 B"]).is_empty());
+        assert_eq!(stored(&["sat=pause", "sun=0", "5MiB"]), ["sat=0", "sun=0", "5MiB"]);
+        assert_eq!(stored(&["pause"]), ["0"]);
+        assert_eq!(written_limits(&stored(&["pause"])), ["pause"]);
+    }
 
     #[test]
     fn rules_are_stored_as_every_release_reads_them() {

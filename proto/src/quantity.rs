@@ -13,6 +13,9 @@ mod time;
 pub use bytes::{looks_like_bits, rate, rate_words, size, size_words, stored_size};
 pub use time::{duration, duration_words};
 
+/// What stands in the place of a bandwidth limit to stop all transfers.
+pub const PAUSE: &str = "pause";
+
 /// Why a text is not a duration, a size or a rate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
@@ -31,6 +34,19 @@ pub enum QuantityError {
     /// The letter case does not show whether the unit is bits or bytes.
     #[error("{0:?} can mean bits or bytes; write for example \"100 Mbit/s\" or \"100 MB/s\"")]
     BitsOrBytes(String),
+    /// The unit is easily misread, and the value is implausible for its setting.
+    #[error(
+        "{text} would mean {words}, which is implausible here; write {} or {}",
+        .spellings[0], .spellings[1]
+    )]
+    Ambiguous {
+        /// As it was written.
+        text: String,
+        /// Its value.
+        words: String,
+        /// The plain spelling of that value, and that of the other meaning.
+        spellings: [String; 2],
+    },
 }
 
 /// Splits a text into its leading number and the rest, without the spaces between them.

@@ -1,58 +1,55 @@
-//! Warns of implausible durations, sizes and rates on a command line, and asks before a lock that
-//! is implausibly long. The ranges are those of [`PlausibleRange`].
+//! Holds the durations, sizes and rates of a command line to their [`PlausibleRange`].
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use outrider_settings::ranges::{PlausibleRange, QuantityReading};
+use outrider_proto::quantity::QuantityError;
+use outrider_settings::ranges::{PlausibleRange, read_interval};
 use outrider_terminal::{CommandError, output};
 
-/// Prints the warnings. Only a person at a terminal is asked; a script goes on.
+/// Refuses an implausible value with an ambiguous unit, and notes one with a plain unit.
 pub(crate) fn review(matches: &ArgMatches) -> Result<(), CommandError> {
-    let command = innermost(matches);
-    let readings = readings(command);
-    for warning in readings.iter().filter_map(|reading| reading.warning.as_deref()) {
-        eprintln!("warning: {}", output::plain(warning));
-    }
+    let notes =
+        notes(innermost(matches)).map_err(|error| CommandError::usage(error.to_string()))?;
 
-    let is_dry_run = matches!(command.try_get_one::<bool>("dry_run"), Ok(Some(true)));
-    let is_preview =
-        matches.subcommand().and_then(|(_, noun)| noun.subcommand_name()) == Some("preview");
-    let Some(lock) = readings.iter().find(|reading| reading.needs_confirmation) else {
-        return Ok(());
-    };
-    if is_dry_run || is_preview || output::may_continue(&format!("Lock for {}?", lock.words))? {
-        return Ok(());
-    }
-    Err(CommandError::refused("nothing was changed"))
+    notes.into_iter().for_each(output::note);
+    Ok(())
 }
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {
     matches.subcommand().map_or(matches, |(_, inner)| innermost(inner))
 }
 
-fn readings(command: &ArgMatches) -> Vec<QuantityReading> {
+fn notes(command: &ArgMatches) -> Result<Vec<String>, QuantityError> {
     let names = command.ids().map(clap::Id::as_str);
     let given_names =
         names.filter(|name| command.value_source(name) != Some(ValueSource::DefaultValue));
 
-    let mut readings = Vec::new();
+    let mut notes = Vec::new();
     for name in given_names {
         let values = command.try_get_raw(name).ok().flatten().into_iter().flatten();
-        readings.extend(values.filter_map(|value| reading(name, value.to_str()?)));
+        for value in values.filter_map(|value| value.to_str()) {
+            match note(name, value) {
+                Err(error @ QuantityError::Ambiguous { .. }) => return Err(error),
+                // The command itself reports a value that it cannot read.
+                note => notes.extend(note.ok().flatten()),
+            }
+        }
     }
-    readings
+    Ok(notes)
 }
 
-/// `None` if the value of this flag has no quantity.
-fn reading(name: &str, value: &str) -> Option<QuantityReading> {
-    let (name, text) = match name {
-        // Rules ignore letter case, so their `15M` is 15 minutes.
-        "rules" => ("every", value.to_lowercase().split_once("every ")?.1.to_owned()),
-        "bandwidth" => (name, value.rsplit('=').next()?.to_owned()),
-        "lock_until" => (name, outrider_cli_data::lock_length(value)?),
-        _ => (name, value.to_owned()),
+fn note(name: &str, value: &str) -> Result<Option<String>, QuantityError> {
+    let text = match name {
+        "rules" | "schedule" => return Ok(read_interval(value)?.and_then(|it| it.warning)),
+        // Any age of a recovery point is plausible, if its unit is plain.
+        "before" | "as_of" => return PlausibleRange::BELOW_A_MONTH.read(value).map(|_| None),
+        "bandwidth" => value.rsplit('=').next().map(str::to_owned),
+        "lock_until" => outrider_cli_data::lock_length(value),
+        _ => Some(value.to_owned()),
     };
-    PlausibleRange::of(name)?.read(&text).ok()
+
+    let Some((range, text)) = PlausibleRange::of(name).zip(text) else { return Ok(None) };
+    Ok(range.read(&text)?.warning)
 }
 
 #[cfg(test)]
@@ -62,32 +59,25 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    fn warnings(line: &[&str]) -> Vec<(String, bool)> {
-        let matches = Cli::command().get_matches_from(["outrider"].iter().chain(line));
-        let readings = readings(innermost(&matches)).into_iter();
-        readings
-            .filter_map(|reading| Some((reading.warning?, reading.needs_confirmation)))
-            .collect()
+    fn reviewed(line: &[&str]) -> Result<Vec<String>, QuantityError> {
+        notes(innermost(&Cli::command().get_matches_from(["outrider"].iter().chain(line))))
     }
 
     #[test]
-    fn doubtful_values_of_any_command_are_found() {
-        for (line, words, asks) in [
-            (&["target", "edit", "t", "--immutable-for", "3m"][..], "3 minutes", false),
-            (&["target", "edit", "t", "--bandwidth-limit", "sat=100Mb"], "800 Mbit/s", false),
-            (&["group", "edit", "g", "--test-restore-every", "1m"], "1 minute", false),
-            (&["group", "edit", "g", "--schedule", "every 1M"], "1 minute", false),
-            (&["group", "edit", "g", "--lock-for", "30M"], "30 months", true),
-            (&["point", "lock", "p", "--until", "30M"], "30 months", true),
-            (&["point", "lock", "p", "--until", "2207-01-31"], "nobody can shorten", true),
+    fn ambiguous_and_implausible_values_of_any_command_are_refused() {
+        for line in [
+            &["target", "edit", "t", "--immutable-for", "3m"][..],
+            &["target", "edit", "t", "--bandwidth-limit", "sat=100Gb"],
+            &["group", "edit", "g", "--max-point-age", "30M"],
+            &["group", "edit", "g", "--schedule", "every 1M"],
+            &["point", "lock", "p", "--until", "30M"],
         ] {
-            let found = warnings(line);
-            assert!(
-                matches!(&found[..], [(text, is_asked)] if text.contains(words) && *is_asked == asks),
-                "{found:?}"
-            );
+            assert!(reviewed(line).is_err(), "{line:?}");
         }
-        assert_eq!(warnings(&["group", "edit", "g", "--every", "4H", "--lock-for", "30 days"]), []);
+
+        let count = |line: &[&str]| reviewed(line).expect("plain units").len();
+        assert_eq!(count(&["target", "edit", "t", "--immutable-for", "3min"]), 1);
+        assert_eq!(count(&["group", "edit", "g", "--every", "4H", "--lock-for", "3M"]), 0);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 /// Limits between this host and the storage nodes, for all jobs of the host together.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(from = "WrittenLimits")]
 pub struct BandwidthConfig {
     /// Limit for backups.
     pub limit: Rate,
@@ -18,8 +18,50 @@ pub struct BandwidthConfig {
     /// Time windows with other limits. The first window that contains a time applies.
     pub windows: Vec<BandwidthWindow>,
     /// Time zone of the windows; that of the host when absent.
-    #[serde(deserialize_with = "time_zone")]
     pub time_zone: Option<TimeZone>,
+}
+
+/// [`BandwidthConfig`] as the file has it.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct WrittenLimits {
+    limit: WrittenRate,
+    restore_limit: Option<WrittenRate>,
+    windows: Vec<BandwidthWindow>,
+    #[serde(deserialize_with = "time_zone")]
+    time_zone: Option<TimeZone>,
+}
+
+/// A rate of 0 is no limit, as everywhere. Only in a timetable does it close its hours.
+#[derive(Default)]
+enum WrittenRate {
+    #[default]
+    Absent,
+    Zero,
+    Plain(Rate),
+}
+
+impl WrittenRate {
+    fn meaning(self, is_in_timetable: bool) -> Rate {
+        match self {
+            Self::Plain(rate) => rate,
+            Self::Zero if is_in_timetable => Rate::Paused,
+            Self::Zero | Self::Absent => Rate::Unlimited,
+        }
+    }
+}
+
+impl From<WrittenLimits> for BandwidthConfig {
+    fn from(WrittenLimits { limit, restore_limit, windows, time_zone }: WrittenLimits) -> Self {
+        let has_windows = !windows.is_empty();
+
+        Self {
+            limit: limit.meaning(has_windows),
+            restore_limit: restore_limit.map(|rate| rate.meaning(has_windows)),
+            windows,
+            time_zone,
+        }
+    }
 }
 
 /// A weekly time window with limits of its own.
@@ -71,7 +113,14 @@ impl std::fmt::Display for Rate {
 /// would seem to hang.
 const MIN_RATE: u64 = 64 << 10;
 
+/// The limit of a window.
 impl<'de> Deserialize<'de> for Rate {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(WrittenRate::deserialize(deserializer)?.meaning(true))
+    }
+}
+
+impl<'de> Deserialize<'de> for WrittenRate {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -81,20 +130,21 @@ impl<'de> Deserialize<'de> for Rate {
         }
         let (text, bytes) = match Form::deserialize(deserializer)? {
             Form::Text(text) if ["none", "no limit"].contains(&text.as_str()) => {
-                return Ok(Self::Unlimited);
+                return Ok(Self::Plain(Rate::Unlimited));
             }
+            Form::Text(text) if text == quantity::PAUSE => return Ok(Self::Plain(Rate::Paused)),
             Form::Text(text) => (format!("{text:?}"), quantity::rate(&text).ok()),
             Form::Number(bytes) => (bytes.to_string(), Some(bytes)),
         };
         match bytes {
-            Some(0) => Ok(Self::Paused),
-            Some(bytes) if bytes >= MIN_RATE => Ok(Self::BytesPerSecond(bytes)),
+            Some(0) => Ok(Self::Zero),
+            Some(bytes) if bytes >= MIN_RATE => Ok(Self::Plain(Rate::BytesPerSecond(bytes))),
             Some(_) => Err(Error::custom(format!(
-                "{text} is too low for a backup to end: write for example \"20 MiB\" (at least \"64 KiB\"), or \"0 B\" for a pause"
+                "{text} is too low for a backup to end: write for example \"20 MiB\" (at least \"64 KiB\"), or \"pause\""
             ))),
             None => Err(Error::custom(format!(
                 "{text} is not a limit: write for example \"20 MiB/s\", \"100 Mbit/s\", \
-                 \"0 B\" for a pause, or \"none\""
+                 \"pause\", or \"none\""
             ))),
         }
     }
@@ -117,6 +167,15 @@ mod tests {
     fn parse(text: &str) -> Result<BandwidthConfig, String> {
         let path = std::path::Path::new("node.toml");
         outrider_process::config::parse(path, text, |_| None).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn a_limit_of_zero_is_none_except_in_a_timetable() {
+        let limit = |text| parse(text).expect("valid").limit;
+
+        assert_eq!(limit("limit = 0"), Rate::Unlimited);
+        assert_eq!(limit("limit = 'pause'"), Rate::Paused);
+        assert_eq!(limit("limit = 0\nwindows = [{ hours = 'sat', limit = 'none' }]"), Rate::Paused);
     }
 
     #[test]

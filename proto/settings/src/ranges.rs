@@ -1,11 +1,12 @@
 //! The plausible range of each setting that is a duration, a size or a rate.
 //!
-//! A value outside of its range is still accepted, since it may be meant. It gets a warning, and
-//! people are asked before one that cannot be undone. 0 turns a setting off, and is always plausible.
+//! A value outside of its range is refused if its unit is easily misread. With a plain unit it may be
+//! meant, and gets a note. 0 turns a setting off, and is always plausible.
 
 use std::time::Duration;
 
 use outrider_proto::quantity::{self, QuantityError};
+use outrider_proto::risk::{Risk, UnacceptedRisk};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -19,11 +20,14 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const PIB: u64 = 1 << 50;
 
+/// The longest lock that needs no confirmation.
+const MAX_USUAL_LOCK: u64 = 400 * DAY;
+
 /// Each range with the names of its settings: the keys in JSON, and the fields of flags.
-const RANGES: [(&[&str], PlausibleRange); 16] = [
+const RANGES: [(&[&str], PlausibleRange); 17] = [
     (&["every"], time(5 * MINUTE, 31 * DAY)),
-    (&["lock_for_ms", "lock_until"], time(HOUR, 400 * DAY).of_lock()),
-    (&["immutable_for_ms"], time(DAY, 400 * DAY).of_lock()),
+    (&["lock_for_ms", "lock_until"], time(HOUR, MAX_USUAL_LOCK).of_lock()),
+    (&["immutable_for_ms"], time(DAY, MAX_USUAL_LOCK).of_lock()),
     (&["min_billed_age_ms", "min_immutability_ms"], time(DAY, 400 * DAY)),
     (
         &["every_ms", "test_every", "test_every_ms", "verify_every_ms", "max_restore_age_ms"],
@@ -36,6 +40,7 @@ const RANGES: [(&[&str], PlausibleRange); 16] = [
         &["timeout", "storage_timeout", "connect_timeout", "connect", "wait", "boot_check"],
         time(1, 14 * DAY),
     ),
+    (&["delay_ms"], time(1, DAY)),
     (&["valid"], time(15 * MINUTE, 3700 * DAY)),
     (
         &["bandwidth", "bandwidth_limit", "backups", "backup_limit", "restores", "restore_limit"],
@@ -91,6 +96,9 @@ const fn size(min: u64, max: u64) -> PlausibleRange {
 }
 
 impl PlausibleRange {
+    /// For a duration without a range of its own, of which only a length of months is doubtful.
+    pub const BELOW_A_MONTH: Self = time(1, 30 * DAY);
+
     const fn new(measure: Measure, min: u64, max: u64) -> Self {
         Self { measure, min, max, is_lock: false }
     }
@@ -128,6 +136,15 @@ impl PlausibleRange {
         let words = self.measure.words(value);
         let needs_confirmation = self.is_lock && value > self.max;
 
+        let is_plausible = value == 0 || (self.min..=self.max).contains(&value);
+        if !is_plausible && let Some(spellings) = self.plain_spellings(text.trim()) {
+            return Err(QuantityError::Ambiguous {
+                text: text.trim().to_owned(),
+                words,
+                spellings,
+            });
+        }
+
         let mut doubts = Vec::new();
         if value > 0 && value < self.min {
             doubts.push(format!("less than the usual minimum of {}", self.measure.words(self.min)));
@@ -150,6 +167,54 @@ impl PlausibleRange {
         Ok(QuantityReading { value, words, warning, needs_confirmation })
     }
 
+    /// Like [`Self::read`], but an ambiguous text is described, with its refusal as the warning.
+    ///
+    /// # Errors
+    /// The text is no quantity.
+    pub fn describe(self, text: &str) -> Result<QuantityReading, QuantityError> {
+        match self.read(text) {
+            Err(refusal @ QuantityError::Ambiguous { .. }) => {
+                let value = self.measure.parse(text)?;
+                let words = self.measure.words(value);
+                let warning = Some(refusal.to_string());
+                Ok(QuantityReading { value, words, warning, needs_confirmation: false })
+            }
+            reading => reading,
+        }
+    }
+
+    /// The value of a text.
+    ///
+    /// # Errors
+    /// Those of [`Self::read`].
+    pub fn value(self, text: &str) -> Result<u64, QuantityError> {
+        self.read(text).map(|reading| reading.value)
+    }
+
+    /// If the unit is easily misread: the plain spellings of what it means, and of what it may mean.
+    fn plain_spellings(self, text: &str) -> Option<[String; 2]> {
+        if self.measure == Measure::Time
+            && let Some((before, after)) = around_capital_m(text)
+        {
+            return Some(["months", "min"].map(|unit| format!("{before}{unit}{after}")));
+        }
+
+        let (number, unit) = quantity::number_and_unit(text)?;
+        let units = match (self.measure, unit) {
+            (Measure::Time, "m") => ["min".to_owned(), "months".to_owned()],
+            (Measure::Size, "") => {
+                let likely_unit = self.plausible_unit(&number).unwrap_or("GiB");
+                ["B".to_owned(), likely_unit.to_owned()]
+            }
+            (Measure::Rate, _) if quantity::looks_like_bits(text) => {
+                let prefix = unit.strip_suffix('b')?.to_uppercase();
+                [format!("{prefix}B/s"), format!("{prefix}bit/s")]
+            }
+            _ => return None,
+        };
+        Some(units.map(|unit| format!("{number}{unit}")))
+    }
+
     /// `10gb` of space is surely bytes, while `100mb` of a link may well be bits.
     fn may_mean_bits(self, text: &str) -> bool {
         quantity::looks_like_bits(text)
@@ -158,21 +223,60 @@ impl PlausibleRange {
 
     /// The same number with the unit that was probably meant.
     fn likely_meaning(self, text: &str) -> Option<String> {
-        let (number, unit) = quantity::number_and_unit(text)?;
-        let units: &[&str] = match (self.measure, unit) {
-            (Measure::Time, "M") => return Some(format!("for minutes, write {number}min")),
-            (Measure::Time, "m") => &["months", "hours"],
-            (Measure::Time, _) => &["days", "hours", "minutes"],
-            (Measure::Size, _) => &["GiB", "MiB", "KiB"],
-            (Measure::Rate, _) => &["MiB/s"],
+        let (number, _) = quantity::number_and_unit(text)?;
+        self.plausible_unit(&number).map(|unit| format!("for {unit}, write {number}{unit}"))
+    }
+
+    fn plausible_unit(self, number: &str) -> Option<&'static str> {
+        let units: &[&str] = match self.measure {
+            Measure::Time => &["days", "hours", "minutes"],
+            Measure::Size => &["GiB", "MiB", "KiB"],
+            Measure::Rate => &["MiB/s"],
         };
 
-        let is_plausible = |unit: &&&str| {
+        units.iter().copied().find(|unit| {
             let value = self.measure.parse(&format!("{number}{unit}"));
             value.is_ok_and(|value| (self.min..=self.max).contains(&value))
-        };
-        units.iter().find(is_plausible).map(|unit| format!("for {unit}, write {number}{unit}"))
+        })
     }
+}
+
+/// What precedes and follows the unit `M`, as in `30M` or `1h 30M`. ISO 8601 has no ambiguous `M`.
+fn around_capital_m(text: &str) -> Option<(&str, &str)> {
+    let (before, after) = text.split_once('M')?;
+    let is_unit = before.trim_end().ends_with(|letter: char| letter.is_ascii_digit())
+        && !after.starts_with(char::is_alphabetic)
+        && !text.starts_with(['P', 'p']);
+
+    is_unit.then_some((before, after))
+}
+
+/// Checks the interval of a schedule's rule such as `every 15M`. Rules ignore letter case, so their
+/// `M` is minutes.
+///
+/// # Errors
+/// [`QuantityError::Ambiguous`].
+pub fn read_interval(rule: &str) -> Result<Option<QuantityReading>, QuantityError> {
+    let rule = rule.to_lowercase();
+    let interval = rule.split_once("every ").zip(PlausibleRange::of("every"));
+
+    match interval.map(|((_, text), range)| range.read(text)) {
+        Some(Err(error @ QuantityError::Ambiguous { .. })) => Err(error),
+        reading => Ok(reading.and_then(Result::ok)),
+    }
+}
+
+/// Refuses an unusually long lock, unless it is accepted.
+///
+/// # Errors
+/// The risk is not accepted.
+pub fn check_lock(length_ms: u64, is_accepted: bool) -> Result<(), UnacceptedRisk> {
+    let harm = format!(
+        "a lock of {} days is unusually long; nobody can shorten it, or free its space",
+        length_ms.div_ceil(DAY)
+    );
+
+    Risk::new(harm, "--long-lock").unless(is_accepted || length_ms <= MAX_USUAL_LOCK)
 }
 
 impl Measure {
@@ -203,21 +307,22 @@ pub fn texts_to_numbers(document: &mut Value) -> Result<(), String> {
         Value::Object(fields) => fields.iter_mut().try_for_each(|(key, value)| {
             // A number in quotes has no unit, and stays a mistake.
             let text = value.as_str().filter(|text| text.parse::<u64>().is_err());
-            let Some((text, measure)) = text.zip(measure_of_key(key)) else {
+            let Some((text, range)) = text.zip(range_of_key(key)) else {
                 return texts_to_numbers(value);
             };
-            *value = measure.parse(text).map_err(|error| format!("{key}: {error}"))?.into();
+            *value = range.value(text).map_err(|error| format!("{key}: {error}"))?.into();
             Ok(())
         }),
         _ => Ok(()),
     }
 }
 
-fn measure_of_key(key: &str) -> Option<Measure> {
+fn range_of_key(key: &str) -> Option<PlausibleRange> {
+    let range = PlausibleRange::of(key);
     if key.ends_with("_ms") && !key.ends_with("unix_ms") {
-        return Some(Measure::Time);
+        return Some(range.unwrap_or(PlausibleRange::BELOW_A_MONTH));
     }
-    PlausibleRange::of(key).map(|range| range.measure).filter(|measure| *measure != Measure::Time)
+    range.filter(|range| range.measure != Measure::Time)
 }
 
 #[cfg(test)]
@@ -233,11 +338,9 @@ mod tests {
     #[test]
     fn an_implausible_value_is_repeated_with_its_likely_meaning() {
         for (setting, text, words, advice) in [
-            ("immutable_for_ms", "3m", "3 minutes", "write 3months"),
-            ("every_ms", "1m", "1 minute", "write 1months"),
-            ("every", "15M", "15 months", "write 15min"),
+            ("immutable_for_ms", "3min", "3 minutes", "write 3days"),
             ("lock_for_ms", "30y", "30 years", "write 30days"),
-            ("checkpoint_space", "20", "20 B", "write 20GiB"),
+            ("checkpoint_space", "20B", "20 B", "write 20GiB"),
             ("bandwidth", "100Mb", "100 MB/s (800 Mbit/s)", "write 100Mbit"),
         ] {
             let warning = read(setting, text).warning.expect(text);
@@ -251,9 +354,40 @@ mod tests {
     }
 
     #[test]
+    fn an_ambiguous_unit_with_an_implausible_value_is_refused_with_both_spellings() {
+        for (setting, text, expected) in [
+            ("immutable_for_ms", "3m", ["3min", "3months"]),
+            ("max_point_age_ms", "30M", ["30months", "30min"]),
+            ("delay_ms", "5 M", ["5 months", "5 min"]),
+            ("every", "1h 30M", ["1h 30months", "1h 30min"]),
+            ("checkpoint_space", "20", ["20B", "20GiB"]),
+            ("bandwidth", "100Gb", ["100GB/s", "100Gbit/s"]),
+        ] {
+            let refusal = PlausibleRange::of(setting).expect("a setting").read(text);
+            let Err(QuantityError::Ambiguous { spellings, .. }) = refusal else {
+                panic!("{text}: {refusal:?}");
+            };
+
+            assert_eq!(spellings, expected);
+            for spelling in spellings {
+                read(setting, &spelling);
+            }
+        }
+
+        for text in ["3min", "3months", "30 Months", "P30M", "PT3M", "2m 30s", "0m"] {
+            read("lock_for_ms", text);
+        }
+        assert!(read_interval("full every 3M").is_err() && read_interval("every 15M").is_ok());
+        assert!(texts_to_numbers(&mut json!({"objectives": {"max_point_age_ms": "30M"}})).is_err());
+    }
+
+    #[test]
     fn only_a_long_lock_needs_a_confirmation() {
-        assert!(read("lock_until", "30M").needs_confirmation);
-        for (setting, text) in [("lock_until", "30m"), ("lock_until", "1y"), ("every", "30M")] {
+        assert!(read("lock_until", "30months").needs_confirmation);
+        assert!(check_lock(401 * DAY, false).is_err());
+        assert_eq!(check_lock(401 * DAY, true).and(check_lock(400 * DAY, false)), Ok(()));
+
+        for (setting, text) in [("lock_until", "30min"), ("lock_until", "1y"), ("every", "3y")] {
             assert!(!read(setting, text).needs_confirmation, "{setting} {text}");
         }
     }

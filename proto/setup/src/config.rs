@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod page;
 mod problems;
+mod quantities;
 mod reference;
 
 use std::error::Error;
@@ -25,6 +26,7 @@ use outrider_process::io::text;
 use serde::de::DeserializeOwned;
 
 pub use problems::{ConfigProblem, check};
+pub use quantities::ImplausibleValues;
 pub use reference::{KeyDefault, KeyDescription, SectionDescription, quoted, sections};
 
 /// A role that has a configuration file.
@@ -117,6 +119,7 @@ pub fn load_as_service<T: DeserializeOwned>(
         std::env::var(name).ok().or_else(of_unit).or_else(|| config::variable(&folder, name))
     };
     let parsed = text::read(path).ok().and_then(|text| config::parse(path, &text, variable).ok());
+    let parsed = parsed.filter(|_| ambiguous_values(role, path).is_empty());
     // If the file cannot be read, `load` reports all its problems.
     parsed.map_or_else(|| load(role, path), Ok)
 }
@@ -131,11 +134,18 @@ fn set_by_unit(role: ProcessRole, path: &Path, name: &str) -> Option<String> {
 /// Loads the configuration of a process. If it cannot be used, the error lists all problems of the
 /// file.
 pub fn load<T: DeserializeOwned>(role: ProcessRole, path: &Path) -> Result<T, LoadError> {
-    config::load(path).map_err(|first| {
-        let text = text::read(path).ok();
-        let problems = text.map(|text| check::<T>(role, path, &text)).unwrap_or_default();
-        LoadError { role, path: path.to_owned(), first: Box::new(first), problems }
-    })
+    let first = match config::load(path) {
+        Ok(config) if ambiguous_values(role, path).is_empty() => return Ok(config),
+        result => result.err().map(Box::new),
+    };
+
+    let text = text::read(path).ok();
+    let problems = text.map(|text| check::<T>(role, path, &text)).unwrap_or_default();
+    Err(LoadError { role, path: path.to_owned(), first, problems })
+}
+
+fn ambiguous_values(role: ProcessRole, path: &Path) -> Vec<String> {
+    ImplausibleValues::of(role, &config::load(path).unwrap_or_default()).refusals
 }
 
 /// A configuration file that cannot be used.
@@ -144,7 +154,7 @@ pub struct LoadError {
     role: ProcessRole,
     path: PathBuf,
     /// The parser's error, which is reported if there are no `problems`.
-    first: Box<ConfigError>,
+    first: Option<Box<ConfigError>>,
     problems: Vec<ConfigProblem>,
 }
 
@@ -152,8 +162,8 @@ impl LoadError {
     /// The command that helps with the file.
     pub fn hint(&self) -> String {
         let role = self.role.as_str();
-        match *self.first {
-            ConfigError::Read { .. } => {
+        match self.first.as_deref() {
+            Some(ConfigError::Read { .. }) => {
                 format!("`outrider config example {role}` prints a file to start from.")
             }
             _ => format!(
@@ -165,8 +175,10 @@ impl LoadError {
 
 impl fmt::Display for LoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.problems.is_empty() {
-            return self.first.fmt(f);
+        if self.problems.is_empty()
+            && let Some(first) = &self.first
+        {
+            return first.fmt(f);
         }
         let lines: Vec<_> = self.problems.iter().map(|p| p.located(&self.path)).collect();
         f.write_str(&lines.join("\nerror: "))
@@ -175,7 +187,7 @@ impl fmt::Display for LoadError {
 
 impl Error for LoadError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.first.source().filter(|_| self.problems.is_empty())
+        self.first.as_ref()?.source().filter(|_| self.problems.is_empty())
     }
 }
 

@@ -1,7 +1,5 @@
 //! `outrider config`: examples, explanations and checks of configuration files.
 
-mod quantities;
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,9 +9,10 @@ use outrider_process::identity::Identity;
 use outrider_process::io::text;
 use outrider_process::secret::kek::load_kek;
 use outrider_proto::role::Role as PeerRole;
-use outrider_setup::config::{self, ConfigProblem, KeyDefault, ProcessRole, load, sections};
+use outrider_setup::config::{
+    self, ConfigProblem, ImplausibleValues, KeyDefault, ProcessRole, load, sections,
+};
 use outrider_terminal::{CommandError, CommandResult, output};
-use quantities::warn_of_implausible;
 use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
@@ -161,7 +160,11 @@ fn check(files: &[PathBuf], role: Option<ProcessRole>, json: bool) -> CommandRes
         if faults.is_empty() {
             faults = check_environment(role, path)?;
         }
-        warn_of_implausible(role, path);
+
+        let table = outrider_process::config::load(path).unwrap_or_default();
+        for note in ImplausibleValues::of(role, &table).notes {
+            output::note(format_args!("{}: {note}", path.display()));
+        }
         checked.push(CheckedFile { file: path, role: role.as_str(), faults });
     }
     let good = checked.iter().all(|file| file.faults.is_empty());

@@ -314,7 +314,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-repository",
         ],
     ),
-    ("outrider-setup", &["outrider-proto", "outrider-process"]),
+    ("outrider-setup", &["outrider-proto", "outrider-process", "outrider-settings"]),
     ("outrider-client", &["outrider-api", "outrider-proto", "outrider-process"]),
     ("outrider-terminal", &["outrider-proto"]),
 ];

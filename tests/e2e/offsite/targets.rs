@@ -181,7 +181,7 @@ async fn a_folder_has_its_own_retention_and_repairs_the_fabric() {
     let fabric = Fabric::start(quick("1s")).await;
     let mut points = vec![backed_up(&fabric, 16 * MIB).await];
     let folder = fabric.dir().join("nas");
-    target(&fabric, "add nas --bandwidth 0", &[text(&folder)]);
+    target(&fabric, "add nas --bandwidth pause", &[text(&folder)]);
     target(&fabric, "policy add p --group nightly --to nas --keep-last 4", &[]);
     done(&fabric, &["group", "retention", "set", "nightly", "--keep-last", "3"]);
     for seed in 2..6 {

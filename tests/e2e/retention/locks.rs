@@ -167,7 +167,7 @@ async fn no_wrong_clock_ends_a_lock() {
     }
     let mut fabric = started(quick("1s")).await;
     let brief = back_up(&fabric).await;
-    done(&fabric, &["group", "edit", "g", "--lock-for", "20m"]);
+    done(&fabric, &["group", "edit", "g", "--lock-for", "20min"]);
     let right = back_up(&fabric).await;
     // By the right clock, this lock is over when it is set.
     restart_coordinator(&mut fabric, with_clock("-40m")).await;

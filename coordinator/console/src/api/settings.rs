@@ -27,5 +27,5 @@ async fn read_quantity(_: Call, query: QuantityQuery) -> ApiResult<QuantityReadi
             "`setting` must be the key of a duration, a size or a rate, such as lock_for_ms",
         )
     })?;
-    range.read(&query.text).map_err(|error| ApiError::bad_request(error.to_string()))
+    range.describe(&query.text).map_err(|error| ApiError::bad_request(error.to_string()))
 }

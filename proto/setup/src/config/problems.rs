@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
-use super::ProcessRole;
 use super::reference::{self, KeyDescription};
+use super::{ImplausibleValues, ProcessRole};
 
 /// Maximum number of problems that are reported. Finding the line of each takes a pass over the file.
 const MAX_PROBLEMS: usize = 100;
@@ -86,6 +86,9 @@ fn search<T: DeserializeOwned>(role: ProcessRole, path: &Path, text: &str) -> Ve
         problems.push(ConfigProblem { line: None, message: error.to_string() });
     }
     problems.sort_by_key(|problem| problem.line);
+
+    let ambiguous_values = ImplausibleValues::of(role, &table).refusals.into_iter();
+    problems.extend(ambiguous_values.map(|message| ConfigProblem { line: None, message }));
     problems
 }
 

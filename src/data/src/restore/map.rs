@@ -9,6 +9,7 @@ use std::path::Path;
 use outrider_coordinator::MAX_RESTORES;
 use outrider_process::io::text;
 use outrider_proto::rpc;
+use outrider_settings::ranges::PlausibleRange;
 use outrider_terminal::CommandError;
 
 /// Separators that spreadsheets write, by the language of the system.
@@ -271,9 +272,9 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
             .parse::<u32>()
             .map_err(|_| format!("line {line}: order {text:?} is not a whole number"))
     });
-    let delay = cell(Column::Delay).map(|text| {
-        let error = |_| format!("line {line}: delay {text:?} is not a time such as 30s or 5m");
-        outrider_proto::quantity::duration(text).map_err(error)
+    let delay_ms = cell(Column::Delay).map(|text| {
+        let range = PlausibleRange::of("delay_ms").unwrap_or(PlausibleRange::BELOW_A_MONTH);
+        range.value(text).map_err(|error| format!("line {line}: delay {error}"))
     });
     let vm = cell(Column::Vm).ok_or_else(|| format!("line {line}: no VM is named"))?;
     let names_other_vm = |(column, text): &&(Column, &str)| *column == Column::Vm && *text != vm;
@@ -293,9 +294,7 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
         switches: switches.split(NEXT_SWITCH).filter_map(choice).collect(),
         disconnect: switch == Some(NO_SWITCH),
         order: order.transpose()?,
-        delay_ms: delay
-            .transpose()?
-            .map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
+        delay_ms: delay_ms.transpose()?.unwrap_or(0),
         ..rpc::WantedVm::default()
     })
 }
@@ -418,6 +417,7 @@ mod tests {
         assert!(wrong("web,hv1\n").contains("`vm`"));
         assert!(wrong("vm,order\n\nweb,first\n").contains("line 3: order \"first\""));
         assert!(wrong("vm,delay\nweb,soon").contains("line 2: delay \"soon\""));
+        assert!(wrong("vm,delay\nweb,5M").contains("write 5months or 5min"));
         assert!(wrong("vm,host\n,hv1").contains("line 2: no VM"));
         assert!(wrong("vm,host\n\"web,hv1\n").contains("line 2: a quote"));
         assert!(wrong("vm,host\n").contains("no VM"));

@@ -59,7 +59,7 @@ pub(in crate::api::operator) fn may_cancel(
     if state.job_log.storage_job(job).is_some() {
         return Err(Status::failed_precondition(format!(
             "job {job} belongs to the storage nodes, which repeat their work until it is done; \
-             `outrider target edit NAME --bandwidth-limit 0` pauses a target"
+             `outrider target edit NAME --bandwidth-limit pause` pauses a target"
         )));
     }
 

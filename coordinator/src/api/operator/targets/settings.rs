@@ -110,7 +110,9 @@ pub(super) fn changed(
         node: given.node.unwrap_or(old.node),
         immutable_for_ms: given.immutable_for_ms.unwrap_or(old.immutable_for_ms),
         min_billed_age_ms: given.min_billed_age_ms.unwrap_or(old.min_billed_age_ms),
-        bandwidth: given.bandwidth.map_or(old.bandwidth, timed_rules),
+        bandwidth: given
+            .bandwidth
+            .map_or(old.bandwidth, |it| crate::spellings::stored_limits(&it.texts)),
         zone: given.zone.map_or(old.zone, |zone| iana_name(&zone).to_owned()),
         verify_every_ms: given.verify_every_ms.unwrap_or(old.verify_every_ms),
         verify_percent: percent(given.verify_percent.unwrap_or(old.verify_percent))?,

@@ -50,7 +50,7 @@ pub(super) fn target(
         has_credentials: settings.credentials.is_some(),
         immutable_for_ms: settings.immutable_for_ms,
         min_billed_age_ms: settings.min_billed_age_ms,
-        bandwidth: settings.bandwidth.clone(),
+        bandwidth: crate::spellings::written_limits(&settings.bandwidth),
         zone: settings.zone.clone(),
         verify_every_ms: settings.verify_every_ms,
         verify_percent: settings.verify_percent,
