@@ -219,7 +219,7 @@ fn target(target: TargetSettings) -> TargetDefinition {
         proxy: Some(target.proxy),
         immutable_for_ms: Some(target.immutable_for_ms),
         min_billed_age_ms: Some(target.min_billed_age_ms),
-        bandwidth: Some(target.bandwidth),
+        bandwidth: Some(crate::spellings::written_limits(&target.bandwidth)),
         zone: Some(target.zone),
         verify_every_ms: Some(target.verify_every_ms),
         verify_percent: Some(target.verify_percent),
@@ -232,6 +232,7 @@ fn copy_policies(state: &State, target: &Target) -> impl Iterator<Item = CopyPol
     target.policies.iter().map(|(name, policy)| {
         let policy = &policy.settings;
         let settings = CopyPolicyChanges {
+            reduce_protection: false,
             group: policy.group.and_then(|id| Some(state.groups.get(&id)?.name.clone())),
             schedule: Some(policy.schedule.clone()),
             select: Some(policy.select),

@@ -278,7 +278,13 @@ impl OperatorService {
             ..rpc::GroupChanges::default()
         };
         let now_ms = self.leader.member().clock().unix_millis();
-        let change = self.read(|state| groups::changes::create(state, changes, None, now_ms))?;
+        let before = self.read(State::clone);
+        let change = groups::changes::create(&before, changes, None, now_ms)?;
+
+        let mut after = before.clone();
+        let _ = after.apply(outrider_state::Command { at_ms: now_ms, change: change.clone() });
+        targets::losses::check_moves(&before, &after, &[])?;
+
         let group = self.change_one_group(change).await?;
         // This reply has no place for a warning, so the state backup is only requested.
         let _ = self.leader.back_up_state(std::time::Duration::ZERO).await;
@@ -473,6 +479,7 @@ impl OperatorService {
         let id = request.token_id;
         let public_key = self.read(|state| join_tokens::find(state, &id))?;
         self.propose(Change::RevokeToken { public_key, by: peer.name.clone() }).await?;
+        self.leader.await_durability().await;
         let token = self.token(&public_key)?;
         tracing::info!(operator = peer.name, token = token.token_id, "a join token was revoked");
         Ok(token)

@@ -20,6 +20,8 @@ function New-OutriderGroup {
     How many recovery points to keep, such as @{ daily = 14; monthly = 12 }. Without it, all are kept.
     .PARAMETER Setting
     Any other fields of POST /groups.
+    .PARAMETER ReduceProtection
+    Accepts that VMs lose protection, such as off-site copies, by leaving their group.
     .EXAMPLE
     Get-OutriderVM sql* | New-OutriderGroup gold -Schedule 'daily at 22:00' -Retention @{ daily = 14 }
     #>
@@ -29,13 +31,15 @@ function New-OutriderGroup {
         [Parameter(ValueFromPipeline)] [object[]] $VM,
         [string[]] $Schedule,
         [hashtable] $Retention,
-        [hashtable] $Setting = @{}
+        [hashtable] $Setting = @{},
+        [switch] $ReduceProtection
     )
     begin { $members = [Collections.Generic.List[object]]::new() }
     process { if ($VM) { $members.AddRange($VM) } }
     end {
         $body = New-GroupBody $Setting $members $Schedule $Retention
         $body.name = $Name
+        if ($ReduceProtection) { $body.reduce_protection = $true }
         if ($PSCmdlet.ShouldProcess($Name, "Create a protection group with $($members.Count) listed VM(s)")) {
             (Invoke-Api POST '/groups' -Body $body).group | Add-OutriderType Group
         }
@@ -56,10 +60,12 @@ function Set-OutriderGroup {
         [object[]] $RemoveVM,
         [string[]] $Schedule,
         [hashtable] $Retention,
-        [hashtable] $Setting = @{}
+        [hashtable] $Setting = @{},
+        [switch] $ReduceProtection
     )
     process {
         $body = New-GroupBody $Setting $AddVM $Schedule $Retention
+        if ($ReduceProtection) { $body.reduce_protection = $true }
         if ($RemoveVM) { $body.remove_vms = @($RemoveVM | ForEach-Object { Get-Key $_ vm }) }
         if (-not $PSCmdlet.ShouldProcess((Get-Key $Group name), "Change $(@($body.Keys) -join ', ')")) { return }
         try { (Invoke-Api PATCH (Get-GroupPath $Group) -Body $body).group | Add-OutriderType Group }

@@ -1,5 +1,8 @@
 //! Off-site copies that have stopped, and the copies and other protection that a change would end.
 
+use std::collections::BTreeMap;
+
+use outrider_proto::risk::{Risk, UnacceptedRisk};
 use outrider_proto::rpc::preview_copy_loss_request::Change;
 use outrider_proto::rpc::{self, ProtectionKind};
 use outrider_proto::shell::quote;
@@ -78,7 +81,9 @@ impl From<CopyLossRequest> for rpc::PreviewCopyLossRequest {
             r.remove_policy.map(Change::RemovePolicy),
             r.move_policy.map(|policy| Change::MovePolicy(rpc::CopyPolicyMove { policy, group })),
             r.forget_vm.map(Change::ForgetVm),
-            r.inherit_vm.map(|vm| Change::InheritVm(rpc::InheritVmRequest { vm, from })),
+            r.inherit_vm.map(|vm| {
+                Change::InheritVm(rpc::InheritVmRequest { vm, from, ..Default::default() })
+            }),
         ];
         let mut named = changes.into_iter().flatten();
         Self { change: named.next().filter(|_| named.next().is_none()) }
@@ -126,17 +131,51 @@ fn wording(kind: ProtectionKind) -> LossWording {
     LossWording { name, effect, option }
 }
 
+/// Refuses a change that takes protection from VMs as a side effect, unless that is accepted.
+/// `losses` are sentences.
+///
+/// # Errors
+/// The risk is not accepted.
+pub fn check_losses(losses: &[String], is_accepted: bool) -> Result<(), UnacceptedRisk> {
+    let harm = some_of(losses.iter().cloned(), losses.len() as u64, "; ");
+
+    Risk::new(harm, "--reduce-protection").unless(is_accepted || losses.is_empty())
+}
+
+/// A sentence for each target and each protection that VMs lose.
+#[must_use]
+pub fn describe_losses(loss: &rpc::CopyLoss) -> Vec<String> {
+    let mut names_by_target: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    for vm in &loss.vms {
+        names_by_target.entry(&vm.target).or_default().push(&vm.name);
+    }
+
+    let stopped_copies = names_by_target.into_iter().map(|(target, names)| {
+        let quoted_names = names.iter().map(|name| format!("{name:?}"));
+        format!(
+            "this stops the off-site copies of {} to target {target:?}; `outrider target policy \
+             add` copies another group",
+            some_of(quoted_names, names.len() as u64, ", ")
+        )
+    });
+    stopped_copies.chain(loss.protections.iter().map(protection_warning)).collect()
+}
+
+/// The first of `count` items.
+fn some_of(items: impl Iterator<Item = String>, count: u64, separator: &str) -> String {
+    let mut named = Vec::from_iter(items.take(MAX_NAMED_VMS));
+    let unnamed_count = count.saturating_sub(named.len() as u64);
+    if unnamed_count > 0 {
+        named.push(format!("and {unnamed_count} more"));
+    }
+    named.join(separator)
+}
+
 /// Says which VMs lose a protection, and how to keep it.
 #[must_use]
 pub fn protection_warning(loss: &rpc::LostProtection) -> String {
     let LossWording { effect, option, .. } = wording(loss.kind());
-
-    let named_vms = loss.vm_names.iter().take(MAX_NAMED_VMS);
-    let mut names = Vec::from_iter(named_vms.map(|name| format!("{name:?}")));
-    let unnamed_count = loss.vm_count.saturating_sub(names.len() as u64);
-    if unnamed_count > 0 {
-        names.push(format!("and {unnamed_count} more"));
-    }
+    let names = some_of(loss.vm_names.iter().map(|name| format!("{name:?}")), loss.vm_count, ", ");
 
     let group = quote(&loss.to_group);
     let remedy = if loss.to_group.is_empty() {
@@ -150,5 +189,5 @@ pub fn protection_warning(loss: &rpc::LostProtection) -> String {
     } else {
         format!("`outrider group edit {group} {option}` changes that")
     };
-    format!("this {effect} {}; {remedy}", names.join(", "))
+    format!("this {effect} {names}; {remedy}")
 }

@@ -272,6 +272,9 @@ view! {
 pub struct InheritRequest {
     /// Name or id of the VM that is gone, or whose host does not answer.
     pub from: String,
+    /// Accept that the VM loses protection by taking the other one's group.
+    #[serde(default)]
+    pub reduce_protection: bool,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]

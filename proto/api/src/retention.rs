@@ -148,6 +148,9 @@ pub struct LockRequest {
     pub point_ids: Vec<String>,
     /// A lock can be extended, but never shortened.
     pub until_unix_ms: u64,
+    /// Accept a lock of more than 400 days.
+    #[serde(default)]
+    pub long_lock: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -144,10 +144,18 @@ pub struct ApplySettingsRequest {
     /// Show what would change, and change nothing.
     #[serde(default)]
     pub dry_run: bool,
+    /// Accept that recovery points or copies expire, or that VMs lose protection.
+    #[serde(default)]
+    pub reduce_protection: bool,
+    /// Accept locks of more than 400 days.
+    #[serde(default)]
+    pub long_lock: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct AppliedSettings {
+    /// Whether applying them needs `reduce_protection`.
+    pub reduces_protection: bool,
     pub dry_run: bool,
     /// One for each object of the document. A refused one does not stop the others.
     pub objects: Vec<AppliedObject>,

@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 use crate::call::calls;
 use crate::copy_loss::{ConfirmCopyStopRequest, CopyLoss, CopyLossRequest};
 use crate::general::Empty;
-use crate::retention::PointIds;
 use crate::view::view;
 
 calls! {
@@ -41,7 +40,7 @@ calls! {
     points: GET "/targets/{target}/points" (OffsitePointQuery) -> OffsitePointList, Viewer,
         unscoped, grpc(&["Targets.ListCopies"]);
     /// remove copies once their locks have ended
-    delete_points: POST "/targets/{target}/points/delete" (PointIds) -> OffsitePointList, Admin,
+    delete_points: POST "/targets/{target}/points/delete" (DeleteCopiesRequest) -> OffsitePointList, Admin,
         grpc(&["Targets.DeleteCopies"]);
     /// bring a recovery point back into the fabric
     retrieve: POST "/targets/{target}/retrieve" (RetrieveRequest) -> RetrievalPlan, RestoreOperator,
@@ -65,6 +64,15 @@ calls! {
     /// confirm that VMs are no longer copied to a target
     confirm_stop: POST "/targets/{target}/confirm-stop" (ConfirmCopyStopRequest) -> CopyLoss, Admin,
         grpc(&["Targets.ConfirmCopyStop"]), example(r#"{"vms": ["web01"]}"#);
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteCopiesRequest {
+    pub point_ids: Vec<String>,
+    /// Also those that a lost or another fabric has held.
+    #[serde(default)]
+    pub force: bool,
 }
 
 view! {

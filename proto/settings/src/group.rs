@@ -94,6 +94,14 @@ pub struct GroupSettings {
     /// What each VM has to meet
     #[command(flatten)]
     pub objectives: ObjectiveChanges,
+    /// Accept that VMs lose protection, such as off-site copies, by leaving their group
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reduce_protection: bool,
+    /// Accept a lock of more than 400 days
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub long_lock: bool,
 }
 
 impl GroupSettings {
@@ -136,6 +144,8 @@ impl GroupSettings {
             lock_for_ms: self.lock_for_ms,
             own_keys: self.own_keys,
             objectives: self.objectives.into(),
+            reduce_protection: self.reduce_protection,
+            long_lock: self.long_lock,
             ..self.schedule.into()
         }
     }

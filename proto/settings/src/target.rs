@@ -38,8 +38,8 @@ pub struct TargetChanges {
     /// The provider's minimum storage duration, such as 90d; younger objects are neither deleted nor repacked
     #[arg(long = "min-billed-age", value_parser = millis, value_name = "TIME")]
     pub min_billed_age_ms: Option<u64>,
-    /// A rate, always (`50MiB/s`, `400Mbit/s`) or in a window (`mon-fri 08:00-18:00=5MiB`); 0 pauses. May be given several
-    /// times: the first one that applies counts. An empty text removes all limits
+    /// A rate, always (`50MiB/s`, `400Mbit/s`) or in a window (`mon-fri 08:00-18:00=5MiB`), or `pause`. May be given
+    /// several times: the first one that applies counts. 0 for no limit
     #[arg(long = "bandwidth-limit", alias = "bandwidth", value_name = "[WINDOW=]RATE")]
     pub bandwidth: Option<Vec<String>>,
     /// Time zone of windows, schedules and retention, such as Europe/Berlin; on the command line, a new target gets this machine's
@@ -115,6 +115,10 @@ pub struct CopyPolicyChanges {
     /// The group's retention keeps a point for at most this long after its copy became due (14d unless given)
     #[arg(long = "hold-for", value_parser = millis, value_name = "TIME")]
     pub hold_for_ms: Option<u64>,
+    /// Accept that the VMs of the policy's former group are no longer copied
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reduce_protection: bool,
 }
 
 /// Which recovery points of a VM a copy policy copies.
@@ -200,6 +204,7 @@ impl CopyPolicyChanges {
             keep: self.keep.map(|changes| changes.applied_to(keep).into()),
             alarm_after_ms: self.alarm_after_ms,
             hold_for_ms: self.hold_for_ms,
+            reduce_protection: self.reduce_protection,
         }
     }
 }

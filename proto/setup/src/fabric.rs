@@ -148,6 +148,10 @@ impl FabricDir {
             made: today(),
         };
         let path = to.map_or_else(|| self.dir.join(KIT_FILE), Path::to_owned);
+        if !may_replace(&path, &kit) {
+            return Err(SetupError::KitExists(path));
+        }
+
         fs::write_private(&path, kit.to_text()?.expose())?;
         Ok(path)
     }
@@ -176,12 +180,47 @@ impl FabricDir {
     }
 }
 
+/// Whether the file at `path` is absent or empty, or a kit that opens nothing that `new` does not.
+fn may_replace(path: &Path, new: &RecoveryKit) -> bool {
+    let has_content = std::fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let keys = new.kek.ids();
+    let is_covered = |old: RecoveryKit| {
+        old.fabric == new.fabric && old.kek.ids().iter().all(|key| keys.contains(key))
+    };
+
+    !has_content || RecoveryKit::load(path).is_ok_and(is_covered)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use outrider_process::identity::Identity;
 
     const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn a_kit_replaces_only_one_whose_keys_it_has() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = |name: &str| dir.path().join(name);
+        let fabric = FabricDir::create(&path("f")).expect("made");
+        let other = FabricDir::create(&path("g")).expect("made");
+
+        let own = fabric.write_kit(vec![], Some(&path("own"))).expect("a new file");
+        fabric.write_kit(vec![], Some(&own)).expect("the same keys");
+
+        other.write_kit(vec![], Some(&path("foreign"))).expect("a new file");
+        let kit = RecoveryKit::load(&own).expect("a kit");
+        crate::keys::write_next_kit(kit, &path("rotated")).expect("a new file");
+        std::fs::write(path("letter"), "no kit").expect("written");
+
+        for file in ["foreign", "rotated", "letter"].map(path) {
+            let content = std::fs::read(&file).expect("readable");
+            let refusal = fabric.write_kit(vec![], Some(&file));
+
+            assert!(matches!(refusal, Err(SetupError::KitExists(_))), "{refusal:?}");
+            assert_eq!(std::fs::read(&file).expect("readable"), content);
+        }
+    }
 
     #[test]
     fn an_issued_identity_loads_and_its_keys_are_private() {

@@ -55,19 +55,67 @@ pub fn plain(text: &str) -> Cow<'_, str> {
     shown.collect::<String>().into()
 }
 
-/// Warns of the entries that `option` drops by replacing a list. It writes to standard error, also
-/// with `--json`, whose answer has only the new list.
+/// Notes the entries that `option` drops by replacing a list. It writes to standard error, also with
+/// `--json`, whose answer has only the new list.
 pub fn warn_of_dropped_entries(option: &str, old_list: &[String], new_list: &[String]) {
+    if let Some(text) = dropped_entries(option, old_list, new_list) {
+        note(text);
+    }
+}
+
+/// A list that an option replaces.
+#[derive(Debug, Clone, Copy)]
+pub struct ListEdit<'l> {
+    /// The option that gives the new entries.
+    pub option: &'l str,
+    /// The stored entries.
+    pub old: &'l [String],
+    /// Those that take their place.
+    pub new: &'l [String],
+    /// Entries of one kind stand in for each other, as one time of day does for another.
+    pub kind: fn(&str) -> &str,
+}
+
+impl ListEdit<'_> {
+    /// Whoever gives fewer entries of a kind may have meant to add them, so that needs `--replace` or
+    /// another `accepting_option`. Emptying a list and changing a value are deliberate.
+    ///
+    /// # Errors
+    /// The risk is not accepted.
+    pub fn accept(
+        self,
+        accepting_option: &'static str,
+        has_option: bool,
+    ) -> Result<(), CommandError> {
+        let Some(text) = dropped_entries(self.option, self.old, self.new) else { return Ok(()) };
+
+        if self.loses_a_kind() {
+            accept(Risk::new(text.clone(), accepting_option), has_option)?;
+        }
+        note(text);
+        Ok(())
+    }
+
+    fn loses_a_kind(&self) -> bool {
+        let count = |list: &[String], entry: &str| {
+            list.iter().filter(|it| (self.kind)(it) == (self.kind)(entry)).count()
+        };
+
+        self.new.iter().any(|entry| !entry.is_empty())
+            && self.old.iter().any(|entry| count(self.new, entry) < count(self.old, entry))
+    }
+}
+
+fn dropped_entries(option: &str, old_list: &[String], new_list: &[String]) -> Option<String> {
     let dropped = old_list.iter().filter(|entry| !new_list.contains(entry));
     let entries = Vec::from_iter(dropped.map(|entry| format!("\"{}\"", plain(entry))));
 
-    if !entries.is_empty() {
-        eprintln!(
-            "warning: {option} replaces the whole list, and drops {}; name each entry that is to \
-             stay",
+    (!entries.is_empty()).then(|| {
+        format!(
+            "{option} replaces the whole list, and drops {}; name each entry that is to stay",
             entries.join(", ")
-        );
-    }
+        )
+    })
 }
 
 /// Prints one JSON value on one line.
@@ -175,21 +223,6 @@ pub fn accept(risk: Risk, has_option: bool) -> Result<(), CommandError> {
     Err(tonic::Status::from(refusal).into())
 }
 
-/// Asks a person at a terminal a question whose default is no. A script always continues.
-///
-/// # Errors
-/// The answer cannot be read.
-pub fn may_continue(question: &str) -> std::io::Result<bool> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(true);
-    }
-
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
-}
-
 /// Formats a ratio, such as "2.4 : 1"; a dash when there is nothing to compare.
 pub fn ratio(whole: u64, part: u64) -> String {
     if part == 0 { "-".to_owned() } else { format!("{:.1} : 1", whole as f64 / part as f64) }
@@ -290,6 +323,18 @@ mod tests {
     fn a_duration_has_at_most_two_units() {
         let shown = [999, 1_200, 125_000, 7_200_000, 2_145_602_500].map(millis);
         assert_eq!(shown, ["999 ms", "1.2 s", "2 min 5 s", "2 h", "24 d 20 h"]);
+    }
+
+    #[test]
+    fn only_fewer_entries_of_a_kind_are_a_risk() {
+        let is_risk = |old: &[&str], new: &[&str]| {
+            let [old, new] =
+                [old, new].map(|list| Vec::from_iter(list.iter().map(|&it| it.into())));
+            ListEdit { option: "--x", old: &old, new: &new, kind: |it| &it[..1] }.loses_a_kind()
+        };
+
+        assert!(is_risk(&["a1"], &["b1"]) && is_risk(&["a1", "a2"], &["a3"]));
+        assert!(!is_risk(&["a1"], &["a2", "b1"]) && !is_risk(&["a1", "b1"], &[]));
     }
 
     #[test]

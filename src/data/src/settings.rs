@@ -35,6 +35,12 @@ pub(super) enum Command {
         /// Show what would change, and change nothing
         #[arg(long)]
         dry_run: bool,
+        /// Accept that recovery points or copies expire, or that VMs lose protection
+        #[arg(long)]
+        reduce_protection: bool,
+        /// Accept locks of more than 400 days
+        #[arg(long)]
+        long_lock: bool,
         #[command(flatten)]
         backup: SettingsBackup,
         #[command(flatten)]
@@ -69,12 +75,12 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::Apply { file, dry_run, backup, connection } => {
+        Command::Apply { file, dry_run, reduce_protection, long_lock, backup, connection } => {
             let settings = match backup.read().await? {
                 Some(settings) => settings,
                 None => read_file(&file.unwrap_or_default())?,
             };
-            let request = ApplySettingsRequest { settings, dry_run };
+            let request = ApplySettingsRequest { settings, dry_run, reduce_protection, long_lock };
             let applied = connection.open()?.call(settings_calls::apply(), &request).await?;
             let ok = applied.objects.iter().all(|object| object.error.is_none());
             if json {
@@ -102,7 +108,10 @@ pub(super) async fn offer(repository: &Repository, from: &Path, kit: &RecoveryKi
             quote(from.display().to_string())
         ),
         Err(error) => {
-            eprintln!("warning: the settings on the target cannot be read: {}", error.sentence());
+            output::note(format_args!(
+                "the settings on the target cannot be read: {}",
+                error.sentence()
+            ));
         }
     }
 }
@@ -177,5 +186,9 @@ fn show(applied: &AppliedSettings) {
         ] {
             lines.iter().for_each(|line| println!("  {label}{}", output::plain(line)));
         }
+    }
+
+    if applied.dry_run && applied.reduces_protection {
+        eprintln!("applying these settings needs --reduce-protection");
     }
 }

@@ -60,6 +60,9 @@ pub(super) enum Command {
         /// Give this VM the policy of the group again
         #[arg(long, value_name = "VM", conflicts_with = "only_for")]
         like_group: Option<String>,
+        /// Accept that a list of exceptions, rules, windows or blackouts loses the entries that are not given again
+        #[arg(long)]
+        replace: bool,
         #[command(flatten)]
         options: Box<GroupOptions>,
         #[command(flatten)]
@@ -163,7 +166,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             if dry_run {
                 return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
             }
-            let reply = apply(&operator, request, json).await?;
+            let reply = operator.change_group(request).await?;
+            losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
             let group = reply.group.clone().unwrap_or_default();
             let name = &group.name;
             if rule.is_some() {
@@ -184,10 +188,11 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 shown::runs(&group);
                 eprintln!("it keeps {}", retention::describe(rule));
                 if rule.is_none() {
-                    eprintln!(
-                        "warning: without a retention policy, its recovery points will fill the storage. Set one with `outrider group retention set {} --keep-daily 14`",
+                    output::note(format_args!(
+                        "without a retention policy, its recovery points will fill the storage. \
+                         Set one with `outrider group retention set {} --keep-daily 14`",
                         quote(&group.name)
-                    );
+                    ));
                 }
             }
             if !json && group.vms.is_empty() {
@@ -202,6 +207,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             removed,
             only_for,
             like_group,
+            replace,
             mut options,
             keep,
             dry_run,
@@ -238,6 +244,10 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
             (options.settings.name, options.settings.remove_vms) = (name, removed);
             options.settings.only_for = only_for.or(like_group).unwrap_or_default();
+            let consent = lists::Consent {
+                replace: replace || dry_run,
+                reduce_protection: options.settings.reduce_protection || dry_run,
+            };
             let changes = options.into_changes(Some(&known), policy)?;
             let request =
                 rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
@@ -245,7 +255,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             if dry_run {
                 let code = preview(&operator, request, PREVIEW_DAYS, rule, json).await?;
                 let planned_group = operator.change_group(trial).await?.group;
-                lists::warn_of_dropped(&known, &planned_group.unwrap_or_default());
+                lists::accept_dropped(&known, &planned_group.unwrap_or_default(), consent)?;
                 if rule.is_some() && !json {
                     retention::count_expiring(&operator, known.group_id, rule).await?;
                 }
@@ -254,9 +264,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             let mut reply = operator.change_group(trial).await?;
             // A change of retention alone leaves one audit entry.
             if rule.is_none() || !reply.unchanged {
-                losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
-                lists::warn_of_dropped(&known, &reply.group.unwrap_or_default());
+                lists::accept_dropped(&known, &reply.group.unwrap_or_default(), consent)?;
                 reply = operator.change_group(request).await?;
+                losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
             }
             if !json && reply.group.as_ref().is_some_and(|it| it.policy != known.policy) {
                 let own = |vm: &&rpc::Vm| known.own_policies.iter().any(|it| it.vm == vm.key);
@@ -365,7 +375,7 @@ async fn warn_of_similar_name(
     let names = others.map(|group| group.name.as_str());
 
     if let Some(warning) = outrider_api::text::similar_group_warning(name, names) {
-        eprintln!("warning: {warning}");
+        output::note(warning);
     }
     Ok(())
 }
@@ -396,28 +406,15 @@ async fn explain_empty_group(operator: &Operator, group: &rpc::Group) {
         }
 
         if !names.is_empty() {
-            eprintln!(
-                "warning: matching VMs stay in group {:?}, which comes first: {}. Move them with \
+            output::note(format_args!(
+                "matching VMs stay in group {:?}, which comes first: {}. Move them with \
                  `outrider group edit {} --order {later_rank}`",
                 other.name,
-                output::plain(&names.join(", ")),
+                names.join(", "),
                 quote(&other.name)
-            );
+            ));
         }
     }
-}
-
-/// Creates or changes a group, after a warning about the protection that this ends.
-async fn apply(
-    operator: &Operator,
-    request: rpc::ChangeGroupRequest,
-    json: bool,
-) -> Result<rpc::ChangeGroupReply, CommandError> {
-    if !json {
-        let preview = rpc::ChangeGroupRequest { preview: true, ..request.clone() };
-        losses::warn(operator.change_group(preview).await?.copy_loss.as_ref());
-    }
-    Ok(operator.change_group(request).await?)
 }
 
 /// Shows a group as it would be after `request`. `rule`: its retention policy, if that is to change.

@@ -18,6 +18,7 @@ use outrider_process::io::fs::FsError;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_settings::target::{TargetChanges, TargetCredentials};
+use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use self::losses::PlannedChange;
@@ -47,6 +48,9 @@ pub(super) enum Command {
         /// Its new address, after its content was moved there. A bucket needs --credentials again
         #[arg(long, value_name = "ADDRESS")]
         address: Option<String>,
+        /// Accept that the bandwidth limits or the sources lose the entries that are not given again
+        #[arg(long)]
+        replace: bool,
     },
     /// List the targets
     List(Connection),
@@ -114,7 +118,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Err(CommandError::usage("the address is empty"))
         }
         Command::Add { name, url, options } => change(name, url, *options, json).await,
-        Command::Edit { name, mut options, address } => {
+        Command::Edit { name, mut options, address, replace } => {
+            accept_dropped_entries(&name, &options, replace).await?;
             options.settings.address = address;
             change(name, String::new(), *options, json).await
         }
@@ -166,10 +171,6 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
     }
 
     let operator = connection.open()?;
-    let replaces_list = settings.bandwidth.is_some() || !settings.pull_from.is_empty();
-    let old_target =
-        if replaces_list && !is_new { Some(find(&operator, &target).await?) } else { None };
-
     let is_moved = settings.address.is_some();
     let request = rpc::ChangeTargetRequest {
         target,
@@ -179,18 +180,14 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
         remove: false,
     };
     let reply = operator.change_target(request).await?;
-    if let Some((old, new)) = old_target.as_ref().zip(reply.target.as_ref()) {
-        output::warn_of_dropped_entries("--bandwidth-limit", &old.bandwidth, &new.bandwidth);
-        output::warn_of_dropped_entries("--pull-from", pull_sources(old), pull_sources(new));
-    }
     // A target is tested at any new address, unless the coordinators have ignored it.
     if is_moved && reply.probe.is_none() {
         let what =
             "the address was not changed: it is the present one, or the coordinators are too old";
-        eprintln!("warning: {what}");
+        output::note(what);
     }
     for warning in reply.probe.iter().flat_map(|probe| &probe.warnings).filter(|_| !json) {
-        eprintln!("warning: {}", output::plain(warning));
+        output::note(warning);
     }
     if json {
         output::result(true, &TargetChange::from(&reply));
@@ -218,8 +215,30 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
     Ok(ExitCode::SUCCESS)
 }
 
-fn pull_sources(target: &rpc::Target) -> &[String] {
-    target.pull.as_ref().map_or(&[], |pull| &pull.coordinators)
+async fn accept_dropped_entries(
+    name: &str,
+    options: &TargetOptions,
+    replace: bool,
+) -> Result<(), CommandError> {
+    let TargetChanges { bandwidth, pull_from, .. } = &options.settings;
+    if bandwidth.is_none() && pull_from.is_empty() {
+        return Ok(());
+    }
+
+    let target = find(&options.connection.open()?, name).await?;
+    let is_accepted = replace || options.dry_run;
+
+    if let Some(new) = bandwidth {
+        // A limit for some hours does not stand in for the general one, nor the other way round.
+        let kind: fn(&str) -> &str = |rule| if rule.contains('=') { "window" } else { "" };
+        ListEdit { option: "--bandwidth-limit", old: &target.bandwidth, new, kind }
+            .accept("--replace", is_accepted)?;
+    }
+    if let Some(pull) = target.pull.filter(|_| !pull_from.is_empty()) {
+        ListEdit { option: "--pull-from", old: &pull.coordinators, new: pull_from, kind: |_| "" }
+            .accept("--replace", is_accepted)?;
+    }
+    Ok(())
 }
 
 async fn list(connection: &Connection, json: bool) -> CommandResult {

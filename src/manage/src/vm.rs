@@ -205,11 +205,11 @@ async fn warn_of_copy(operator: &outrider_client::Operator, name: &str) {
     if let [vm] = found.as_slice()
         && vm.condition == "restored-copy"
     {
-        eprintln!(
-            "warning: VM {:?} is a restored copy with the computer name and static IP addresses of \
-             its original; unless it is disconnected, take it off that VM's network",
+        output::note(format_args!(
+            "VM {:?} is a restored copy with the computer name and static IP addresses of its \
+             original; unless it is disconnected, take it off that VM's network",
             vm.name
-        );
+        ));
     }
 }
 

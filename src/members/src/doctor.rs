@@ -69,8 +69,10 @@ pub(super) async fn try_volumes(file: &Path, progress: impl Fn(&str)) -> Result<
     for Finding { what, verdict, detail, .. } in outrider_backends::BuiltIn.examine(&config).await {
         match verdict {
             Verdict::Good => progress(&format!("{what} {detail}")),
-            Verdict::Differs => eprintln!("warning: {what} {detail}"),
-            Verdict::Stops => eprintln!("warning: backups of this machine will fail: {detail}"),
+            Verdict::Differs => output::note(format_args!("{what} {detail}")),
+            Verdict::Stops => {
+                output::note(format_args!("backups of this machine will fail: {detail}"))
+            }
         }
     }
     Ok(())

@@ -164,11 +164,11 @@ async fn rotate(
              but still open what was stored until now, and can issue certificates: see docs/operations/keys.md"
         );
     } else {
-        eprintln!(
-            "warning: the new key is active, but no state backup contains that yet, and new backups wait for one: {}. See \
-             `outrider status`",
+        output::note(format_args!(
+            "the new key is active, but no state backup contains that yet, and new backups wait \
+             for one: {}. See `outrider status`",
             keys.not_durable
-        );
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -229,7 +229,7 @@ fn print_result(file: &Path, files: &[String], missing: &[MissingPart], json: bo
     }
 
     for MissingPart { part, reason } in missing {
-        eprintln!("warning: the archive lacks {part}: {}", output::plain(reason));
+        output::note(format_args!("the archive lacks {part}: {}", reason));
     }
     println!("wrote {} with {} files", file.display(), files.len());
     eprintln!(

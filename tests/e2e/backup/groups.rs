@@ -3,6 +3,7 @@
 
 use outrider_lab::VmShape;
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::refused;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -60,12 +61,25 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
     assert_eq!((&moved[0]["name"], &moved[0]["from"]), (&json!("db"), &json!("nightly")));
     assert_eq!(members(&fabric, "nightly"), 4);
 
-    let created = run(&fabric, &["group", "create", "strict", "--vm", "db"]);
+    refused(&fabric, &["group", "create", "strict", "--vm", "db"], "--reduce-protection accepts");
+    let created = run(&fabric, &["group", "create", "strict", "--vm", "db", "--reduce-protection"]);
     assert!(created.stderr.contains("db leaves group \"nightly\" for \"strict\""), "{created:?}");
     let taken = fabric.operator.cli(&["group", "edit", "nightly", "--vm", "db"]);
     assert_eq!(taken.code, Some(3), "it is named by another group: {taken:?}");
-    let edited =
-        run(&fabric, &["group", "edit", "nightly", "--vm", "db", "--move", "--except", "*-test"]);
+    let edited = run(
+        &fabric,
+        &[
+            "group",
+            "edit",
+            "nightly",
+            "--vm",
+            "db",
+            "--move",
+            "--except",
+            "*-test",
+            "--reduce-protection",
+        ],
+    );
     assert!(edited.stderr.contains("db leaves group \"strict\" for \"nightly\""), "{edited:?}");
     assert!(
         edited.stderr.contains("web-test leaves group \"nightly\" and joins no other"),
@@ -202,7 +216,7 @@ fn warnings(fabric: &Fabric, command: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_change_of_a_group_announces_the_protection_that_a_vm_loses() {
+async fn a_change_of_a_group_takes_protection_from_a_vm_only_with_consent() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("sql", "alpha", 8 * MIB).await;
     warnings(&fabric, "group create databases --match sql* --every 4h --lock-for 2d");
@@ -230,14 +244,33 @@ async fn every_change_of_a_group_announces_the_protection_that_a_vm_loses() {
         assert_eq!(said.contains(standby_warning), is_lost, "{said}");
     }
 
-    let created = run(&fabric, &["group", "create", "gold", "--vm", "sql", "--json"]).json();
+    for command in [
+        &apply[..3],
+        &["group", "create", "gold", "--vm", "sql", "--json"],
+        &["group", "edit", "databases", "--except", "sq*"],
+        &["group", "edit", "databases", "--match", "web*"],
+    ] {
+        let result = fabric.operator.cli(command);
+        let said = format!("{}{}", result.stdout, result.stderr);
+        assert!(
+            result.code == Some(3) && said.contains("--reduce-protection accepts"),
+            "{result:?}"
+        );
+    }
+    assert_eq!(members(&fabric, "databases"), 1);
+
+    refused(&fabric, &["group", "edit", "databases", "--lock-for", "30months"], "--long-lock");
+    warnings(&fabric, "group edit databases --lock-for 30months --long-lock");
+
+    let create = ["group", "create", "gold", "--vm", "sql", "--reduce-protection", "--json"];
+    let created = run(&fabric, &create).json();
     let losses = created["copy_loss"]["protections"].as_array().expect("a list");
     let kinds = Vec::from_iter(losses.iter().filter_map(|loss| loss["kind"].as_str()));
     assert_eq!(kinds, ["scheduled_backups", "standby", "locks"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_option_that_replaces_a_list_names_the_entries_that_it_drops() {
+async fn an_option_that_replaces_a_list_drops_entries_only_with_consent() {
     let fabric = Fabric::start(Plan::default()).await;
     let folder = fabric.dir().join("nas");
     let mail = "notification add-mail ops --server 127.0.0.1:1 --from outrider@example.org";
@@ -254,10 +287,19 @@ async fn an_option_that_replaces_a_list_names_the_entries_that_it_drops() {
     let policy = ["target", "policy", "add", "p", "--group", "a", "--to", "nas"];
     run(&fabric, &[&policy[..], &["--schedule", "daily at 01:00"]].concat());
 
+    for command in [
+        "group edit a --match web*",
+        "group edit a --blackout 01-01",
+        "target edit nas --bandwidth-limit sat=1MiB",
+        "user groups kim",
+    ] {
+        refused(&fabric, &Vec::from_iter(command.split(' ')), "accepts this");
+    }
+
     for (command, dropped) in [
         ("group edit a --match web* --dry-run", "db*"),
-        ("group edit a --match web* --json", "db*"),
-        ("group edit a --blackout 01-01", "12-25"),
+        ("group edit a --match web* --reduce-protection --json", "db*"),
+        ("group edit a --blackout 01-01 --replace", "12-25"),
         ("target edit nas --bandwidth-limit 9MiB", "5MiB"),
         ("target policy edit p --schedule=", "daily at 01:00"),
         ("user groups kim b", "a"),

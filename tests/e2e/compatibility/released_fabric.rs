@@ -179,7 +179,7 @@ async fn write_the_archive_of_a_release() {
         &format!("point copy --point {copied} --to {}", fabric.dir().join("folder").display()),
     );
     cli(&fabric, &format!("point hold {} --why audit", points[0]));
-    cli(&fabric, &format!("point lock {} --until 3600days", points[1]));
+    cli(&fabric, &format!("point lock {} --until 3600days --long-lock", points[1]));
     cli(&fabric, &format!("point delete {} --why mistake", points.remove(2)));
     cli(&fabric, "user add ann --role restore-operator");
     cli(&fabric, "user groups ann gold");

@@ -105,7 +105,7 @@ async fn prepare_troubles(fabric: &Fabric) -> String {
     }
     done(fabric, &["target", "copy", "nas", "--wait"]);
     done(fabric, &["group", "create", "short", "--match", "mail*", "--keep-last", "1"]);
-    done(fabric, &["group", "edit", "short", "--vm", "web", "--move"]);
+    done(fabric, &["group", "edit", "short", "--vm", "web", "--move", "--reduce-protection"]);
 
     fabric.lab.delete_vm("old").await.expect("deleted");
     await_condition(fabric, "old", "gone").await;

@@ -90,8 +90,9 @@ async fn an_edited_file_is_previewed_with_the_points_that_it_would_expire() {
     let preview = done(&fabric, &["settings", "apply", text(&file), "--dry-run"]);
     assert_eq!(actions(&preview), ["change"]);
     assert!(preview["objects"][0]["warnings"].to_string().contains("expire"), "{preview}");
+    refused(&fabric, &["settings", "apply", text(&file)], "--reduce-protection accepts this");
     assert_eq!(fabric.operator.points("ledger").await.len(), 4);
-    done(&fabric, &["settings", "apply", text(&file)]);
+    done(&fabric, &["settings", "apply", text(&file), "--reduce-protection"]);
     assert_eq!(exported(&fabric, &[]), settings);
 
     std::fs::write(&file, r#"{"grops": []}"#).expect("written");

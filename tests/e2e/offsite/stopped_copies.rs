@@ -1,4 +1,4 @@
-//! Commands warn before they stop off-site copies, an alarm follows, and a policy catches up.
+//! Off-site copies stop only if that is asked for or accepted. An alarm follows, and a policy catches up.
 
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
@@ -10,7 +10,7 @@ use super::targets::{backed_up, listed, next_point, target};
 fn assert_warns(fabric: &Fabric, command: &str) {
     let result = cli(fabric, &Vec::from_iter(command.split(' ')));
     let warning = r#"warning: this stops the off-site copies of "ledger" to target "nas""#;
-    assert!(result.code == Some(0) && result.stderr.starts_with(warning), "{result:?}");
+    assert!(result.code == Some(0) && result.stderr.contains(warning), "{result:?}");
 }
 
 /// Waits for one alarm with each of these texts, and no other.
@@ -45,7 +45,8 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     }
     alarms_say(&fabric, &[]).await;
 
-    assert_warns(&fabric, "group create prod --vm ledger --move");
+    refused(&fabric, &["group", "create", "prod", "--vm", "ledger", "--move"], "off-site copies");
+    assert_warns(&fabric, "group create prod --vm ledger --move --reduce-protection");
     alarms_say(&fabric, &[r#"group "prod" has no copy policy"#]).await;
     let report = cli(&fabric, &["report"]).stdout;
     assert!(report.contains("no longer copied to off-site target nas"), "{report}");
@@ -64,6 +65,7 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     target(&fabric, "policy edit p --group nightly", &[]);
     alarms_say(&fabric, &[]).await;
     assert_warns(&fabric, "target policy edit p --group prod --dry-run");
+    refused(&fabric, &["target", "policy", "edit", "p", "--group", "prod"], "--reduce-protection");
 
     assert_warns(&fabric, "target remove nas");
     alarms_say(&fabric, &["the target was removed"]).await;

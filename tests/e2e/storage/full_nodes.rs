@@ -321,12 +321,16 @@ async fn a_repair_that_does_not_fit_waits_and_garbage_collection_makes_room_for_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_replica_on_several_nodes_is_an_alarm_until_an_operator_chooses_it() {
+async fn a_single_replica_is_spread_only_if_an_operator_chooses_that() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.add_storage().await;
-    let applied = cli(&fabric, &["storage", "layout", "apply", "--wait"]);
-    assert!(applied.stderr.contains("loses all backups"), "{applied:?}");
-    assert!(cli(&fabric, &["status", "--check"]).stdout.contains("single-replica"));
+    for options in [&[][..], &["--min-durable", "1"]] {
+        let result = cli(&fabric, &[&["storage", "layout", "apply"], options].concat());
+        assert!(
+            result.code == Some(3) && result.stderr.contains("--replicas 1 accepts"),
+            "{result:?}"
+        );
+    }
 
     done(&fabric, &["storage", "layout", "apply", "--replicas", "1"]);
     assert!(!cli(&fabric, &["status", "--check"]).stdout.contains("single-replica"));

@@ -67,8 +67,8 @@ async fn release(call: Call, PointIds { point_ids }: PointIds) -> ApiResult<Reta
 
 async fn lock(
     call: Call,
-    LockRequest { point_ids, until_unix_ms }: LockRequest,
+    LockRequest { point_ids, until_unix_ms, long_lock }: LockRequest,
 ) -> ApiResult<LockedPoints> {
-    let request = rpc::PointsRequest { point_ids, until_unix_ms, ..Default::default() };
+    let request = rpc::PointsRequest { point_ids, until_unix_ms, long_lock, ..Default::default() };
     Ok((&call.operator().lock_points(request).await?).into())
 }

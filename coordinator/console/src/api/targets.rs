@@ -2,10 +2,10 @@
 
 use outrider_api::copy_loss::{ConfirmCopyStopRequest, CopyLoss, CopyLossRequest};
 use outrider_api::general::Empty;
-use outrider_api::retention::PointIds;
 use outrider_api::targets::{
-    CopyPolicyChange, NewCopyPolicy, NewTarget, OffsitePointList, OffsitePointQuery, RetrievalPlan,
-    RetrieveRequest, RunTargetRequest, Target, TargetChange, TargetList, TargetProbe,
+    CopyPolicyChange, DeleteCopiesRequest, NewCopyPolicy, NewTarget, OffsitePointList,
+    OffsitePointQuery, RetrievalPlan, RetrieveRequest, RunTargetRequest, Target, TargetChange,
+    TargetList, TargetProbe,
 };
 use outrider_proto::rpc;
 use outrider_settings::retention::RetentionRule;
@@ -73,9 +73,9 @@ async fn points(
 
 async fn delete_points(
     call: Call,
-    PointIds { point_ids }: PointIds,
+    DeleteCopiesRequest { point_ids, force }: DeleteCopiesRequest,
 ) -> ApiResult<OffsitePointList> {
-    let request = rpc::DeleteCopiesRequest { target: call.parameter("target"), point_ids };
+    let request = rpc::DeleteCopiesRequest { target: call.parameter("target"), point_ids, force };
     Ok((&call.operator().delete_copies(request).await?).into())
 }
 

@@ -46,5 +46,5 @@ export async function acceptsLoss(warnings) {
 
 /** Changes a group. Gives false if that would end a protection, and the person does not want it. */
 export async function changeGroup(group, settings) {
-  return (await acceptsLoss(await previewGroupLoss(group, settings))) && ask("PATCH", `/groups/${encodeURIComponent(group)}`, settings);
+  return (await acceptsLoss(await previewGroupLoss(group, settings))) && ask("PATCH", `/groups/${encodeURIComponent(group)}`, { ...settings, reduce_protection: true });
 }

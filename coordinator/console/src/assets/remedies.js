@@ -68,7 +68,7 @@ export const REMEDIES = [
   ["vm resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/vms/${path(name)}/pause`, { paused: false }), t("resumed"))],
   ["vm clear-change", "admin", ({ name }) => name && vmAction(t("clearChange"), "clearChange", name)],
   ["vm forget", "admin", ({ name }) => name && vmAction(t("forget"), "forget", name)],
-  ["vm inherit", "admin", ({ name, from }) => from && confirmed(t("remedy.inherit"), { action: "inherit_history", vm: name, from }, () => ask("POST", `/vms/${path(name)}/inherit`, { from }), () => previewLoss({ inherit_vm: name, from }))],
+  ["vm inherit", "admin", ({ name, from }) => from && confirmed(t("remedy.inherit"), { action: "inherit_history", vm: name, from }, () => ask("POST", `/vms/${path(name)}/inherit`, { from, reduce_protection: true }), () => previewLoss({ inherit_vm: name, from }))],
   ["vm settle", "admin", ({ name }) => name && confirmed(t("remedy.settle"), { action: "settle_cleanup", vm: name }, () => ask("POST", `/vms/${path(name)}/settle`))],
   ["vm confirm-guardians", "admin", ({ name }) => name && confirmed(t("remedy.guardians"), { action: "confirm_guardians", vm: name }, () => ask("POST", `/vms/${path(name)}/guardians/confirmation`))],
   ["fabric confirm-clock", "admin", () => confirmed(t("remedy.confirmClock"), { action: "confirm_clock" }, () => ask("POST", "/clock/confirm"))],

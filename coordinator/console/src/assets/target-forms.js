@@ -130,7 +130,7 @@ export async function editPolicy(/** @type {Api.Target} */ target, /** @type {Ap
   const change = async () => {
     const { settings } = request(fields, false);
     const warnings = settings?.group ? await previewLoss({ move_policy: policy.name, group: settings.group }) : [];
-    return (await acceptsLoss(warnings)) && ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, settings);
+    return (await acceptsLoss(warnings)) && ask("PATCH", `/copy-policies/${encodeURIComponent(policy.name)}`, { ...settings, reduce_protection: warnings.length > 0 });
   };
   const retention = h("fieldset", null, h("legend", null, t("targets.keep")), keep.element, policy && h("small", { class: "quiet" }, t("targets.keepChangeHint")));
   const content = h("fieldset", { class: "bare", onchange: !policy && preview }, pair(...[name, group].filter(Boolean)), pair(schedule, select), retention, folded(t("advanced"), pair(...waits)), estimate);

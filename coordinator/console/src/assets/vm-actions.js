@@ -6,6 +6,7 @@ import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { bytes, day, moment } from "./format.js";
 import { badge, failure, field, option, prose, say } from "./parts.js";
+import { askingAboutRisk } from "./risk.js";
 import { frame } from "./routes.js";
 import { t } from "./texts.js";
 import "./texts/vm-actions.js";
@@ -139,7 +140,7 @@ export async function release(/** @type {Api.RecoveryPoint[]} */ points) {
 
 export async function lock(/** @type {Api.RecoveryPoint[]} */ points) {
   const until = h("input", { type: "date", name: "until", required: true, min: day(Date.now()), value: day(Date.now() + DEFAULT_LOCK_DAYS * DAY) });
-  const submit = () => ask("POST", "/points/lock", { point_ids: ids(points), until_unix_ms: new Date(`${until.value}T23:59:59`).getTime() });
+  const submit = () => askingAboutRisk((isAccepted) => ask("POST", "/points/lock", { point_ids: ids(points), until_unix_ms: new Date(`${until.value}T23:59:59`).getTime(), long_lock: isAccepted }));
   const answer = await confirm({ title: t("action.lockPoints", { n: points.length }), text: t("action.lockNote"), content: field(t("action.lockUntil"), until), name: points[0].vm_name, yes: t("action.lock"), submit });
   const late = answer.not_yet_enforced_by ?? [];
   return report(answer, late.length > 0 ? t("action.lockedPartly", { nodes: late.join(", ") }) : t("action.locked"));

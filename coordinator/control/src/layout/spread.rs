@@ -1,6 +1,8 @@
 //! A single replica on several storage nodes. Every recovery point then needs all of them.
 
+use outrider_proto::risk::{Risk, UnacceptedRisk};
 use outrider_state::storage::StorageState;
+use outrider_state::storage::desired_layout::LayoutChange;
 
 use crate::alarm::{Alarm, AlarmCode};
 use crate::settings::StorageConfig;
@@ -34,6 +36,39 @@ pub fn alarm(storage: &StorageState, first: &StorageConfig) -> Option<Alarm> {
     let is_accepted =
         storage.desired.replicas.is_some() || storage.members().len() <= first.nodes.into();
     danger(storage).filter(|_| !is_accepted)
+}
+
+/// Refuses a change that spreads the only replica over further nodes, unless it names the number of
+/// replicas.
+///
+/// # Errors
+/// The risk is not accepted.
+pub fn check(
+    before: &StorageState,
+    change: &LayoutChange,
+    first: &StorageConfig,
+    has_replicas: bool,
+) -> Result<(), UnacceptedRisk> {
+    let mut after = before.clone();
+    let grows =
+        after.desire(change.clone()).is_ok() && after.members().len() > before.members().len();
+
+    let danger = match change {
+        _ if !grows => None,
+        // The end of a drain spreads nothing. Adding one node has no option, so a choice from
+        // before counts.
+        LayoutChange::Drain { node, .. } if before.groups_of(node) > 0 => None,
+        LayoutChange::Drain { .. } => alarm(&after, first),
+        _ => danger(&after),
+    };
+
+    let nodes = after.members().len();
+    let harm = format!(
+        "this would spread the only replica over {nodes} storage nodes, so that the loss of any of \
+         them loses all backups; run `outrider storage layout apply --replicas {}`",
+        nodes.min(USUAL_REPLICAS)
+    );
+    Risk::new(harm, "--replicas 1").unless(has_replicas || danger.is_none())
 }
 
 /// What to do with a node that has joined.

@@ -28,11 +28,20 @@ struct Membership<'s> {
 
 /// What the workloads that both states list have in the first one, and lack in the second.
 pub fn between(before: &State, after: &State) -> Vec<LostProtection> {
+    of_workloads(before, after, |_| true)
+}
+
+/// The same, only for the workloads that `counts`.
+pub fn of_workloads(
+    before: &State,
+    after: &State,
+    counts: impl Fn(&VmKey) -> bool,
+) -> Vec<LostProtection> {
     let old_index = MembershipIndex::of(before);
     let new_index = MembershipIndex::of(after);
     let mut names_by_loss: BTreeMap<_, Vec<&String>> = BTreeMap::new();
 
-    for (key, old_vm) in before.listed() {
+    for (key, old_vm) in before.listed().filter(|(key, _)| counts(key)) {
         // Its history may pass to another instance.
         let heir = after.listed_instance(key);
         let Some(new_vm) = after.vms.get(heir).filter(|vm| needs_protection(after, vm)) else {

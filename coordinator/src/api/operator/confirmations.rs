@@ -101,7 +101,11 @@ impl OperatorService {
     }
 
     fn preview_heir(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
-        let inherit = rpc::InheritVmRequest { vm: request.vm.clone(), from: request.from.clone() };
+        let inherit = rpc::InheritVmRequest {
+            vm: request.vm.clone(),
+            from: request.from.clone(),
+            ..Default::default()
+        };
         let heir = self.preview_inheritance(&inherit)?;
         let former = names::former_vm(state, &request.from).map_err(named)?;
         let former_name = state.vms.get(&former).map_or(&request.from, |vm| &vm.name);

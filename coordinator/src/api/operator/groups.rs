@@ -11,6 +11,7 @@ use outrider_control::schedule::timing;
 use outrider_control::wire;
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
+use outrider_settings::ranges::check_lock;
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
@@ -62,6 +63,8 @@ impl OperatorService {
         let own_keys = request.changes.as_ref().and_then(|changes| changes.own_keys);
         let keys = own_keys.map(|own| self.keys_of_group(own)).transpose()?;
         let before = self.read(State::clone);
+        let changes = request.changes.clone().unwrap_or_default();
+        let may_reduce_protection = changes.reduce_protection || request.delete;
         let change = changes::plan(&before, request, keys, &peer.name, now_ms)?;
         let mut after = before.clone();
         let id = match after.apply(Command { at_ms: now_ms, change: change.clone() }) {
@@ -71,6 +74,11 @@ impl OperatorService {
         };
         let mut retention = effects::of_group_change(&before, &after, id, now_ms);
         if !preview {
+            check_lock_period(&before, id, &changes)?;
+            if !may_reduce_protection {
+                losses::check_moves(&before, &after, &changes.remove_vms)?;
+            }
+
             self.propose(change).await?;
             tracing::info!(operator = peer.name, group = %id, "a protection group was changed");
             if effects::concerns_retention(&before, &after, id) {
@@ -135,6 +143,18 @@ impl OperatorService {
         let successor = successor.as_ref().map(Into::into);
         Ok(rpc::ForgetVmReply { name, points, successor, copy_loss })
     }
+}
+
+/// Refuses to lengthen the locks of a group to an unusual time, unless that is accepted.
+fn check_lock_period(
+    state: &State,
+    id: GroupId,
+    changes: &rpc::GroupChanges,
+) -> Result<(), Status> {
+    let old_ms = state.groups.get(&id).map_or(0, |group| group.lock_for_ms);
+    let new_ms = changes.lock_for_ms.unwrap_or(old_ms);
+
+    Ok(check_lock(new_ms, changes.long_lock || new_ms <= old_ms)?)
 }
 
 /// VMs that are in different groups in the two states.

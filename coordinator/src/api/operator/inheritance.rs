@@ -1,5 +1,6 @@
 //! Passes the history of a VM to another one on an operator's word, and previews that.
 
+use outrider_api::copy_loss::{check_losses, describe_losses};
 use outrider_api::inventory::InheritancePreview;
 use outrider_control::instances::answers;
 use outrider_control::schedule::LeaderFacts;
@@ -22,6 +23,10 @@ impl OperatorService {
         let (change, heir) = self.inheritance_change(&request)?;
         // A refused command is proposed, too, so that the audit log has it.
         let tried = self.try_inheritance(change.clone(), &heir);
+        if let Ok(rpc::InheritVmReply { copy_loss: Some(loss), .. }) = &tried {
+            check_losses(&describe_losses(loss), request.reduce_protection)?;
+        }
+
         match change {
             Some(change) => self.propose(change).await.map(drop)?,
             None => self.note("confirm continued history", &request.vm).await?,

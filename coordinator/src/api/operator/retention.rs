@@ -237,6 +237,7 @@ impl OperatorService {
                 moment(until_ms)
             )));
         }
+        outrider_settings::ranges::check_lock(until_ms - now, r.long_lock)?;
         self.leader.wait_for_clocks().await;
         if !self.leader.ask(|c, cx| c.clocks(cx).is_trusted()) {
             return Err(status(

@@ -6,12 +6,13 @@ mod groups;
 mod inventory;
 
 use outrider_api::alerts::SetReceiverRequest;
-use outrider_api::copy_loss::protection_warning;
+use outrider_api::copy_loss::{check_losses, describe_losses, protection_warning};
 use outrider_api::settings::{
     AppliedObject, AppliedSettings, ApplySettingsRequest, CopyPolicyDefinition, FabricSettings,
     ReceiverDefinition, SettingsAction, TargetDefinition,
 };
 use outrider_control::protection;
+use outrider_proto::model::vm_key;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -26,6 +27,13 @@ use crate::spellings;
 struct Application<'s> {
     service: &'s OperatorService,
     dry_run: bool,
+    /// A dry run that only looks for losses, and so tests no target.
+    is_survey: bool,
+    long_lock: bool,
+    /// What the document takes away, as sentences.
+    losses: Vec<String>,
+    /// The copies that stop, unless a policy of the document continues them.
+    stopped_copies: Vec<rpc::StoppedCopy>,
     /// The settings before it.
     current: FabricSettings,
     /// In a dry run, the state with the groups that were previewed so far.
@@ -44,49 +52,34 @@ impl OperatorService {
         &self,
         request: ApplySettingsRequest,
     ) -> Result<AppliedSettings, Status> {
-        let ApplySettingsRequest { mut settings, dry_run } = request;
+        let ApplySettingsRequest { mut settings, dry_run, reduce_protection, long_lock } = request;
         spellings::convert_settings(&mut settings);
         let initial = self.read(State::clone);
-        let mut run = Application {
+        let current = export(&initial);
+        adopt_target_names(&mut settings, &current);
+
+        let application = |is_survey| Application {
             service: self,
-            dry_run,
-            current: export(&initial),
+            dry_run: dry_run || is_survey,
+            is_survey,
+            long_lock,
+            losses: Vec::new(),
+            stopped_copies: Vec::new(),
+            current: current.clone(),
             planned: initial.clone(),
             done: Vec::new(),
         };
-        adopt_target_names(&mut settings, &run.current);
-
-        for group in settings.groups {
-            let result = Box::pin(run.group(group)).await;
-            run.end(result);
-        }
-        for target in settings.targets {
-            let result = run.target(target).await;
-            run.end(result);
-        }
-        for policy in settings.copy_policies {
-            let result = run.copy_policy(policy).await;
-            run.end(result);
-        }
-        for receiver in settings.receivers {
-            let result = run.receiver(receiver).await;
-            run.end(result);
-        }
-        for (group, policy) in settings.standby_policies {
-            let result = run.standby_policy(&group, policy).await;
-            run.end(result);
-        }
-        for (name, host) in settings.hosts {
-            let result = run.host(name, host).await;
-            run.end(result);
-        }
-        for (name, vm) in settings.vms {
-            let result = run.vm(&name, vm).await;
-            run.end(result);
+        if !dry_run && !reduce_protection {
+            let survey = Box::pin(application(true).run(settings.clone(), &initial)).await;
+            check_losses(&survey.losses, false)?;
         }
 
-        run.warn_of_lost_protection(&initial);
-        Ok(AppliedSettings { dry_run, objects: run.done })
+        let run = Box::pin(application(false).run(settings, &initial)).await;
+        Ok(AppliedSettings {
+            reduces_protection: !run.losses.is_empty(),
+            dry_run,
+            objects: run.done,
+        })
     }
 }
 
@@ -114,6 +107,41 @@ fn adopt_target_names(document: &mut FabricSettings, current: &FabricSettings) {
 }
 
 impl Application<'_> {
+    async fn run(mut self, settings: FabricSettings, initial: &State) -> Self {
+        for group in settings.groups {
+            let result = Box::pin(self.group(group)).await;
+            self.end(result);
+        }
+        for target in settings.targets {
+            let result = self.target(target).await;
+            self.end(result);
+        }
+        for policy in settings.copy_policies.clone() {
+            let result = self.copy_policy(policy).await;
+            self.end(result);
+        }
+        for receiver in settings.receivers {
+            let result = self.receiver(receiver).await;
+            self.end(result);
+        }
+        for (group, policy) in settings.standby_policies {
+            let result = self.standby_policy(&group, policy).await;
+            self.end(result);
+        }
+        for (name, host) in settings.hosts {
+            let result = self.host(name, host).await;
+            self.end(result);
+        }
+        for (name, vm) in settings.vms {
+            let result = self.vm(&name, vm).await;
+            self.end(result);
+        }
+
+        self.warn_of_lost_protection(initial);
+        self.count_stopped_copies(&settings.copy_policies);
+        self
+    }
+
     async fn target(
         &mut self,
         TargetDefinition { name, url, mut settings }: TargetDefinition,
@@ -135,11 +163,16 @@ impl Application<'_> {
         if let Some(node) = unknown_node {
             self.warn(inventory::left_out("storage node", &node));
         }
+        let old_period = old.as_ref().and_then(|old| old.settings.immutable_for_ms);
+        if settings.immutable_for_ms.is_some_and(|period| Some(period) < old_period) {
+            self.lose("new copies get shorter locks".to_owned());
+        }
         if let Some(old) = old.filter(|old| old.url != url) {
             self.warn(format!("it stays at {}", old.url));
         }
         let add = format!("outrider target add {} {}", quote(&name), quote(&url));
         let url = match action {
+            _ if self.is_survey => return Ok(()),
             SettingsAction::Keep => return Ok(()),
             SettingsAction::Change => String::new(),
             SettingsAction::Create => url,
@@ -191,7 +224,7 @@ impl Application<'_> {
             || has_target && self.is_only_planned("group", &group)
         {
             if action == SettingsAction::Change {
-                self.warn(
+                self.lose(
                     "the VMs that stay in its former group are no longer copied by it".to_owned(),
                 );
             }
@@ -201,7 +234,11 @@ impl Application<'_> {
         let request = rpc::ChangeCopyPolicyRequest {
             policy: name,
             target: if action == SettingsAction::Create { target } else { String::new() },
-            changes: Some(settings.into_request(keep.unwrap_or_default())),
+            // The losses of the whole document have been accepted.
+            changes: Some(rpc::CopyPolicyChanges {
+                reduce_protection: true,
+                ..settings.into_request(keep.unwrap_or_default())
+            }),
             dry_run: self.dry_run,
             ..Default::default()
         };
@@ -284,16 +321,41 @@ impl Application<'_> {
         }
     }
 
+    /// Records a loss that the present object causes.
+    fn lose(&mut self, loss: String) {
+        if let Some(object) = self.done.last_mut() {
+            self.losses.push(format!("{} {:?}: {loss}", object.kind, object.name));
+            object.warnings.push(loss);
+        }
+    }
+
     fn warn_of_losses(&mut self, (expiring, what): (u64, &str), loss: rpc::CopyLoss) {
         if expiring > 0 {
-            self.warn(format!("{expiring} {what} expire"));
+            self.lose(format!("{expiring} {what} expire"));
         }
         for vm in loss.vms {
             self.warn(format!(
                 "VM {:?} is no longer copied to target {:?}, unless a later policy covers it",
                 vm.name, vm.target
             ));
+            self.stopped_copies.push(vm);
         }
+    }
+
+    fn count_stopped_copies(&mut self, policies: &[CopyPolicyDefinition]) {
+        let mut vms = std::mem::take(&mut self.stopped_copies);
+        vms.retain(|copy| {
+            let key = vm_key("StoppedCopy", copy.vm.as_ref()).ok();
+            let group = key.and_then(|key| self.planned.group_of(&key)).map(|(_, it)| &it.name);
+
+            !policies.iter().any(|policy| {
+                policy.target == copy.target
+                    && group.is_some()
+                    && policy.settings.group.as_ref() == group
+            })
+        });
+
+        self.losses.extend(describe_losses(&rpc::CopyLoss { vms, ..Default::default() }));
     }
 
     /// Compares the whole document, because a later object may give back what an earlier one took.
@@ -310,6 +372,7 @@ impl Application<'_> {
             });
 
             if let Some(object) = cause {
+                self.losses.push(protection_warning(&loss));
                 object.warnings.push(protection_warning(&loss));
             }
         }

@@ -57,6 +57,9 @@ pub(crate) enum RetentionCommand {
         /// How long from now (90days), a date (to its end), or a time (2027-01-31T18:00:00Z)
         #[arg(id = "lock_until", long = "until", value_name = "TIME", value_parser = moment)]
         until: u64,
+        /// Accept a lock of more than 400 days
+        #[arg(long)]
+        long_lock: bool,
     },
     /// Explain why a recovery point is kept, or when and why it expires
     Why {
@@ -97,8 +100,9 @@ pub(crate) async fn run(command: RetentionCommand, json: bool) -> CommandResult 
         RetentionCommand::Release(points) => {
             (points.connection.open()?.release_points(request(&points)).await?, "")
         }
-        RetentionCommand::Lock { points, until } => {
-            let request = rpc::PointsRequest { until_unix_ms: until, ..request(&points) };
+        RetentionCommand::Lock { points, until, long_lock } => {
+            let request =
+                rpc::PointsRequest { until_unix_ms: until, long_lock, ..request(&points) };
             return locked(points.connection.open()?.lock_points(request).await?, json);
         }
         RetentionCommand::Why { point, connection } => {

@@ -1,6 +1,7 @@
 //! Reports what a command means for the retention of recovery points. Older coordinators do not say.
 
 use outrider_proto::rpc::RetentionEffect;
+use outrider_terminal::output;
 
 /// Prints what is worth mentioning to standard error.
 pub fn print(effect: Option<&RetentionEffect>) {
@@ -22,6 +23,6 @@ pub fn print(effect: Option<&RetentionEffect>) {
     }
     if let Some(warning) = outrider_api::retention::RetentionEffect::from(Some(effect)).not_durable
     {
-        eprintln!("warning: {warning}");
+        output::note(warning);
     }
 }

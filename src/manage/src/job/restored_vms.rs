@@ -39,9 +39,10 @@ pub(super) async fn until_listed(
         Ok(()) = tokio::signal::ctrl_c() => {}
     }
     if let Some((name, _)) = unlisted.last() {
-        eprintln!(
-            "warning: {} is restored, but its agent has not reported it yet; other commands know it once `outrider vm list` shows it",
-            output::plain(name)
-        );
+        output::note(format_args!(
+            "{} is restored, but its agent has not reported it yet; other commands know it once \
+             `outrider vm list` shows it",
+            name
+        ));
     }
 }

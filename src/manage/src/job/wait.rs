@@ -65,7 +65,7 @@ fn print_results(watched: Watched, skipped: &[rpc::SkippedVm], json: bool) -> Ex
         }
         for job in &failed {
             for warning in &job.warnings {
-                eprintln!("warning: {}", output::plain(warning));
+                output::note(warning);
             }
             eprintln!("{}", CommandError::of_job(job));
         }

@@ -56,6 +56,9 @@ pub(crate) struct DeleteArgs {
     /// The recovery points
     #[arg(required = true, value_name = "POINT")]
     points: Vec<String>,
+    /// Also those that a lost or another fabric has held
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Serialize)]
@@ -72,12 +75,12 @@ pub(super) async fn list(ListArgs { target, vm }: ListArgs, json: bool) -> Comma
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn delete(DeleteArgs { target, points }: DeleteArgs, json: bool) -> CommandResult {
-    let request = rpc::DeleteCopiesRequest { target: target.name, point_ids: points };
+pub(super) async fn delete(
+    DeleteArgs { target, points, force }: DeleteArgs,
+    json: bool,
+) -> CommandResult {
+    let request = rpc::DeleteCopiesRequest { target: target.name, point_ids: points, force };
     let reply = target.connection.open()?.delete_copies(request).await?;
-    for point in reply.points.iter().filter(|point| !point.hold.is_empty()) {
-        eprintln!("warning: {} was {}", point.point_id, output::plain(&point.hold));
-    }
     print(&reply, json);
     Ok(ExitCode::SUCCESS)
 }
@@ -144,7 +147,10 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
         );
     }
     if !point.suspicion.is_empty() {
-        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+        output::note(format_args!(
+            "recovery point {} is suspect: {}",
+            point.point_id, point.suspicion
+        ));
     }
     if !history.vm.is_empty() {
         // An unusual change holds the last point before it.

@@ -1,13 +1,12 @@
-//! Warnings before a command ends off-site copies or other protection, and
+//! Notes on the off-site copies and other protection that a command ends as it was asked to, and
 //! `outrider target confirm-stop`.
 //!
 //! With `--json` nothing is printed beforehand: the answer has the key `copy_loss`.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::copy_loss::{CopyLoss, protection_warning};
+use outrider_api::copy_loss::{CopyLoss, describe_losses};
 use outrider_client::Operator;
 use outrider_proto::rpc;
 pub(crate) use outrider_proto::rpc::preview_copy_loss_request::Change as PlannedChange;
@@ -60,27 +59,17 @@ pub(crate) async fn warn_before(
 
 pub(crate) fn warn(loss: Option<&rpc::CopyLoss>) {
     let Some(loss) = loss else { return };
-    let mut by_target: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    for vm in &loss.vms {
-        by_target.entry(&vm.target).or_default().push(vm.clone());
-    }
-    for (target, vms) in by_target {
-        eprintln!(
-            "warning: this stops the off-site copies of {} to target {target:?}; continue them with `outrider target policy add`, or \
-             confirm it afterwards with `outrider target confirm-stop {}`",
-            names(&vms),
-            quote(target)
-        );
+    describe_losses(loss).into_iter().for_each(output::note);
+
+    if !loss.vms.is_empty() {
+        eprintln!("`outrider target confirm-stop TARGET` ends the alarm about stopped copies");
     }
     for policy in &loss.orphaned_policies {
-        eprintln!(
-            "warning: this leaves copy policy {policy:?} without a group; give it another one with `outrider target policy edit {} \
-             --group GROUP`, or remove it",
+        output::note(format_args!(
+            "this leaves copy policy {policy:?} without a group; give it another one with \
+             `outrider target policy edit {} --group GROUP`, or remove it",
             quote(policy)
-        );
-    }
-    for protection in &loss.protections {
-        eprintln!("warning: {}", protection_warning(protection));
+        ));
     }
 }
 

@@ -8,10 +8,11 @@ use outrider_client::Operator;
 use outrider_proto::rpc;
 use outrider_settings::retention::RetentionRule;
 use outrider_settings::target::CopyPolicyChanges;
+use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::losses::{self, PlannedChange};
+use super::losses;
 use super::text;
 use crate::connect::Connection;
 use crate::show;
@@ -34,6 +35,9 @@ pub(crate) enum Command {
         policy: PolicyArgs,
         #[command(flatten)]
         settings: CopyPolicyChanges,
+        /// Accept that the schedule loses the rules that are not given again
+        #[arg(long)]
+        replace: bool,
     },
     /// Remove a copy policy. Its copies stay on the target, and no longer expire
     Remove(PolicyArgs),
@@ -81,11 +85,15 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 },
             )
         }
-        Command::Edit { policy, settings } => {
+        Command::Edit { policy, settings, replace } => {
             let old = find(&policy.connection.open()?, &policy.name).await?;
+            if let Some(new) = &settings.schedule {
+                ListEdit { option: "--schedule", old: &old.schedule, new, kind: |_| "" }
+                    .accept("--replace", replace || policy.dry_run)?;
+            }
+
             let changes = Some(settings.into_request(old.keep.unwrap_or_default().into()));
-            let request = rpc::ChangeCopyPolicyRequest { changes, ..Default::default() };
-            return change(policy, request, &old.schedule, json).await;
+            (policy, rpc::ChangeCopyPolicyRequest { changes, ..Default::default() })
         }
         Command::Remove(policy) => {
             (policy, rpc::ChangeCopyPolicyRequest { remove: true, ..Default::default() })
@@ -97,34 +105,20 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             return Ok(ExitCode::SUCCESS);
         }
     };
-    change(policy, request, &[], json).await
+    change(policy, request, json).await
 }
 
 async fn change(
     args: PolicyArgs,
     request: rpc::ChangeCopyPolicyRequest,
-    old_schedule: &[String],
     json: bool,
 ) -> CommandResult {
     let (PolicyArgs { name, dry_run, connection }, remove) = (args, request.remove);
     let request = rpc::ChangeCopyPolicyRequest { policy: name.clone(), dry_run, ..request };
     let operator = connection.open()?;
-    let group = request.changes.as_ref().and_then(|changes| changes.group.clone());
-    let moved = group.map(|group| rpc::CopyPolicyMove { policy: name.clone(), group });
-    let removal = remove.then(|| PlannedChange::RemovePolicy(name.clone()));
-    let is_move = moved.is_some();
-    if let Some(change) = removal.or(moved.map(PlannedChange::MovePolicy)) {
-        losses::warn_before(&operator, change, json).await?;
-    }
     let reply = operator.change_copy_policy(request).await?;
-    if is_move && reply.copy_loss.is_none() {
-        return Err(CommandError::refused(format!("copy policy {name:?} keeps its group"))
-            .because("the leader runs an older release, which applies only the other options")
-            .hint("Upgrade the coordinators, or add a new policy for the group."));
-    }
-    if let Some(policy) = &reply.policy {
-        output::warn_of_dropped_entries("--schedule", old_schedule, &policy.schedule);
-    }
+    losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
+
     if json {
         output::result(true, &CopyPolicyChange::from(&reply));
     } else if remove {

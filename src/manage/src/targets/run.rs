@@ -66,7 +66,9 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     print(&target, json);
     if waits && has_damage(&target) {
         let name = quote(&target.name);
-        eprintln!("warning: copies are damaged; `outrider target points {name}` lists them");
+        output::note(format_args!(
+            "copies are damaged; `outrider target points {name}` lists them"
+        ));
     }
     if checks_disks && !json {
         eprintln!(

@@ -22,18 +22,22 @@ pub(crate) struct Args {
     /// Only show what the VM would get
     #[arg(long)]
     dry_run: bool,
+    /// Accept that the VM loses protection by taking the other one's group
+    #[arg(long)]
+    reduce_protection: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-pub(super) async fn run(Args { vm, from, dry_run, connection }: Args, json: bool) -> CommandResult {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
+    let Args { vm, from, dry_run, reduce_protection, connection } = args;
     let operator = connection.open()?;
-    let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone() };
-    losses::warn_before(&operator, PlannedChange::InheritVm(request.clone()), json).await?;
+    let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone(), reduce_protection };
 
     if dry_run {
+        losses::warn_before(&operator, PlannedChange::InheritVm(request), json).await?;
         let call = vm_calls::preview_inheritance().of(&vm);
-        let preview = operator.call(call, &InheritRequest { from }).await?;
+        let preview = operator.call(call, &InheritRequest { from, reduce_protection }).await?;
         if json {
             output::result(true, &preview);
         } else {
@@ -49,6 +53,7 @@ pub(super) async fn run(Args { vm, from, dry_run, connection }: Args, json: bool
         return Ok(ExitCode::SUCCESS);
     }
 
+    losses::warn(reply.copy_loss.as_ref());
     print(&vm, &InheritancePreview::from(&reply), "continues");
     let mut retention = reply.retention;
     if let Some(retention) = retention.as_mut().filter(|_| reply.kept_points > 0) {

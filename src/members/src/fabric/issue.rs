@@ -10,7 +10,7 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, IssuedIdentity, PresentMembers, usual_port};
 use outrider_setup::member::{MemberSpec, member};
-use outrider_terminal::{CommandResult, duration};
+use outrider_terminal::{CommandResult, duration, output};
 
 use super::{RoleArg, print_issued};
 use crate::connect::Connection;
@@ -88,11 +88,11 @@ fn warn_of_port(issued: &IssuedIdentity) {
         Role::Coordinator => "run `outrider coordinator remove` for that one, ",
         _ => "",
     };
-    eprintln!(
-        "warning: {} gets {address}, because another member has port {usual} there. Open that port \
-         in the firewall. To replace the other member instead, {first}delete {}, and repeat the \
-         command with :{usual} after the address",
+    output::note(format_args!(
+        "{} gets {address}, because another member has port {usual} there. Open that port in the \
+         firewall. To replace the other member instead, {first}delete {}, and repeat the command \
+         with :{usual} after the address",
         issued.name,
         issued.identity.display()
-    );
+    ));
 }

@@ -23,7 +23,7 @@ pub(crate) struct Kit {
     /// fabric is asked
     #[arg(long = "storage", value_name = "ADDR", value_parser = address)]
     storage: Vec<String>,
-    /// Write the kit here instead of into the fabric's folder
+    /// Write the kit here instead of into the fabric's folder; only an earlier kit of this fabric is replaced
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]

@@ -18,6 +18,7 @@ use outrider_process::net::ports::Ready;
 use outrider_process::runtime::group::{self, Addresses, GroupMember};
 use outrider_process::support::BundleCommand;
 use outrider_process::telemetry::LogConfig;
+use outrider_proto::risk::Risk;
 use outrider_reader::ConsoleFiles;
 use outrider_setup::config::{ProcessRole, load};
 use outrider_setup::fabric::KIT_FILE;
@@ -27,7 +28,7 @@ use outrider_setup::site::{
     AddressChange, FABRIC_FOLDER, FirstStart, LocalSite, SiteOptions, check_storage_dirs,
     follow_address, neighbouring_site, prepare,
 };
-use outrider_terminal::{CommandError, CommandResult};
+use outrider_terminal::{CommandError, CommandResult, output};
 use tokio::sync::oneshot;
 
 use self::greeting::Greeting;
@@ -72,6 +73,9 @@ pub(crate) struct SiteArgs {
     /// Back up VMs of plain QEMU, even if this machine has libvirt
     #[arg(long)]
     no_libvirt: bool,
+    /// Create a new fabric although a folder above or directly below has one
+    #[arg(long)]
+    new_fabric: bool,
 }
 
 impl SiteArgs {
@@ -84,6 +88,17 @@ impl SiteArgs {
         &self,
         dir: &Path,
     ) -> Result<(LocalSite, Option<FirstStart>), CommandError> {
+        if !dir.join(FABRIC_FOLDER).exists()
+            && let Some(other) = neighbouring_site(dir)
+        {
+            let harm = format!(
+                "this would create a new, empty fabric, but {0} already has one; to use that, give \
+                 --dir {0}",
+                other.display()
+            );
+            output::accept(Risk::new(harm, "--new-fabric"), self.new_fabric)?;
+        }
+
         let host = self.host()?;
         let address = match &self.address {
             Some(text) => {
@@ -108,20 +123,14 @@ impl SiteArgs {
         let detected = outrider_process::net::network::own_address();
         match follow_address(&dir.join(FABRIC_FOLDER), &site, requested, detected) {
             Ok(None) => {}
-            Ok(Some(AddressChange { old, new })) => eprintln!(
-                "warning: this fabric has moved from {old} to {new}. Correct `coordinators` on all \
+            Ok(Some(AddressChange { old, new })) => output::note(format_args!(
+                "this fabric has moved from {old} to {new}. Correct `coordinators` on all \
                  other machines, and write the new address on the recovery kit"
-            ),
+            )),
             Err(error) => {
                 first_start.into_iter().for_each(FirstStart::failed);
                 return Err(error.into());
             }
-        }
-        if let Some(other) = first_start.as_ref().and_then(|_| neighbouring_site(dir)) {
-            eprintln!(
-                "warning: this is a new, empty fabric, but {0} already has one. To use that, stop this one and start with --dir {0}",
-                other.display()
-            );
         }
         Ok((site, first_start))
     }

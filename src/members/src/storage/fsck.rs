@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Fsck, json: bool) -> CommandResult {
 
     let missing = missing::find(&args.dir, &listed);
     for doubt in &missing.doubts {
-        eprintln!("warning: a missing segment may go unnoticed, because {doubt}");
+        output::note(format_args!("a missing segment may go unnoticed, because {doubt}"));
     }
 
     let mut found = Vec::new();

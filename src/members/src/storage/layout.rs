@@ -155,29 +155,8 @@ async fn dry_run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says how a change would endanger the data before it is made, and asks on a terminal.
-async fn announce(
-    operator: &Operator,
-    request: &rpc::ChangeLayoutRequest,
-    json: bool,
-) -> Result<(), CommandError> {
-    let request = rpc::ChangeLayoutRequest { dry_run: true, ..request.clone() };
-    let planned = operator.change_layout(request).await?;
-    if json || planned.warnings.is_empty() {
-        return Ok(());
-    }
-
-    warn(&planned);
-    if output::may_continue("Continue?")? {
-        return Ok(());
-    }
-    Err(CommandError::refused("the layout was not changed"))
-}
-
 fn warn(layout: &rpc::LayoutReply) {
-    for warning in &layout.warnings {
-        eprintln!("warning: {warning}");
-    }
+    layout.warnings.iter().for_each(output::note);
 }
 
 fn request(wanted: &ReplicaOptions) -> rpc::ChangeLayoutRequest {
@@ -285,10 +264,10 @@ async fn change(
     let operator = connection.open()?;
     let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
     let node = request.node.clone();
-    if matches!(request.action(), LayoutAction::Apply | LayoutAction::Keep) {
-        announce(&operator, &request, json).await?;
-    }
     let mut now = operator.change_layout(request).await?;
+    if !json {
+        warn(&now);
+    }
     let work = data_move(&operator);
     if wait.wait && drains {
         now = wait.until(&work, wait_for_copies(&operator, now, json)).await?;

@@ -171,17 +171,17 @@ async fn set_confirmation(call: &Call, withdraw: bool) -> ApiResult<VmAnswer> {
 
 async fn inherit(
     call: Call,
-    InheritRequest { from }: InheritRequest,
+    InheritRequest { from, reduce_protection }: InheritRequest,
 ) -> ApiResult<InheritedHistory> {
-    let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from };
+    let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from, reduce_protection };
     Ok((&call.operator().inherit_vm(request).await?).into())
 }
 
 async fn preview_inheritance(
     call: Call,
-    InheritRequest { from }: InheritRequest,
+    InheritRequest { from, reduce_protection }: InheritRequest,
 ) -> ApiResult<InheritancePreview> {
-    let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from };
+    let request = rpc::InheritVmRequest { vm: call.parameter("vm"), from, reduce_protection };
     Ok(call.operator().preview_inheritance(&request)?)
 }
 

@@ -73,7 +73,8 @@ export const groupForm = definePage({
         await preview.flush();
         if (!(await acceptsQuantities(steps.flatMap((step) => step.fields)))) return;
         if (!(await acceptsLoss(await previewGroupLoss(wanted ?? "", body(), copies.read())))) return;
-        const { group: saved, not_durable: why } = await (isNew ? ask("POST", "/groups", body()) : ask("PATCH", `/groups/${encodeURIComponent(wanted)}`, body()));
+        const accepted = { ...body(), reduce_protection: true, long_lock: true };
+        const { group: saved, not_durable: why } = await (isNew ? ask("POST", "/groups", accepted) : ask("PATCH", `/groups/${encodeURIComponent(wanted)}`, accepted));
         const notices = [why && `${t("notDurable")} (${why})`, await copies.addPolicy(saved)].filter(Boolean);
         // The next page clears all notices first.
         if (notices.length > 0) addEventListener("hashchange", () => say(notices.join(" ")), { once: true });

@@ -2,6 +2,7 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { action, badge, card, copyable, failure, field, folded, may, pageTitle, problem } from "../parts.js";
+import { askingAboutRisk } from "../risk.js";
 import { definePage } from "../routes.js";
 import { supportCard } from "../support.js";
 import { table } from "../table.js";
@@ -58,7 +59,8 @@ export const settings = definePage({
       try {
         const wanted = await read(file);
         const plan = await ask("POST", "/settings", { settings: wanted, dry_run: true });
-        const apply = action(t("settings.apply"), async () => fill(outcome, results(await ask("POST", "/settings", { settings: wanted }))), { kind: "primary" });
+        const send = () => askingAboutRisk((isAccepted) => ask("POST", "/settings", { settings: wanted, reduce_protection: isAccepted }));
+        const apply = action(t("settings.apply"), async () => fill(outcome, results(await send())), { kind: "primary" });
         fill(outcome, h("h3", null, file.name), results(plan), plan.objects.some((one) => one.action !== "keep" && !one.error) && h("p", null, apply));
       } catch (error) {
         fill(outcome, failure(error));

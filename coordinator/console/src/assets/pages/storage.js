@@ -8,6 +8,7 @@ import { choice } from "../form.js";
 import { bytes } from "../format.js";
 import { addStorageNodes, openTokens, tokenList } from "../join.js";
 import { action, badge, card, empty, failure, may, pageTitle, problem, vmName, when } from "../parts.js";
+import { askingAboutRisk } from "../risk.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -59,7 +60,8 @@ async function rebalance(/** @type {Api.StorageLayout} */ { copies, nodes }) {
   replicas.element.onchange = plan;
   plan();
   const options = { title: t("storage.rebalance"), text: t("storage.rebalanceText"), content: [replicas.element, outcome], yes: t("storage.start") };
-  if (await dialog({ ...options, submit: () => ask("POST", "/storage/layout/apply", wanted()) })) frame.reload();
+  const submit = () => askingAboutRisk((isAccepted) => ask("POST", "/storage/layout/apply", isAccepted ? { copies: Number(replicas.read()) } : wanted()));
+  if (await dialog({ ...options, submit })) frame.reload();
 }
 
 function layoutCard(/** @type {StorageNodes} */ { layout, placement }) {

@@ -7,6 +7,7 @@ import { h } from "../dom.js";
 import { bytes, duration, moment } from "../format.js";
 import { action, badge, empty, facts, may, pageTitle, problem, say, when } from "../parts.js";
 import { describeRetention } from "../retention-picker.js";
+import { askingAboutRisk } from "../risk.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -105,7 +106,7 @@ async function retrieve(/** @type {Api.Target} */ target, /** @type {Api.Offsite
 }
 
 function deleteCopies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]} */ points) {
-  const submit = () => ask("POST", `${targetPath(target.name)}/points/delete`, { point_ids: points.map((point) => point.point_id) });
+  const submit = () => askingAboutRisk((force) => ask("POST", `${targetPath(target.name)}/points/delete`, { point_ids: points.map((point) => point.point_id), force }));
   const last = points.filter((point) => !point.in_fabric).length;
   return confirm({ title: t("targets.deleteTitle", { n: points.length }), text: t("targets.deleteText", { n: last }), name: target.name, yes: t("delete"), submit });
 }

@@ -6,6 +6,8 @@ addTexts({
   "loss.vms": ["No more off-site copies to {target}: {vms}", "Keine externen Kopien mehr nach {target}: {vms}", "不再向 {target} 复制异地副本：{vms}"],
   "loss.policy": ["The copy policy {policy} is left without a group.", "Die Kopierrichtlinie {policy} hat dann keine Gruppe mehr.", "复制策略 {policy} 将不再关联任何组。"],
   "loss.protection": ["{what}: {vms}", "{what}: {vms}", "{what}：{vms}"],
+  "risk.title": ["Accept this risk?", "Dieses Risiko eingehen?", "接受此风险？"],
+  "risk.accept": ["Accept the risk", "Risiko eingehen", "接受风险"],
   "loss.title": ["Reduce the protection?", "Schutz verringern?", "降低保护？"],
   "loss.text": ["Existing off-site copies and standbys stay, but do not follow the VMs that lose them.", "Vorhandene externe Kopien und Standby-VMs bleiben, folgen den betroffenen VMs aber nicht mehr.", "现有的异地副本和备用虚拟机会保留，但不再随受影响的虚拟机更新。"],
   "loss.accept": ["Apply the change", "Änderung übernehmen", "应用更改"],

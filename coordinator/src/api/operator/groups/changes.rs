@@ -38,6 +38,12 @@ pub(crate) fn plan(
     now_ms: u64,
 ) -> Result<Change, Status> {
     let changes = request.changes.unwrap_or_default();
+    // An export spells minutes as `m`, so only a capital `M` is ambiguous here.
+    for rule in changes.rules.iter().flat_map(|it| &it.texts).filter(|rule| rule.ends_with('M')) {
+        outrider_settings::ranges::read_interval(rule)
+            .map_err(|error| Status::invalid_argument(format!("{rule:?}: {error}")))?;
+    }
+
     if request.group.is_empty() {
         return create(state, changes, keys, now_ms);
     }

@@ -3,6 +3,7 @@
 use outrider_api::settings::{GroupDefinition, SettingsAction};
 use outrider_proto::rpc;
 use outrider_settings::group::GroupSettings;
+use outrider_settings::ranges::check_lock;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
@@ -52,6 +53,10 @@ impl Application<'_> {
         if action == SettingsAction::Keep {
             return Ok(());
         }
+
+        let old_lock_ms = existing.map_or(0, |(_, group)| group.lock_for_ms);
+        let lock_ms = new.settings.lock_for_ms.unwrap_or(old_lock_ms);
+        check_lock(lock_ms, self.long_lock || new.settings.long_lock || lock_ms <= old_lock_ms)?;
 
         let GroupDefinition { name, settings, paused, vm_policies } = new;
         let changes = GroupSettings { name: Some(name.clone()), ..settings }
@@ -110,6 +115,8 @@ impl Application<'_> {
         group: String,
         changes: rpc::GroupChanges,
     ) -> Result<(), Status> {
+        // The losses of the whole document have been accepted.
+        let changes = rpc::GroupChanges { reduce_protection: true, long_lock: true, ..changes };
         let request =
             rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
         if self.dry_run {

@@ -56,12 +56,16 @@ impl OperatorService {
         r: rpc::ChangeLayoutRequest,
     ) -> Result<rpc::LayoutReply, Status> {
         let dry_run = r.dry_run;
+        let has_replicas = r.copies > 0;
         let change = self.read(|state| read(r, &state.storage))?;
         self.check_layout_change(&change).await?;
         let preview = self.preview_layout(&change)?;
         if dry_run {
             return Ok(preview);
         }
+        let first_layout = &self.leader.settings().storage;
+        self.read(|state| spread::check(&state.storage, &change, first_layout, has_replicas))?;
+
         tracing::info!(operator = self.caller.name, ?change, "the layout is to change");
         let approval = self.read(|state| approval(&state.storage, &change));
         if let Some(what) = &approval {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::letter_case;
+use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
 use outrider_proto::{error_code, rpc};
@@ -46,6 +47,7 @@ impl OperatorService {
             }
         }
         self.spare_clean_copies(id, &points).await?;
+        self.read_copy(|state| check_foreign_holds(state, &target, &points, r.force))?;
 
         let what = format!("delete {points:?} on target {id}");
         let points = self.read_copy(|state| with_unneeded_log(state, &target, points))?;
@@ -116,6 +118,28 @@ impl OperatorService {
             log_point_ids: log.iter().map(ToString::to_string).collect(),
         })
     }
+}
+
+/// The hold of a lost or another fabric cannot be released, so the operator may override it.
+fn check_foreign_holds(
+    state: &State,
+    target: &Target,
+    points: &BTreeSet<PointId>,
+    force: bool,
+) -> Result<(), Status> {
+    let is_named = |point: &str| {
+        point
+            .parse()
+            .is_ok_and(|id: PointId| points.contains(&id) && state.verdict(&id).hold.is_empty())
+    };
+
+    for point in list(state, target, "") {
+        if !point.hold.is_empty() && is_named(&point.point_id) {
+            let harm = format!("recovery point {} is {}", point.point_id, point.hold);
+            Risk::new(harm, "--force").unless(force)?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds the log that only these base backups need, and refuses what the others need.

@@ -3,11 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api::copy_loss::{check_losses, describe_losses};
 use outrider_control::protection;
 use outrider_proto::ids::{TargetId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::preview_copy_loss_request::Change as PlannedChange;
 use outrider_state::groups::change::GroupChange;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::offsite::{CopyPolicySettings, OffsiteRefusal, StoppedCopy, TargetChange};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
@@ -122,6 +124,30 @@ pub(in crate::api::operator) fn between(before: &State, after: &State) -> rpc::C
         protections: protection::losses::between(before, after),
         ..message(before.copies_stopped_by(after), &new - &old)
     }
+}
+
+/// Refuses a change of a group by which VMs leave their group and lose protection. The operator has
+/// asked for the losses of the VMs that stay, and of the `removed_vms`.
+pub(in crate::api::operator) fn check_moves(
+    before: &State,
+    after: &State,
+    removed_vms: &[String],
+) -> Result<(), Status> {
+    let removed = BTreeSet::from_iter(removed_vms.iter().flat_map(|vm| names::vms(before, vm)));
+    let indexes = [before, after].map(|state| (state, MembershipIndex::of(state)));
+    let is_moved = |key: &VmKey| {
+        let [old, new] = indexes.each_ref().map(|(state, index)| {
+            state.vms.get(key).and_then(|vm| index.group_of(key, vm)).map(|(id, _)| id)
+        });
+        old != new && !key.is_log() && !removed.contains(key)
+    };
+
+    let stopped = before.copies_stopped_by(after).into_iter().filter(|copy| is_moved(&copy.vm));
+    let loss = rpc::CopyLoss {
+        protections: protection::losses::of_workloads(before, after, is_moved),
+        ..message(stopped, [])
+    };
+    Ok(check_losses(&describe_losses(&loss), false)?)
 }
 
 /// What has stopped on a target.

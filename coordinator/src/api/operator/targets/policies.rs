@@ -1,5 +1,6 @@
 //! Adds, changes, runs and removes copy policies, and estimates what they cost.
 
+use outrider_api::copy_loss::{check_losses, describe_losses};
 use outrider_proto::ids::{GroupId, PointId, TargetId};
 use outrider_proto::rpc;
 use outrider_proto::target::Usage;
@@ -41,6 +42,8 @@ impl OperatorService {
             (Some(_), false) => return Err(refusal(OffsiteRefusal::PolicyExists(name))),
             (None, false) => self.target(&r.target).map(|(id, target)| (id, target, None))?,
         };
+        let may_reduce_protection =
+            r.remove || r.changes.as_ref().is_some_and(|changes| changes.reduce_protection);
         let (change, what) = if r.remove {
             (
                 TargetChange::RemovePolicy { name: name.clone() },
@@ -67,7 +70,9 @@ impl OperatorService {
             (set(unqueued_of(&unqueued, id, &name)), is_weaker.then_some(what))
         };
         let after = self.preview(id, &change)?;
+        let copy_loss = losses::between(&before, &after);
         if !r.dry_run {
+            check_losses(&describe_losses(&copy_loss), may_reduce_protection)?;
             self.change(id, change, what.as_deref()).await?;
         }
         let state = if r.remove { &before } else { &after };
@@ -82,7 +87,7 @@ impl OperatorService {
             expiring: target.repositories.values().map(expiring).sum(),
             first_copy: Some(estimate_queue(state, target, policy).into()),
             daily: Some(estimate_day(state, policy.settings.group, now).into()),
-            copy_loss: Some(losses::between(&before, &after)),
+            copy_loss: Some(copy_loss),
         })
     }
 

@@ -24,7 +24,11 @@ impl World {
     pub(super) async fn inherit(&self, vm: u8) -> Result<(), Status> {
         let name = self.clone_name(vm)?;
         self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
-        let request = rpc::InheritVmRequest { vm: name, from: self.vms.key(vm).to_string() };
+        let request = rpc::InheritVmRequest {
+            vm: name,
+            from: self.vms.key(vm).to_string(),
+            reduce_protection: true,
+        };
         self.order(method!(GroupsClient::inherit_vm), request).await?;
         let (state, key) = (self.coordinators.state().unwrap_or_default(), self.vms.key(vm));
         let active = state.jobs.active(&key).map(|job| job.id);
@@ -74,6 +78,8 @@ impl World {
         group: String,
         changes: rpc::GroupChanges,
     ) -> Result<(), Status> {
+        // The stories move VMs between groups on purpose.
+        let changes = rpc::GroupChanges { reduce_protection: true, long_lock: true, ..changes };
         let request =
             rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
         self.order(method!(GroupsClient::change_group), request).await

@@ -34,6 +34,7 @@ impl World {
                 daily: daily.into(),
                 ..Default::default()
             }),
+            reduce_protection: true,
             ..Default::default()
         };
         let request = rpc::ChangeCopyPolicyRequest {
@@ -94,6 +95,7 @@ impl World {
 
     pub(super) async fn delete_copy(&self, point: PointId) -> Result<(), Status> {
         let request = rpc::DeleteCopiesRequest {
+            force: true,
             target: BUCKET.to_owned(),
             point_ids: vec![point.to_string()],
         };
