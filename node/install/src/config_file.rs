@@ -56,6 +56,28 @@ pub(crate) fn text(paths: &InstallPaths, host: &HostSettings<'_>) -> String {
     out
 }
 
+/// Whether a configuration has nothing but what an installation writes without further settings.
+pub(crate) fn is_generated(paths: &InstallPaths, content: &str) -> bool {
+    let regenerate = || {
+        let table: toml::Table = content.parse().ok()?;
+        let value = |key: &str| table.get(key)?.as_str();
+        let coordinators: Vec<String> = table.get("coordinators")?.clone().try_into().ok()?;
+
+        let host = HostSettings {
+            name: value("name")?,
+            fabric: value("fabric")?,
+            realm: value("realm")?,
+            coordinators: &coordinators,
+            hypervisor: value("hypervisor")?,
+            metrics: value("observability").and_then(|address| address.parse().ok()),
+            more: "",
+        };
+        Some(text(paths, &host))
+    };
+
+    regenerate().is_some_and(|generated| generated == content)
+}
+
 /// Splits a TOML text into plain keys and tables.
 fn split(more: &str) -> (&str, &str) {
     let at = more
@@ -75,6 +97,26 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+
+    #[test]
+    fn only_a_configuration_without_anything_of_the_operator_counts_as_generated() {
+        let paths = InstallPaths::linux(Path::new("/"));
+        let host = HostSettings {
+            name: "kvm1",
+            fabric: "0191f2f4-0000-7000-8000-000000000000",
+            realm: "lab",
+            coordinators: &["10.0.0.1:9801".to_owned()],
+            hypervisor: "libvirt",
+            metrics: "127.0.0.1:9811".parse().ok(),
+            more: "",
+        };
+        let generated = text(&paths, &host);
+        assert!(is_generated(&paths, &generated));
+
+        for addition in ["# Ask the network team first.\n", "[commands.flush]\n", "not TOML"] {
+            assert!(!is_generated(&paths, &format!("{generated}{addition}")), "{addition}");
+        }
+    }
 
     #[test]
     fn what_is_written_can_be_read() {

@@ -234,7 +234,7 @@ fn create(machine: &Windows, program: &Path, config: &Path) -> Result<StepOutcom
     ];
     for (what, result) in settings {
         if let Err(error) = result {
-            eprintln!("warning: the service was not given {what}: {error}");
+            eprintln!("note: the service was not given {what}: {error}");
         }
     }
     Ok(outcome)

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_process::causes::with_causes;
+use outrider_process::io::fs;
 use serde::Serialize;
 
 use crate::apparmor::AppArmorPolicy;
-use crate::machine::{self, ServiceStatus, StepOutcome};
+use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
 use crate::plan::{self, InstallStep, Installation};
 use crate::service::stop_service;
-use crate::{InstallError, retire, running_jobs};
+use crate::{InstallError, config_file, retire, running_jobs};
 
 /// What to remove.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub struct UninstallReport {
     pub vms_without_base: u32,
 }
 
-/// Removes everything that the installation created.
+/// Removes everything that the installation created, except an edited configuration.
 pub async fn uninstall(
     options: &UninstallOptions,
     progress: impl Fn(&str),
@@ -73,6 +74,12 @@ pub async fn uninstall(
         None if options.clean => left = retire::left_behind(&paths.config).await,
         None => {}
     }
+    if !options.keep_identity
+        && let Some(copy) = set_edited_config_aside(&*machine)?
+    {
+        left.push(format!("configuration {}: it has your own settings", copy.display()));
+    }
+
     let mut removed = Vec::new();
     let installation = Installation {
         program: PathBuf::new(),
@@ -131,4 +138,25 @@ pub async fn uninstall(
         }
     }
     Ok(UninstallReport { removed, clean: retirement.is_some(), left, vms_without_base })
+}
+
+/// Copies a configuration that has the operator's settings to a name that no installation reads, and
+/// that is still free.
+fn set_edited_config_aside(machine: &dyn Machine) -> Result<Option<PathBuf>, InstallError> {
+    let config = &machine.paths().config;
+    if !config.exists() {
+        return Ok(None);
+    }
+
+    let content = std::fs::read(config).map_err(InstallError::file("read", config))?;
+    if config_file::is_generated(&machine.paths_inside(), &String::from_utf8_lossy(&content)) {
+        return Ok(None);
+    }
+
+    let mut copy = config.with_added_extension("old");
+    while copy.exists() {
+        copy.add_extension("old");
+    }
+    fs::write_private(&copy, &content)?;
+    Ok(Some(copy))
 }

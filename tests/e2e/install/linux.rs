@@ -132,12 +132,15 @@ async fn one_line_installs_a_host_that_takes_backups_and_uninstalling_leaves_not
     let outcome = outrider(&root, &line.again());
     assert_eq!(outcome.json()["name"], "gamma", "{outcome:?}");
 
-    // Only the record of a standby outlasts a removal.
+    // Only the record of a standby and an edited configuration outlast a removal.
     let standbys = root.join(STATE).join("state/standbys");
     fs::create_dir_all(&standbys).expect("made");
     fs::write(standbys.join("web.json"), "{}").expect("written");
     let outcome = outrider(&root, &["uninstall"]);
     assert!(outcome.json()["left"].to_string().contains("standby VMs"), "{outcome:?}");
+    let old_config = root.join(CONFIG).with_added_extension("old");
+    assert_eq!(fs::read_to_string(&old_config).expect("kept"), edited);
+    fs::remove_file(old_config).expect("removed");
     assert_eq!(files(&root), [standbys.join("web.json")]);
 
     fs::remove_dir_all(&standbys).expect("removed");

@@ -186,7 +186,9 @@ async fn the_agent_lives_and_leaves_as_a_service_of_windows() {
     let outcome = machine.node(&["uninstall"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     assert!(!machine.c("Program Files/Outrider").exists(), "{outcome:?}");
-    assert!(!machine.c("ProgramData/Outrider").exists(), "{outcome:?}");
+    let data_folder = machine.c("ProgramData/Outrider");
+    std::fs::remove_file(data_folder.join("node.toml.old")).expect("it has the test's settings");
+    std::fs::remove_dir(data_folder).expect("nothing else is left");
     let outcome = machine.node(&["status"]);
     assert_eq!(outcome.code, Some(3), "no service is left: {outcome:?}");
 }
