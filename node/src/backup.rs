@@ -29,6 +29,7 @@
 //! | `space_budget` | waits until the volumes have space for this checkpoint and those of other backups |
 //! | `drain` | gives way to a drain of the host that the checkpoint may block |
 //! | `base` | the base rule: which recovery point an incremental may build on (pure) |
+//! | `clones` | keeps a checkpoint's merge away from the parents of linked clones |
 //! | `capture` | disks, changes and configuration: the input of the pipeline |
 //! | `config` | configuration sets of checkpoints, saved states included |
 //! | `exclude` | page files that the policy excludes |
@@ -45,6 +46,7 @@ mod base;
 mod capture;
 mod checkpoint;
 pub(crate) mod cleanup;
+mod clones;
 mod commit;
 mod config;
 mod confirm;

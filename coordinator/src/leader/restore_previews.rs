@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use outrider_control::leases::preview_request;
-use outrider_control::restores::used_files::{self, UsedFiles};
+use outrider_control::restores::used_files::{self, FileChange, UsedFiles};
 use outrider_control::restores::{PointFacts, PointQuestion};
-use outrider_control::standby::plan;
+use outrider_control::standby::{plan, witnesses};
 use outrider_proto::ids::VmKey;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{self, PlanItem, agent_down};
 use outrider_state::jobs::NewJob;
 use outrider_state::standby::Operation;
@@ -17,8 +18,6 @@ use super::Leader;
 
 /// A host that has just been cut off still counts as attached.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A host reads the disk chains of all its VMs to find the users of a file.
-const FILE_USERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Leader {
     /// The plan of an operation on the standby of `vm`, with what the hosts of both sides find.
@@ -53,7 +52,8 @@ impl Leader {
         items
     }
 
-    /// Why `host` should not start its standby of `vm`: the original's host says that it runs.
+    /// Why `host` should not start its standby of `vm`: the original's host or its cluster says that it
+    /// runs.
     pub(crate) async fn probe_original(&self, vm: &VmKey, host: &str) -> Option<String> {
         let live = self.live();
         if let Some(why) =
@@ -62,9 +62,31 @@ impl Leader {
             return Some(why);
         }
 
+        let original = self.member().replica().read(|state| {
+            let (original, _) = state.standby_of_job(vm).filter(|(_, own)| own.host == host)?;
+            Some(original.clone())
+        })?;
+        if let Some(risk) = self.ask_cluster(&original).await {
+            return risk.unless(false).err().map(|refusal| refusal.harm);
+        }
+
         let job = self.with_term(|_, cx| plan::probe(vm, host, &live, cx))??;
         let preview = self.ask_for_preview(&job, Instant::now() + PROBE_TIMEOUT, |_| ());
         Some(preview.await?.items.pop()?.text)
+    }
+
+    /// Why an original whose agent is not connected may still run, according to its cluster.
+    pub(crate) async fn ask_cluster(&self, original: &VmKey) -> Option<Risk> {
+        let live = self.live();
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let questions = self.with_term(|_, cx| witnesses::questions(original, &live, cx));
+
+        let previews =
+            questions.iter().flatten().map(|job| self.ask_for_preview(job, deadline, |_| ()));
+        let previews = futures::future::join_all(previews).await.into_iter().flatten();
+        let answers = Vec::from_iter(previews.flat_map(|preview| preview.items));
+
+        self.member().replica().read(|state| witnesses::risk(state, &live, original, &answers))
     }
 
     /// `None` if the host's agent is too old for that, or has not answered by the deadline.
@@ -83,20 +105,28 @@ impl Leader {
         self.ask_for_preview(job, deadline, |request| {
             request.ignore_conflicts = ignore_conflicts;
             request.trial_ms = trial_ms;
-            request.used_files.extend(used_files.clone());
+            request.used_files.extend(used_files.reasons.clone());
+            request.unchecked_files.clone_from(&used_files.unchecked);
         })
         .await
     }
 
-    /// Those of the files of `host` that VMs on other hosts of its cluster may use.
-    pub(crate) async fn files_used_elsewhere(&self, host: &str, files: &[String]) -> UsedFiles {
+    /// Those of the files of `host` that VMs on other hosts of its cluster may use. Each of these reads
+    /// the disk chains of all its VMs; one that misses the deadline may use any file.
+    pub(crate) async fn files_used_elsewhere(
+        &self,
+        host: &str,
+        files: &[String],
+        change: FileChange,
+        deadline: Instant,
+    ) -> UsedFiles {
         if files.is_empty() {
-            return UsedFiles::new();
+            return UsedFiles::default();
         }
 
         let questions =
-            self.member().replica().read(|state| used_files::questions(state, host, files));
-        let answers = self.free_space(questions, Instant::now() + FILE_USERS_TIMEOUT).await;
+            self.member().replica().read(|state| used_files::questions(state, host, files, change));
+        let answers = self.free_space(questions, deadline).await;
 
         self.member().replica().read(|state| used_files::find(state, host, files, &answers))
     }

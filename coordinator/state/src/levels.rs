@@ -433,6 +433,7 @@ fn of_restore(restore: &Restore) -> u32 {
         restore.turn.as_ref().is_some_and(|turn| turn.confirmation != RunConfirmation::NotExpected);
     match restore.kind {
         _ if restore.options.keep_addresses || restore.options.decrypt => SAFE_DEFAULTS,
+        _ if restore.options.force => SAFE_DEFAULTS,
         RestoreKind::Rollback(_) => ROLLBACKS,
         _ if has_confirmation => CONFIRMED_RESTORES,
         _ if is_planned => RESTORE_PLANS,

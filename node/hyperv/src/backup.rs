@@ -56,11 +56,15 @@ impl BackupSource for HyperV {
         Ok(checkpoint)
     }
 
-    async fn dependent_disk(
+    fn merge_targets(&self, vm: &VmSummary) -> Vec<PathBuf> {
+        crate::inventory::parents::merge_targets(vm)
+    }
+
+    async fn dependent_disks(
         &self,
-        vm: &VmSummary,
-    ) -> Result<Option<DependentDisk>, HypervisorError> {
-        self.find_dependent_disk(vm).await
+        parents: &[PathBuf],
+    ) -> Result<Vec<DependentDisk>, HypervisorError> {
+        self.find_dependent_disks(parents).await
     }
 
     async fn checkpoint_disks(

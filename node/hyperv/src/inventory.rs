@@ -3,6 +3,7 @@
 pub(crate) mod artifacts;
 pub(crate) mod disks;
 pub(crate) mod list;
+pub(crate) mod parents;
 pub(crate) mod search;
 pub(crate) mod state;
 pub(crate) mod watch;
@@ -14,7 +15,7 @@ use async_trait::async_trait;
 use outrider_disk::block_file::ByteSource;
 use outrider_hypervisor::{
     FailoverCluster, HostFacts, HostInventory, Hypervisor, HypervisorError, Inventory,
-    InventoryEvent, VmSearchResult, VmState, VmSummary,
+    InventoryEvent, RoleState, VmSearchResult, VmState, VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
@@ -95,6 +96,10 @@ impl FailoverCluster for HyperV {
 
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
         Ok(self.cluster.owner_of(vm).await?.map(|node| node.to_string()))
+    }
+
+    async fn role_state(&self, vm: VmGuid) -> Result<Option<RoleState>, HypervisorError> {
+        self.cluster.role_state(vm).await
     }
 
     async fn is_paused(&self) -> Result<bool, HypervisorError> {

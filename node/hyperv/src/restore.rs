@@ -184,7 +184,6 @@ impl RestoreTarget for HyperV {
 #[async_trait]
 impl PlannedVms for HyperV {
     async fn check_definition(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
-        self.check_guid(lease, new).await?;
         self.check_checkpoints(lease, new).await
     }
 

@@ -124,7 +124,7 @@ async fn no_other_answer_to_an_open_question_is_fatal_or_silent() {
     for (quirk, run) in futures::future::join_all(runs).await {
         println!("{quirk:?}{}", run.report());
         let expected: &[&str] = match quirk {
-            Quirk::CheckpointFileHasOwnId => &["keep-guid"],
+            Quirk::CheckpointFileHasOwnId | Quirk::ImportNeedsNewId => &["keep-guid"],
             Quirk::CheckpointFileListsNoCheckpoints => &["restore-checkpoints"],
             Quirk::DisabledCheckpointsBlockBackups => &["checkpoints-disabled"],
             Quirk::FrozenFilesAreLocked => &["file-reader"],

@@ -55,7 +55,7 @@ pub struct DependentDisk {
     /// The differencing disk.
     pub path: String,
     /// The other VM's disk.
-    pub parent: String,
+    pub parent: PathBuf,
 }
 
 /// A frozen disk of a checkpoint.
@@ -268,12 +268,20 @@ pub trait BackupSource: HostInventory {
 
     // What a VM has besides its disks.
 
-    /// A disk of another VM whose parent a checkpoint of this VM would write to.
-    async fn dependent_disk(
+    /// The files that the end of a checkpoint of this VM writes to, if other disks can build on them.
+    fn merge_targets(&self, _vm: &VmSummary) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
+    /// The disks of this host that build on one of these [merge targets](Self::merge_targets).
+    ///
+    /// # Errors
+    /// Also if the parents of a disk are unknown.
+    async fn dependent_disks(
         &self,
-        _vm: &VmSummary,
-    ) -> Result<Option<DependentDisk>, HypervisorError> {
-        Ok(None)
+        _parents: &[PathBuf],
+    ) -> Result<Vec<DependentDisk>, HypervisorError> {
+        Ok(Vec::new())
     }
 
     /// The configuration files of a checkpoint.

@@ -32,6 +32,8 @@ pub struct NewVm {
     pub name: String,
     /// Whether to keep the GUID of the definition.
     pub keep_guid: bool,
+    /// Whether it is its original although its GUID is new.
+    pub is_successor: bool,
     /// Whether it runs in the original's place under a new GUID, and so keeps its addresses and its autostart.
     pub takes_over: bool,
     /// The VM that was backed up; `None` if the VM is defined from its own files.
@@ -82,6 +84,18 @@ impl NewVm {
     /// All folders that belong to the VM.
     pub fn folders(&self) -> impl Iterator<Item = &PathBuf> {
         std::iter::once(&self.folder).chain(&self.other_folders)
+    }
+
+    /// Whether it is its original again, with all of that one's devices.
+    #[must_use]
+    pub fn is_same_vm(&self) -> bool {
+        self.keep_guid || self.is_successor
+    }
+
+    /// Whether it has the MAC addresses of its original.
+    #[must_use]
+    pub fn keeps_addresses(&self) -> bool {
+        self.is_same_vm() || self.takes_over
     }
 
     /// Whether it has the GUID of an original that remains on another host.

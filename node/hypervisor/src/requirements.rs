@@ -25,6 +25,8 @@ pub struct StartRequirements {
     pub external: Vec<String>,
     /// What belongs to the VM and cannot be stored, with the remedy.
     pub warnings: Vec<String>,
+    /// Whether the VM has a TPM that no other host can open. One of the warnings says why.
+    pub lacks_tpm_keys: bool,
 }
 
 /// A file of the host that a VM boots from.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_proto::ids::VmGuid;
+use outrider_proto::risk::Risk;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::Lease;
@@ -79,6 +80,8 @@ pub trait RollbackHost: InPlaceHost {
 pub struct RollbackFacts {
     /// Why the VM cannot be rolled back, with the way out.
     pub obstacle: Option<String>,
+    /// The harm that a rollback would do to the guest.
+    pub risk: Option<Risk>,
     /// Why the present state cannot be kept.
     pub keep_obstacle: Option<String>,
     /// What needs an operator's attention.

@@ -62,6 +62,8 @@ pub(crate) struct RewriteRequest<'a> {
     pub(crate) disks: &'a [(String, PathBuf)],
     /// Whether to disconnect its network adapters.
     pub(crate) disconnect: bool,
+    /// Whether its adapters keep their addresses under a new UUID.
+    pub(crate) keeps_addresses: bool,
     /// Folder of the restored VM.
     pub(crate) folder: &'a Path,
     /// Whether it replaces the original.
@@ -76,6 +78,7 @@ impl<'a> RewriteRequest<'a> {
             sockets,
             disks: &new.disks,
             disconnect: new.networks.disconnect,
+            keeps_addresses: new.keeps_addresses(),
             folder: &new.folder,
             in_place: new.keep_guid && new.replaces.is_some_and(|old| old.0 == original.uuid),
         }
@@ -189,6 +192,7 @@ impl VmDefinition {
             disconnect: true,
             folder: Path::new("/"),
             in_place: false,
+            keeps_addresses: false,
         };
         self.rewritten(&wanted).err()
     }
@@ -221,7 +225,7 @@ impl VmDefinition {
         }
         if wanted.uuid != self.uuid {
             out = out.replace(&self.uuid.to_string(), &wanted.uuid.to_string());
-            if matches!(option, "-device" | "-nic" | "-net") {
+            if !wanted.keeps_addresses && matches!(option, "-device" | "-nic" | "-net") {
                 out = network::with_own_mac(&out, wanted.uuid);
             }
         }
@@ -388,6 +392,7 @@ mod tests {
             disconnect: false,
             folder: Path::new("/new"),
             in_place: false,
+            keeps_addresses: false,
         };
         let made = definition(&[]).rewritten(&wanted).expect("rewritten").definition;
         let line = made.argv.join(" ");
@@ -411,6 +416,21 @@ mod tests {
     }
 
     #[test]
+    fn a_successor_keeps_its_addresses_under_a_new_uuid() {
+        let adapter = "virtio-net-pci,mac=52:54:00:aa:bb:cc";
+        let original = definition(&["-device", adapter]);
+
+        for is_successor in [false, true] {
+            let new = NewVm { name: "web".into(), is_successor, ..NewVm::default() };
+            let wanted = RewriteRequest::new(&new, &original, Path::new("/"));
+            let made = original.rewritten(&wanted).expect("made").definition;
+
+            assert_ne!(made.uuid, original.uuid);
+            assert_eq!(made.argv.contains(&adapter.to_owned()), is_successor);
+        }
+    }
+
+    #[test]
     fn files_passed_by_a_starter_cannot_be_passed_again() {
         let wanted = RewriteRequest {
             name: "web",
@@ -420,6 +440,7 @@ mod tests {
             disconnect: false,
             folder: Path::new("/new"),
             in_place: false,
+            keeps_addresses: false,
         };
         for argument in ["tap,fd=27,id=n0", "tap,fd=27", "driver=file,filename=/dev/fdset/3"] {
             let refused =

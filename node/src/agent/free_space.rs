@@ -25,7 +25,8 @@ pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rp
     let vms = find_vms(&source, &question.vms).await;
     let roles = remaining_roles(&source, &question.lost_vms).await;
     let is_paused = !question.lost_vms.is_empty() && is_paused(&agent.source).await;
-    let is_file_used = check_files(&source, question.files).await.into_iter().collect();
+    let checked_files = check_files(&source, question.files, question.parents_only).await;
+    let is_file_used = checked_files.into_iter().collect();
 
     // On another thread, because a folder may be on a server that does not answer.
     let folders = question.folders.into_iter().take(MAX_FOLDERS);
@@ -95,13 +96,23 @@ async fn is_paused(source: &Backend) -> bool {
 }
 
 /// Whether a VM of this host uses each file, or builds on it. Empty if that is unknown.
-async fn check_files(source: &Backend, files: Vec<String>) -> Vec<(String, bool)> {
+async fn check_files(
+    source: &Backend,
+    files: Vec<String>,
+    parents_only: bool,
+) -> Vec<(String, bool)> {
     let Some(hypervisor) = source.hypervisor().filter(|_| !files.is_empty()) else {
         return Vec::new();
     };
 
     let paths = Vec::from_iter(files.iter().map(PathBuf::from));
-    match hypervisor.files_in_use(&paths, None).await {
+    let used_paths = if parents_only {
+        let disks = source.dependent_disks(&paths).await;
+        disks.map(|disks| disks.into_iter().map(|disk| disk.parent).collect())
+    } else {
+        hypervisor.files_in_use(&paths, None).await
+    };
+    match used_paths {
         Ok(used_paths) => {
             files.into_iter().zip(paths.iter().map(|path| used_paths.contains(path))).collect()
         }

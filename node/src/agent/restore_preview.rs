@@ -24,6 +24,10 @@ pub(super) async fn answer(agent: Arc<Agent>, request: RestorePreviewRequest) ->
     let checks = JobError::catch_panic(check(&agent, &request, &mut answer).boxed());
     match tokio::time::timeout(PREVIEW_TIMEOUT, checks).await {
         Ok(Ok(Ok(()))) | Err(_) => {}
+        Ok(Ok(Err(JobError::Risk(risk)))) => {
+            answer.obstacles.push(risk.to_string());
+            answer.risk_options.push(risk.option.trim_start_matches('-').to_owned());
+        }
         Ok(Ok(Err(error))) if !error.retry() => answer.obstacles.push(error.to_string()),
         Ok(Ok(Err(error)) | Err(error)) => {
             answer.remarks.push(format!("The host's checks failed: {error}"));

@@ -62,6 +62,8 @@ pub(super) struct CaptureResult {
     pub(super) content: PointContent,
     pub(super) excluded_disks: Vec<ExcludedDisk>,
     pub(super) guardian_keys: Vec<GuardianKeys>,
+    /// Whether the VM has a TPM without guardians, whose state or secret could not be stored.
+    pub(super) lacks_tpm_keys: bool,
 }
 
 impl CaptureResult {
@@ -177,6 +179,7 @@ async fn read_disks(
         content: definition.content,
         excluded_disks,
         guardian_keys: definition.guardian_keys,
+        lacks_tpm_keys: definition.lacks_tpm_keys,
     })
 }
 

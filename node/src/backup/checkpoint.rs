@@ -101,8 +101,9 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
         let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
         let (mut state, mut warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
-        if let Some(disk) = context.source.dependent_disk(&state.vm).await? {
-            return Err(JobError::Precheck(precheck::shared_parent(&state, &disk)));
+        // An urgent backup follows the shutdown of a VM whose guest has just written to its disks.
+        if !work.is_urgent {
+            super::clones::check(context, &state.vm).await?;
         }
         let plan = consistency::plan(&state, wanted)?;
         let older = merge::older_remnants(context, vm.guid).await;

@@ -65,7 +65,7 @@ pub(super) async fn run(
         }
 
         let request = rpc::CommitRequest {
-            guardians: Some(capture::guardians::report(&manifest.machine, &manifest.guardian_keys)),
+            guardians: Some(capture::guardians::report(&manifest, captured.lacks_tpm_keys)),
             awaits_comparison: true,
             kind: captured.start.kind,
             comparison: Some(captured.checked.comparison.clone()),

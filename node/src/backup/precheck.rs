@@ -8,7 +8,7 @@ pub(crate) mod replica;
 
 use outrider_hypervisor::facts::{DiskFileFormat, HyperVRelease, UserCheckpointType, VolumeAccess};
 use outrider_hypervisor::paths::server_of;
-use outrider_hypervisor::{Checkpoint, DependentDisk, VmDisk, VmOperation, VmState};
+use outrider_hypervisor::{Checkpoint, VmDisk, VmOperation, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
@@ -351,16 +351,6 @@ pub(crate) fn vhd_set_refusal(state: &VmState, refusal: &str) -> Option<Obstacle
             disk.path, state.vm.name
         ),
     )
-}
-
-/// The refusal of a checkpoint whose merge would write to the parent of another VM's disk.
-pub(crate) fn shared_parent(state: &VmState, disk: &DependentDisk) -> Obstacle {
-    let (vm, DependentDisk { path, parent }) = (&state.vm.name, disk);
-    let message = format!(
-        "{parent} of VM {vm:?} is the parent of {path}, which another VM uses, and merging a backup's checkpoint into it could break \
-         that disk; give VM {vm:?} a checkpoint (Checkpoint-VM) and keep it, so that backups leave the parent unchanged"
-    );
-    Obstacle { code: error_code::DISK_UNSUPPORTED, message, temporary: false }
 }
 
 /// The disks that a checkpoint of the VM lacks.

@@ -11,6 +11,7 @@ use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
+use outrider_proto::risk::UnacceptedRisk;
 use outrider_proto::seal::SealError;
 use outrider_repository::{BackendError, StreamReadError};
 
@@ -222,6 +223,9 @@ pub enum JobError {
     /// The host cannot run the VM that is to be restored.
     #[error("{0}")]
     HostUnsuitable(String),
+    /// The job would do harm that its request has not accepted.
+    #[error(transparent)]
+    Risk(#[from] UnacceptedRisk),
     /// A restore does not fit on its volume, or has stopped at the volume's reserve.
     #[error("{0}")]
     LowSpace(String),
@@ -355,6 +359,7 @@ impl JobError {
             Self::LowSpace(_) => error_code::LOW_SPACE,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
+            Self::Risk(_) => error_code::RISK_NOT_ACCEPTED,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,
             Self::ZeroFilled(_) => error_code::ZERO_FILLED,
             Self::NotBooted(_) => error_code::NOT_BOOTED,

@@ -10,11 +10,13 @@
 //! | `places` | the volume of each disk |
 //! | `former_paths` | the path that each disk had, and the folder below it in which it is written |
 //! | `belongings` | what the replaced VM has outside the recovery point |
+//! | `clones` | whether the removal of the replaced VM could break its linked clones |
 //! | `guardians` | whether this host can open the VM's virtual TPM |
 //! | `trial` | has the hypervisor validate a copy of the definition |
 //! | `preview` | the checks as a dry run |
 
 pub(crate) mod belongings;
+mod clones;
 mod conflict;
 pub(super) mod former_paths;
 pub(crate) mod guardians;
@@ -37,14 +39,14 @@ use super::register::planned_vms;
 use super::space::volumes::HostVolumes;
 use super::space::{SpaceGuard, SpaceNeed};
 use super::write::config::config_path;
-use super::write::kept_disks;
+use super::write::{kept_disks, takeover};
 use super::{RestoreContext, blocking};
 use crate::job::JobError;
 
 const WAYS_OUT_IN_PLACE: &str = "the old disks stay until the restored VM exists, so both have to \
     fit; `outrider rollback` needs space only for what has changed; otherwise free space there, \
     name a new folder on another volume with --to, or delete the VM with its disks and then \
-    restore it with --keep-guid";
+    restore it";
 const WAYS_OUT_FOR_NEW_VM: &str =
     "free space there, or name a new folder on another volume with --to";
 const WAYS_OUT_FOR_TEST: &str = "free space there, or give the VM's group another \
@@ -76,7 +78,7 @@ pub(super) async fn run(
     let file_sizes = inputs.size_files(&volumes).await?;
     let disks = places::unplaced(&inputs.disk_files(), &file_sizes);
     let inventory = hypervisor.inventory().await?;
-    warnings.extend(inputs.failover_warning(&inventory, &volumes.roots));
+    let failover_risk = inputs.failover_risk(&inventory, &volumes.roots);
     let target = inputs.locate(inventory, &volumes, &disks, context.lease.job()).await?;
 
     // The VM has already run from the folders that a restore in place chooses by itself.
@@ -93,6 +95,10 @@ pub(super) async fn run(
     }
     if target.progress.is_none() {
         inputs.check_role(&new).await?;
+        inputs.accept(failover_risk)?;
+        if let Some(old_vm) = vm_to_stop {
+            check_clones(context, inputs, old_vm).await?;
+        }
     }
 
     let space = claim_space(context, inputs, &target, &volumes, &file_sizes).await?;
@@ -136,12 +142,27 @@ async fn check_replacement(
 ) -> Result<(), JobError> {
     let effects = inputs.hypervisor.restore_effects(new).await?;
     inputs.check_startable(&effects.missing, true)?;
+    inputs.accept(inputs.belongings(old_vm, new).await?.risk())?;
 
     // If the replacement fails, the old VM is defined again from a copy of these files.
     if let Some(planned_vms) = inputs.hypervisor.planned_vms() {
         planned_vms.config_files_of(old_vm).await?;
     }
     Ok(())
+}
+
+async fn check_clones(
+    context: &RestoreContext,
+    inputs: RestoreInputs<'_>,
+    old_vm: VmGuid,
+) -> Result<(), JobError> {
+    let targets = clones::merge_targets(&inputs.hypervisor.vm_files(old_vm).await?);
+    if targets.is_empty() {
+        return Ok(());
+    }
+
+    let used_elsewhere = takeover::files_used_elsewhere(context, &targets).await?;
+    inputs.accept(clones::risk(inputs, old_vm, &targets, &used_elsewhere).await)
 }
 
 /// Refuses a restore whose files do not fit on their volumes.

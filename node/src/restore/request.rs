@@ -16,6 +16,9 @@ use outrider_proto::rpc::{self, RestoreWork};
 
 use super::write::disk_files::DiskNames;
 
+/// The option that accepts harm to the VM which only its host can see.
+pub(crate) const FORCE: &str = "--force";
+
 const MESSAGE: &str = "RestoreWork";
 const DEFAULT_BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_BOOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -66,6 +69,8 @@ pub(crate) struct RestoreRequest {
     pub(crate) start: StartMode,
     /// Whether it brings back a VM that is lost.
     pub(crate) is_recovery: bool,
+    /// Whether the operator has given [`FORCE`].
+    pub(crate) accepts_harm: bool,
     pub(crate) disk_names: DiskNames,
 }
 
@@ -109,6 +114,8 @@ pub(crate) enum RestoreMode {
 pub(crate) enum VmIdentity {
     New,
     Original,
+    /// New ones, for a VM that is its original in all else.
+    Successor,
     /// Those of an original that remains on another host.
     Duplicate,
 }
@@ -220,6 +227,7 @@ impl RestoreRequest {
             discards_saved_state: false,
             start: StartMode::LeaveOff,
             is_recovery: false,
+            accepts_harm: false,
             disk_names: DiskNames::Own,
         }
     }
@@ -257,6 +265,7 @@ impl RestoreRequest {
             discards_saved_state: work.discard_saved_state,
             start: StartMode::parse(work, mode),
             is_recovery: work.is_recovery,
+            accepts_harm: work.force,
             disk_names: DiskNames::Own,
         })
     }
@@ -288,7 +297,7 @@ impl RestoreRequest {
     }
 
     pub(crate) fn keeps_guid(&self) -> bool {
-        self.identity != VmIdentity::New
+        matches!(self.identity, VmIdentity::Original | VmIdentity::Duplicate)
     }
 
     pub(crate) fn keeps_replaced_files(&self) -> bool {
@@ -302,7 +311,7 @@ impl RestoreRequest {
 
     /// Whether the restored VM stands for one that has existed, even if that one is gone.
     pub(crate) fn comes_back(&self) -> bool {
-        self.keeps_guid() || self.named_replacement().is_some()
+        self.identity != VmIdentity::New || self.named_replacement().is_some()
     }
 
     pub(crate) fn starts_vm(&self) -> bool {
@@ -350,7 +359,7 @@ impl RestoreMode {
 impl VmIdentity {
     fn parse(work: &RestoreWork) -> Self {
         if !work.keep_guid {
-            Self::New
+            if work.keep_addresses { Self::Successor } else { Self::New }
         } else if work.is_duplicate {
             Self::Duplicate
         } else {

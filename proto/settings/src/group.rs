@@ -124,6 +124,8 @@ impl GroupSettings {
     #[must_use]
     pub fn into_changes(self, policy: Option<rpc::Policy>) -> rpc::GroupChanges {
         let changes_policy = !self.policy.is_empty();
+        let policy = policy.unwrap_or_else(crate::policy::initial_policy);
+
         rpc::GroupChanges {
             name: self.name,
             add_vms: self.add_vms,
@@ -140,7 +142,7 @@ impl GroupSettings {
             rank: self.order,
             remarks: self.remarks,
             policy_of_vm: self.only_for,
-            policy: changes_policy.then(|| self.policy.applied_to(policy.unwrap_or_default())),
+            policy: changes_policy.then(|| self.policy.applied_to(policy)),
             lock_for_ms: self.lock_for_ms,
             own_keys: self.own_keys,
             objectives: self.objectives.into(),
@@ -194,6 +196,17 @@ mod tests {
         assert!(policy.truncate_logs, "omitted settings keep their values");
         assert!(!policy.no_quiesce && policy.flat_checkpoints);
         assert_eq!((changes.name_patterns, changes.lock_for_ms), (None, Some(60_000)));
+    }
+
+    #[test]
+    fn a_new_group_keeps_the_keys_of_tpms_and_an_existing_one_keeps_its_choice() {
+        let keeps_keys = |flags: &str, now: Option<rpc::Policy>| {
+            from_flags(flags).into_changes(now).policy.expect("a changed policy").keep_guardians
+        };
+
+        assert!(keeps_keys("--no-quiesce", None));
+        assert!(!keeps_keys("--keep-guardians=false", None));
+        assert!(!keeps_keys("--no-quiesce", Some(rpc::Policy::default())));
     }
 
     #[test]

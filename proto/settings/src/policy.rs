@@ -208,6 +208,13 @@ impl PolicyChanges {
     }
 }
 
+/// The policy of a new group. It is not the default of the type, because an omitted field of a stored
+/// policy means "off".
+#[must_use]
+pub fn initial_policy() -> rpc::Policy {
+    rpc::Policy { keep_guardians: true, ..rpc::Policy::default() }
+}
+
 /// The default period is stored as `None`, so that setting it does not count as a change.
 fn unless_default_period(period_ms: u64) -> Option<u64> {
     (period_ms != DEFAULT_COMPARE_WITHIN_MS).then_some(period_ms)
@@ -233,7 +240,8 @@ backup_options! {
         no_change_tracking,
         /// Leave out page and swap files where they are certain: they are restored as zeros
         skip_page_files,
-        /// Keep the private keys that open virtual TPMs in the recovery points; whoever can restore a point can read them
+        /// Keep the private keys that open virtual TPMs in the recovery points, as a new group does; whoever can restore a point
+        /// can read them
         keep_guardians,
         /// Leave libvirt's secrets of TPMs and encrypted disks out of the recovery points; you keep them elsewhere
         skip_secrets,

@@ -55,7 +55,7 @@ const SETTINGS: &[Setting] = &[
     (&["--no-change-tracking"], r#"{"policy": {"no_change_tracking": true}}"#, &["policy.no_change_tracking"]),
     (&["--skip-page-files"], r#"{"policy": {"skip_page_files": true}}"#, &["policy.skip_page_files"]),
     (&["--skip-secrets"], r#"{"policy": {"skip_secrets": true}}"#, &["policy.skip_secrets"]),
-    (&["--keep-guardians"], r#"{"policy": {"keep_guardians": true}}"#, &["policy.keep_guardians"]),
+    (&["--keep-guardians=false"], r#"{"policy": {"keep_guardians": false}}"#, &["policy.keep_guardians"]),
     (&["--pre-hook", "stop"], r#"{"policy": {"before_command": "stop"}}"#,
         &["policy.before_command"]),
     (&["--post-hook", "go"], r#"{"policy": {"after_command": "go"}}"#, &["policy.after_command"]),

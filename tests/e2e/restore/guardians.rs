@@ -14,7 +14,11 @@ async fn until_alarm(fabric: &Fabric, is_active: bool) {
     eventually(&what, async || {
         let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarm_list;
         let found = alarms.iter().any(|alarm| alarm.code == "guardians-unsaved");
-        (found == is_active).then_some(()).ok_or(format!("{alarms:?}"))
+        let vm = fabric.operator.vm(VM).await.map_err(|e| e.to_string())?;
+        let is_incomplete = vm.condition == "incomplete";
+        (found == is_active && is_incomplete == is_active)
+            .then_some(())
+            .ok_or(format!("{alarms:?}"))
     })
     .await;
 }
@@ -30,7 +34,9 @@ async fn guardian_keys_are_kept_or_raise_an_alarm_and_a_restore_checks_them_firs
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
     fabric.lab.set_up_vm(VM, VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
-    fabric.operator.group("desktops", &[VM], rpc::Policy::default()).await;
+    let created = done(&fabric, &["group", "create", "desktops", "--vm", VM, "--every", "0s"]);
+    assert_eq!(created["group"]["policy"]["keep_guardians"], true);
+    done(&fabric, &["group", "edit", "desktops", "--keep-guardians=false"]);
     let exportable = |yes| HostSetup { exportable_keys: Some(yes), ..HostSetup::default() };
 
     let (without_keys, _) = back_up(&fabric).await;

@@ -212,20 +212,25 @@ async fn a_restored_vm_that_migrates_before_its_start_does_not_fail_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clustered_vm_in_a_local_folder_gets_a_warning() {
+async fn a_clustered_vm_gets_no_file_in_a_local_folder_without_consent() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     let local = |name: &str| fabric.dir().join(name).display().to_string();
 
-    let request = rpc::RestoreRequest { target_folder: local("vm"), ..in_place(&point) };
-    let warnings = report(&fabric, request).await;
-    assert!(warnings.contains("cannot migrate or fail over"), "{warnings}");
-
     // The folder of the disk does not exist yet.
     let folder = local("disks");
     let command = ["disk", "restore", "--vm", VM, "--disk", "1", "--attach-to", VM, "--wait"];
-    let attached = fabric.operator.cli(&[&command[..], &["--to", &folder]].concat());
-    assert_eq!(attached.code, Some(0), "{attached:?}");
-    assert!(format!("{attached:?}").contains("cannot migrate or fail over"), "{attached:?}");
+    let attach = || fabric.operator.cli(&[&command[..], &["--to", &folder]].concat());
+    let refusal = attach();
+    assert_ne!(refusal.code, Some(0), "{refusal:?}");
+    assert!(format!("{refusal:?}").contains("cannot migrate or fail over"), "{refusal:?}");
+
+    let request = rpc::RestoreRequest { target_folder: local("vm"), ..in_place(&point) };
+    let job = restored(&fabric, request.clone()).await;
+    assert!(job.reason.contains("--force accepts this"), "{job:?}");
+    report(&fabric, rpc::RestoreRequest { force: true, ..request }).await;
+
+    // The VM is tied to its host already.
+    assert_eq!(attach().code, Some(0));
 }

@@ -312,8 +312,8 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
         fabric.lab.clear_fault(fault).await.expect("cleared");
     }
     // The failure comes after the rehearsal, when the old VM is already removed. So the old VM is
-    // restored.
-    for (method, at) in [("RealizePlannedSystem", 1), ("ImportSystemDefinition", 2)] {
+    // restored. An import is tried twice with the VM's GUID, and once with a new one.
+    for (method, failures) in [("RealizePlannedSystem", 1), ("ImportSystemDefinition", 3)] {
         let spec =
             HoldSpec { method: "DestroyGroup".into(), vm: None, host: None, when: When::Before };
         let hold = fabric.lab.hold(spec).await.expect("a hold");
@@ -324,10 +324,10 @@ async fn a_failure_at_any_step_leaves_no_vm_in_the_making_and_no_file() {
             code: 32768,
             description: "out of order".into(),
         };
-        fabric.lab.set_fault(Fault::new(kind).times(1)).await.expect("in force");
+        fabric.lab.set_fault(Fault::new(kind).times(failures)).await.expect("in force");
         fabric.lab.release(hold).await.expect("released");
         let job = fabric.operator.ended(&job.job_id).await;
-        assert!(job.reason.contains("out of order"), "{at}: {job:?}");
+        assert!(job.reason.contains("out of order"), "{method}: {job:?}");
         assert!(job.warnings.join("\n").contains("brought back"), "{job:?}");
         let old = fabric.seen(VM).await;
         assert_eq!((old.owner.as_deref(), old.enabled_state), (Some("alpha"), 2), "{old:?}");

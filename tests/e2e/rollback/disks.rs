@@ -205,7 +205,9 @@ async fn disks_outside_the_point_stay_as_they_are_with_a_warning() {
     let content = std::fs::read(&new_file).expect("read");
     assert_refused(&fabric, &["--keep-replaced"], "cannot be kept").await;
 
-    let answer = done(&fabric, &["rollback", "--vm", VM, "--wait"]).to_string();
+    assert_refused(&fabric, &[], "--force accepts this").await;
+
+    let answer = done(&fabric, &["rollback", "--vm", VM, "--force", "--wait"]).to_string();
     assert!(answer.contains("keeps its present data"), "{answer}");
     assert!(answer.contains("no new VM generation ID"), "{answer}");
 

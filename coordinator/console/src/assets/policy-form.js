@@ -10,7 +10,7 @@ import "./texts/group-form.js";
 
 const DAY = 86400000;
 const LEVELS = ["crash", "file system", "application", "saved state"];
-const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking", "keep_guardians", "skip_secrets"];
+const SWITCHES = ["skip_page_files", "require_all_disks", "accept_incomplete", "truncate_logs", "no_quiesce", "allow_offline", "no_change_tracking"];
 const CHUNK_SIZES = [16, 17, 18, 19, 20, 21, 22].map((bits) => 2 ** bits);
 
 /** The minimum consistency comes first; the others are rarely changed. */
@@ -23,6 +23,8 @@ export function policyFields(/** @type {Api.BackupPolicy} */ policy) {
     choice("policy.minimum", t("minimum"), policy.minimum, levels, { hint: t("hint.minimum") }),
     choice("policy.wanted", t("field.wanted"), policy.wanted ?? "application", levels),
     ...SWITCHES.map((one) => check(`policy.${one}`, t(`field.${one}`), policy[one])),
+    { ...check("policy.keep_guardians", t("field.keep_guardians"), policy.keep_guardians ?? true), hasDefault: true },
+    check("policy.skip_secrets", t("field.skip_secrets"), policy.skip_secrets),
     text("policy.before_command", t("field.before"), policy.before_command, { hint: t("hint.command") }),
     check("policy.before_must_succeed", t("field.before_must_succeed"), policy.before_must_succeed),
     text("policy.after_command", t("field.after"), policy.after_command),

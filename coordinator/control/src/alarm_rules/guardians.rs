@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::guardians::KeyCustody;
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::protection::flaws::tpm_keys_remedy;
 
 /// One alarm for each set of guardians: the VMs of a host usually share theirs.
 pub fn alarms(state: &State) -> Vec<Alarm> {
@@ -25,14 +25,10 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
             more => format!(" and {more} more"),
         };
         let what = format!(
-            "no backup holds the guardian certificates for the virtual TPM of VM {name:?}{others}: after the loss of its hosts, a \
-             restored VM would not start"
+            "no backup holds the keys of the virtual TPM of VM {name:?}{others}: after the loss of \
+             its hosts, a restored VM would not start"
         );
-        let next = format!(
-            "let backups keep them with `outrider group edit GROUP --keep-guardians` (if that is set, the last backup's warning says \
-             why it failed); or export them, store them elsewhere, and run `outrider vm confirm-guardians {}`",
-            quote(first.to_string())
-        );
+        let next = tpm_keys_remedy(state, first);
         Some(Alarm::new(AlarmCode::GuardiansUnsaved, format!("guardian/{subject}"), what, next))
     };
     unsaved.into_iter().filter_map(alarm).collect()

@@ -132,9 +132,11 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
                 || state.group_of(&job.vm).is_some();
             backup.guardians_confirmed =
                 state.guardians.custody(&job.vm) == Some(KeyCustody::Confirmed);
-            match backup.keep_guardians || !backup.excluded_disks.is_empty() {
-                true => WireWork::ExtendedBackup(backup),
-                false => WireWork::Backup(backup),
+            // A VM without a group is backed up like the members of a new one.
+            backup.keep_guardians |= state.policy_of(&job.vm).is_none();
+            match backup.excluded_disks.is_empty() {
+                true => WireWork::Backup(backup),
+                false => WireWork::ExtendedBackup(backup),
             }
         }
         (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
@@ -276,6 +278,8 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         keep_guid: r.options.keep_guid,
         keep_addresses: r.options.keep_addresses,
         decrypt: r.options.decrypt,
+        // A failback has a plan of its own.
+        force: r.options.force || r.options.is_failback(),
         overwrite: r.options.overwrite,
         power_on: r.options.power_on,
         highly_available: r.options.highly_available,
@@ -321,6 +325,7 @@ fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {
         point_id: restore.point.to_string(),
         manifest_id: restore.manifest.to_string(),
         quick: restore.is_quick_rollback(),
+        force: restore.options.force,
         keep_replaced: restore.options.keep_replaced,
         power_on: restore.options.power_on,
         boot_check: restore.options.boot_check.clone().map(Into::into),
@@ -408,10 +413,8 @@ mod tests {
                 matches!(work, WireWork::ExtendedBackup(_) | WireWork::ExtendedRestore(_))
             })
         };
-        let mut policy = BackupPolicy::default();
+        let policy = BackupPolicy::default();
         assert_eq!(extended(&w.state, &policy), [false, false]);
-        policy.options.keep_guardians = true;
-        assert_eq!(extended(&w.state, &policy), [true, false]);
         for (id, expected) in [("other", [true, false]), ("held", [true, true])] {
             w.apply(Change::ExcludeDisk { vm: vm.clone(), disk: disk(id), excluded: true });
             assert_eq!(extended(&w.state, &BackupPolicy::default()), expected, "{id}");

@@ -8,6 +8,7 @@ use outrider_proto::shell::quote;
 use outrider_proto::source::WAL_SUFFIX;
 use outrider_proto::workload::{PointContent, WorkloadAction};
 use outrider_state::State;
+use outrider_state::inventory::guardians::KeyCustody;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
@@ -177,6 +178,38 @@ pub(super) fn incomplete(
         next = format!("{next}; to do without, end the alarm with `{}`", accept());
     }
     Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), AlarmCode::BackupIncomplete))
+}
+
+/// A VM whose TPM opens only on its present hosts. `alarm_rules::guardians` raises the alarm.
+pub(super) fn unsaved_tpm_keys(state: &State, key: &VmKey) -> Option<Finding> {
+    (state.guardians.custody(key) == Some(KeyCustody::Unsaved)).then(|| {
+        let why = "is backed up without the keys of its virtual TPM, and would not start after \
+                   the loss of its hosts";
+        Finding::new(Condition::Incomplete, why, tpm_keys_remedy(state, key))
+    })
+}
+
+/// How the keys of a VM's TPM come to outlast its hosts.
+pub(crate) fn tpm_keys_remedy(state: &State, key: &VmKey) -> String {
+    let has_guardians = state.guardians.vms.get(key).is_some_and(|it| !it.guardians.is_empty());
+    let is_declined = state.policy_of(key).is_some_and(|policy| !policy.options.keep_guardians);
+
+    let remedy = match state.group_of(key).filter(|_| has_guardians && is_declined) {
+        Some((_, group)) => {
+            let own_policy = group.own_policies.contains_key(key);
+            let only_for = own_policy.then(|| format!(" --only-for {}", quote(key)));
+            format!(
+                "let its next backups keep them with `outrider group edit {}{} --keep-guardians`",
+                quote(&group.name),
+                only_for.unwrap_or_default()
+            )
+        }
+        None => "remove the cause that its last backup names, and back it up again".to_owned(),
+    };
+    format!(
+        "{remedy}; or store them elsewhere yourself, and run `outrider vm confirm-guardians {}`",
+        quote(key)
+    )
 }
 
 /// A newest point that a comparison with the source has marked. `alarms::comparisons` raises the

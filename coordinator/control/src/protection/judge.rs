@@ -276,6 +276,7 @@ impl<'s> ProtectionEvaluator<'s> {
             flaws::failed_test(self.state, key, point, self.now_ms),
             flaws::mismatched(self.state, point, || subject.back_up()),
             flaws::incomplete(point, self.missing_disks(subject, point), accept),
+            flaws::unsaved_tpm_keys(self.state, key),
             super::wal::never_archived(self.state, point, accept),
             super::wal::without_agent(self.state, key, self.silent_hosts),
             super::wal::stopped(self.state, key),

@@ -1,7 +1,9 @@
 //! What an agent reports and asks while it runs a restore.
 
+use std::time::Duration;
+
 use outrider_control::instances::{Instances, present};
-use outrider_control::restores::used_files::UsedFiles;
+use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_control::restores::{claims_before, running_stand_in};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::wire;
@@ -12,9 +14,13 @@ use outrider_proto::rpc;
 use outrider_state::jobs::takeover::TakeoverOffer;
 use outrider_state::jobs::{Job, JobEnd, Restore, RestoreKind, RestorePurpose, Work};
 use outrider_state::{Change, Outcome, State, levels};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::{AgentService, unexpected};
+
+/// How long a job waits for the other hosts to say which files their VMs use.
+const FILE_USERS_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl AgentService {
     pub(super) async fn record_offer(
@@ -53,8 +59,8 @@ impl AgentService {
         }
     }
 
-    /// Adds what only a restore or a standby needs: the status of the restore, and what other jobs
-    /// have yet to write on its volumes.
+    /// Adds what a job needs before it changes disk files: which of them other hosts use and, for a
+    /// restore or a standby, its status and what other jobs have yet to write on its volumes.
     pub(super) async fn add_restore_facts(
         &self,
         reply: &mut rpc::AskReply,
@@ -62,18 +68,34 @@ impl AgentService {
         host: &str,
         files: &[String],
     ) {
-        let writes_disks = |job: &&Job| matches!(job.work, Work::Restore(_) | Work::Standby(_));
-        let Some(job) = self.read(|state| state.jobs.get(id).filter(writes_disks).cloned()) else {
-            return;
+        let Some(job) = self.read(|state| state.jobs.get(id).cloned()) else { return };
+        let change = match job.work {
+            Work::Restore(_) | Work::Standby(_) => FileChange::Replace,
+            Work::Backup { .. } if !files.is_empty() => FileChange::Merge,
+            Work::Backup { .. } | Work::Cleanup { .. } => return,
         };
 
-        let used_files = self.leader.files_used_elsewhere(host, files).await;
+        let deadline = Instant::now() + FILE_USERS_TIMEOUT;
+        let used_files = self.leader.files_used_elsewhere(host, files, change, deadline).await;
+        if change == FileChange::Merge {
+            reply.restore = Some(with_only(used_files));
+            return;
+        }
+
         let live = self.leader.live();
         self.read(|state| {
             reply.space_claims = claims_before(state, &live, &job);
             reply.restore =
                 state.jobs.get(id).and_then(|job| status(state, &live, job, used_files));
         });
+    }
+}
+
+fn with_only(used_files: UsedFiles) -> rpc::RestoreStatus {
+    rpc::RestoreStatus {
+        used_files: used_files.reasons.into_iter().collect(),
+        unchecked_files: used_files.unchecked,
+        ..rpc::RestoreStatus::default()
     }
 }
 
@@ -103,11 +125,11 @@ fn status(
         new_owner: state.new_owner(job).cloned().unwrap_or_default(),
         must_resume: job.must_resume(),
         is_alone: !state.jobs.restores().any(is_rival),
-        used_files: used_files.into_iter().collect(),
         running_original: running_original(state, live, job, restore)
             .or_else(|| stand_in_of_original(state, job, restore))
             .unwrap_or_default(),
         has_failed: restore.undo == Some(JobEnd::Failed),
+        ..with_only(used_files)
     })
 }
 

@@ -66,6 +66,8 @@ pub struct RestoreOptions {
     pub keep_addresses: bool,
     /// Encrypted disks may be written in the clear.
     pub decrypt: bool,
+    /// The host may go on although it finds harm to the VM, such as the end of its replication.
+    pub force: bool,
     pub overwrite: bool,
     pub power_on: bool,
     pub highly_available: bool,

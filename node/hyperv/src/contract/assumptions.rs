@@ -64,7 +64,7 @@ pub const ASSUMPTIONS: &[Assumption] = &[
     optional("restore-checkpoints", "a checkpoint's definition lists the VM's own checkpoints", "`--with-checkpoints` is refused"),
     optional("instant-recovery", "a VM runs from disks that the agent serves through iSCSI, and keeps its writes", "instant recovery fails"),
     optional("export", "a checkpoint's definition can be exported, and the checkpoint is merged afterwards", "leave `export_definition` off"),
-    optional("keep-guid", "a checkpoint's definition has the GUID of its VM", "`--keep-guid` and `--replace` are refused; see `keep-guid-export`"),
+    optional("keep-guid", "a checkpoint's definition has the GUID of its VM", "a restored VM gets a new GUID; see `keep-guid-export`"),
     optional("keep-guid-export", "an exported definition has the GUID of its VM", "`export_definition` does not help"),
     optional("tpm", "a backup can name the guardians of a virtual TPM", "a restore cannot say which certificates a host needs"),
     essential("copy", "a copy of a generation 2 VM shares no address and no file with its original", "restores beside the original are refused"),

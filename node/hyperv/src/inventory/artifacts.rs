@@ -7,9 +7,7 @@ use outrider_hypervisor::orphans::{
     ChainArtifact, CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_hypervisor::paths::is_same;
-use outrider_hypervisor::{
-    DependentDisk, HypervisorError, PowerState, ReplicaRole, VmSummary, is_outrider_name,
-};
+use outrider_hypervisor::{HypervisorError, is_outrider_name};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 
@@ -80,31 +78,6 @@ impl HyperV {
             }
         }
         Ok(vms.into_values().filter(|vm| !vm.is_empty()).collect())
-    }
-
-    /// A disk of another VM of this host that has an active disk of `vm` among its parents.
-    pub(crate) async fn find_dependent_disk(
-        &self,
-        vm: &VmSummary,
-    ) -> Result<Option<DependentDisk>, HypervisorError> {
-        // A disk that is being written to cannot be a parent.
-        if vm.power == PowerState::Running || vm.replica != ReplicaRole::None {
-            return Ok(None);
-        }
-        let is_own =
-            |file: &String| vm.disks.iter().any(|disk| is_same(disk.path.as_ref(), file.as_ref()));
-        let disks =
-            self.provider.query("list all disks", &format!("SELECT * FROM {STORAGE}")).await?;
-        for object in disks.iter().filter(|o| is_virtual_disk(o)) {
-            let path = object.array("HostResource").first().and_then(Value::as_str);
-            let Some(path) = path.filter(|_| wql::settings_guid(object) != Some(vm.guid.0)) else {
-                continue;
-            };
-            if let Some(parent) = self.chain_of(path).await.0.into_iter().skip(1).find(is_own) {
-                return Ok(Some(DependentDisk { path: path.to_owned(), parent }));
-            }
-        }
-        Ok(None)
     }
 
     /// A file and its parents, as far as the image service reports them.

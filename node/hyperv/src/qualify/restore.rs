@@ -188,9 +188,7 @@ impl Qualification {
         self.remove_vm(restored).await?;
         match restored == definition.vm {
             true => Ok(String::new()),
-            false => Err(Failure::DataLoss(format!(
-                "the restore succeeded, and the VM has the GUID {restored}"
-            ))),
+            false => Err(Failure::Differs(format!("the VM got the new GUID {restored}"))),
         }
     }
 

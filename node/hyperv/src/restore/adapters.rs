@@ -93,6 +93,10 @@ pub(super) fn connections(
     beside: bool,
     adjustments: &mut Vec<String>,
 ) -> Result<Vec<Object>, HypervisorError> {
+    if new.networks.disconnect {
+        return Ok(disconnected(parts));
+    }
+
     let mut out = Vec::new();
     for port in parts.iter().filter(|o| o.str("ResourceSubType").is_some_and(is_adapter)) {
         let name = port.str("ElementName").unwrap_or_default();
@@ -106,7 +110,7 @@ pub(super) fn connections(
         for connection in parts.iter().filter(of_port) {
             let Some(asked) = asked_switch(connection, switches) else { continue };
             let mut changed = connection.clone();
-            if has_address_of_original && !new.networks.disconnect {
+            if has_address_of_original {
                 adjustments.push(format!(
                     "the adapter {name:?} has the static address {mac} of the original, which may be running: it was left unconnected; give it \
                      another address before you connect it"
@@ -123,15 +127,13 @@ pub(super) fn connections(
                     changed.set("HostResource", Value::Array(vec![path]));
                 }
                 Connection::Off => {
-                    if !new.networks.disconnect {
-                        adjustments.push(format!(
-                            "the adapter {name:?} was connected to the switch {:?}, which this \
-                             host does not have: it was left unconnected; connect it, or restore \
-                             with --switch {}",
-                            asked.name,
-                            quote(format!("{}=NEW", asked.name))
-                        ));
-                    }
+                    adjustments.push(format!(
+                        "the adapter {name:?} was connected to the switch {:?}, which this host \
+                         does not have: it was left unconnected; connect it, or restore with \
+                         --switch {}",
+                        asked.name,
+                        quote(format!("{}=NEW", asked.name))
+                    ));
                     changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
                 }
             }
@@ -139,6 +141,30 @@ pub(super) fn connections(
         }
     }
     Ok(out)
+}
+
+/// Also the connections that name no switch: they get one from a resource pool when the VM starts.
+fn disconnected(parts: &[Object]) -> Vec<Object> {
+    let is_enabled =
+        |part: &&Object| part.class == CONNECTION && part.u64("EnabledState") != Some(DISABLED);
+    let disabled = u32::try_from(DISABLED).unwrap_or(3);
+
+    parts.iter().filter(is_enabled).map(|it| it.clone().with("EnabledState", disabled)).collect()
+}
+
+/// The adapters that have lost the address of the recovery point, with that address as a static one.
+pub(super) fn with_former_addresses(parts: &[Object], nics: &[Nic]) -> Vec<Object> {
+    let restore = |port: &Object| {
+        let slot = wql::slot(port.str("InstanceID")?)?;
+        let nic = nics.iter().find(|nic| nic.slot.eq_ignore_ascii_case(slot))?;
+
+        let had_address = !nic.mac.is_empty() && nic.mac != UNASSIGNED;
+        (had_address && port.str("Address") != Some(&nic.mac))
+            .then(|| port.clone().with("Address", nic.mac.as_str()).with("StaticMacAddress", true))
+    };
+
+    let ports = parts.iter().filter(|part| part.str("ResourceSubType").is_some_and(is_adapter));
+    ports.filter_map(restore).collect()
 }
 
 fn is_adapter(kind: &str) -> bool {
@@ -190,6 +216,16 @@ mod tests {
         assert_eq!(chosen(&switch("X", "DMZ"), &rest), Ok(Connection::To(&here[1])));
         let off = NetworkMapping { disconnect: true, ..NetworkMapping::default() };
         assert_eq!(chosen(&switch("A1", "LAN"), &off), Ok(Connection::Off));
+    }
+
+    #[test]
+    fn a_disconnected_vm_also_loses_a_connection_that_names_no_switch() {
+        let of_pool = Object::new(CONNECTION, "c").with("PoolID", "Tenants");
+        let networks = NetworkMapping { disconnect: true, ..NetworkMapping::default() };
+        let new = NewVm { networks, ..NewVm::default() };
+
+        let changed = connections(&[of_pool], &[], &new, true, &mut Vec::new()).expect("decided");
+        assert_eq!(changed[0].u64("EnabledState"), Some(DISABLED));
     }
 
     #[test]

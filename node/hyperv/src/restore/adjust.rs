@@ -69,6 +69,9 @@ impl HyperV {
         if is_new_copy {
             adjustments.extend(release_addresses(planned, &parts).await?);
         }
+        if new.is_successor {
+            adjustments.extend(pin_addresses(planned, &parts, new).await?);
+        }
         if is_new_copy || new.is_duplicate() {
             adjustments.extend(limit_start_action(planned, new).await?);
         }
@@ -80,7 +83,7 @@ impl HyperV {
     /// Whether the new VM is a copy of one that exists, or that ran where this host cannot look.
     pub(super) async fn is_beside_original(&self, new: &NewVm) -> Result<bool, HypervisorError> {
         let Some(original) = new.original else { return Ok(false) };
-        if new.keep_guid || new.takes_over || new.replaces == Some(original.guid) {
+        if new.keeps_addresses() || new.replaces == Some(original.guid) {
             return Ok(false);
         }
         let cluster = self.cluster.view().await?;
@@ -284,6 +287,31 @@ async fn release_addresses(
         ))
     };
     Ok(parts.iter().filter_map(note).collect())
+}
+
+/// A host may take the dynamic addresses from a VM that gets a new GUID. They return as static ones.
+async fn pin_addresses(
+    planned: &PlannedVm<'_>,
+    parts: &[Object],
+    new: &NewVm,
+) -> Result<Vec<String>, HypervisorError> {
+    let ports = adapters::with_former_addresses(parts, &new.machine.nics);
+    let doing = "give the adapters their MAC addresses";
+    let change = planned.provider.modify_devices(planned.lease, doing, &ports, &["Address"]);
+    let result = unless_lease_lost(change.await)?;
+
+    let note = |port: &Object| {
+        let name = port.str("ElementName").unwrap_or_default();
+        let mac = port.str("Address").unwrap_or_default();
+        match &result {
+            Ok(()) => format!("the adapter {name:?} keeps its MAC address {mac} as a static one"),
+            Err(error) => format!(
+                "the adapter {name:?} could not keep its MAC address ({error}): set it with \
+                 `Set-VMNetworkAdapter -StaticMacAddress {mac}`"
+            ),
+        }
+    };
+    Ok(ports.iter().map(note).collect())
 }
 
 /// Sets the VM's name and folders. Any folder but that of its configuration may stay, with a warning.

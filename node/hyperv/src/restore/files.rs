@@ -1,7 +1,6 @@
 //! The files of the VMs of this host, and what the host lacks for a restored one.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::requirements::adapted;
@@ -19,10 +18,6 @@ use crate::backup::user_checkpoints::USER_CHECKPOINT;
 use crate::error::unexpected;
 use crate::inventory::artifacts::is_child;
 use crate::inventory::disks::{described, is_image};
-use crate::provider::poll;
-
-/// Another job may be renaming, creating or merging a file at the moment when it is read.
-const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HyperV {
     pub(super) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
@@ -81,32 +76,13 @@ impl HyperV {
         except: Option<VmGuid>,
     ) -> Result<Vec<PathBuf>, HypervisorError> {
         let doing = "find the parents of the disks of other VMs";
-        let mut used = Vec::new();
-        for vm in self.list_local().await?.into_iter().filter(|vm| Some(vm.guid) != except) {
-            for disk in vm.disks.into_iter().filter(is_image) {
-                let chain = poll(UNREADABLE_TIMEOUT, || self.known_chain(&disk.path)).await?;
-                let chain = chain.ok_or_else(|| {
-                    unexpected(doing, "one cannot be read, which the agent's log names")
-                })?;
-                used.extend(chain.into_iter().map(PathBuf::from));
-            }
-        }
+        let vms = self.list_local().await?.into_iter().filter(|vm| Some(vm.guid) != except);
+        let leaves = vms.flat_map(|vm| vm.disks).filter(is_image).map(|disk| disk.path).collect();
+        let used = self.known_chains(leaves).await?.concat();
+
         let files = files.to_vec();
         let found = blocking::spawn(move || files_among(&files, &used));
         found.await.map_err(|error| unexpected(doing, error.to_string()))
-    }
-
-    /// A file and its parents. A missing file has no parent; those of an unreadable one are unknown.
-    async fn known_chain(&self, leaf: &str) -> Result<Option<Vec<String>>, HypervisorError> {
-        let (chain, broken) = self.chain_of(leaf).await;
-
-        if let Some((why, last)) = broken.zip(chain.last())
-            && !matches!(tokio::fs::try_exists(last).await, Ok(false))
-        {
-            tracing::warn!(file = last, why, "cannot read the parent of a disk");
-            return Ok(None);
-        }
-        Ok(Some(chain))
     }
 
     pub(super) async fn missing_resources(
@@ -135,7 +111,7 @@ impl HyperV {
             && self.is_beside_original(new).await?
         {
             let remedy = "it is static and the original may use it, so its adapter is \
-                          disconnected from its switch; a lost VM keeps it with --keep-guid";
+                          disconnected from its switch; a lost VM keeps it without --new-guid";
             missing.extend(
                 static_addresses.into_iter().map(|mac| adapted("MAC address", mac, remedy)),
             );

@@ -24,40 +24,72 @@ impl HyperV {
         lease: &Lease,
         new: &NewVm,
     ) -> Result<DefinedVm, HypervisorError> {
-        let planned = self.import(lease, new, new.keep_guid).await?;
+        let (planned, refusal) = self.import_with_identity(lease, new).await?;
         let vm = planned.guid;
-        let mut adjustments = match self.realize(&planned, new).await {
-            Ok(adjustments) => adjustments,
+        let new = &NewVm {
+            keep_guid: new.keep_guid && refusal.is_none(),
+            is_successor: new.is_successor || refusal.is_some(),
+            ..new.clone()
+        };
+
+        let mut adjustments = Vec::from_iter(refusal.map(|refusal| {
+            format!(
+                "the VM has the new GUID {vm}, because the host refused its own ({refusal}); it \
+                 keeps its MAC addresses, its cluster role and its recovery points"
+            )
+        }));
+        match self.realize(&planned, new).await {
+            Ok(changes) => adjustments.extend(changes),
             Err(e) => {
                 if let Err(left) = planned.remove().await {
                     tracing::warn!(%vm, error = %left, "a planned VM may stay behind");
                 }
                 return Err(e);
             }
-        };
+        }
         adjustments.extend(self.finish(lease, vm, new).await?);
         Ok(DefinedVm { vm, adjustments })
     }
 
-    /// Imports the definition under its own GUID, and removes the planned VM again. No source says
-    /// whether the definition of a checkpoint has the GUID of its VM.
-    pub(super) async fn check_guid(
-        &self,
-        lease: &Lease,
+    /// Imports the definition under the GUID that is wanted. If the host refuses that although no VM
+    /// has it, the planned VM gets a new one, and the refusal is returned with it.
+    async fn import_with_identity<'a>(
+        &'a self,
+        lease: &'a Lease,
         new: &NewVm,
-    ) -> Result<(), HypervisorError> {
-        let Some(original) = new.original.filter(|_| new.keep_guid) else { return Ok(()) };
-        let call = import_call(&new.definition, None, true);
-        let import = match self.system(original.guid).await? {
-            None => self.provider.change(lease, call).await?,
-            Some(_) => match self.provider.change_once(lease, &call).await {
-                // The GUID is taken, so it is the right one. The rehearsal finds any other objection.
-                Err(HypervisorError::Refused { .. }) => return Ok(()),
-                import => import?,
-            },
+    ) -> Result<(PlannedVm<'a>, Option<String>), HypervisorError> {
+        let is_final = |error: &HypervisorError| {
+            matches!(error, HypervisorError::Refused { .. }) && error.retry() == RetryHint::Never
         };
-        let planned = PlannedVm::of_import(&self.provider, lease, import, &new.folder).await?;
-        self.end_trial(&planned, new, has_wanted_guid(&planned, new)).await
+        let mut import = self.import(lease, new, new.keep_guid).await;
+        let Some(original) = new.original.filter(|_| new.keep_guid) else {
+            return Ok((import?, None));
+        };
+
+        // A passing failure must not cost the VM its GUID.
+        if import.as_ref().is_err_and(is_final) {
+            import = self.import(lease, new, true).await;
+        }
+
+        let refusal = match import {
+            Ok(planned) if planned.guid == original.guid => return Ok((planned, None)),
+            // No source says whether the definition of a checkpoint has the GUID of its VM.
+            Ok(planned) => {
+                self.end_trial(&planned, new, Ok(())).await?;
+                format!("the definition in the recovery point has {}", planned.guid)
+            }
+            Err(error) if is_final(&error) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+
+        let guid = original.guid;
+        if self.system(guid).await?.is_some() || self.cluster.owner_of(guid).await?.is_some() {
+            return Err(unexpected(
+                "import the definition",
+                format!("a VM with the GUID {guid} exists already ({refusal})"),
+            ));
+        }
+        Ok((self.import(lease, new, false).await?, Some(refusal)))
     }
 
     /// Imports the definition with its checkpoints, and removes the planned VM again.
@@ -120,7 +152,13 @@ impl HyperV {
         planned: &PlannedVm<'_>,
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
-        has_wanted_guid(planned, new)?;
+        if new.original.is_some_and(|original| !new.keep_guid && planned.guid == original.guid) {
+            return Err(unexpected(
+                "import the definition under a new GUID",
+                "the planned VM has the GUID of the original",
+            ));
+        }
+
         let adjustments = self.fit(planned, new).await?;
         self.register(planned).await?;
         Ok([adjustments.others, adjustments.hardware].concat())
@@ -282,24 +320,5 @@ impl HyperV {
             tracing::warn!(%vm, ?again, "the VM could not be removed and was clustered again");
         }
         removed
-    }
-}
-
-fn has_wanted_guid(planned: &PlannedVm<'_>, new: &NewVm) -> Result<(), HypervisorError> {
-    match new.original {
-        Some(original) if new.keep_guid && planned.guid != original.guid => {
-            Err(HypervisorError::Unsupported {
-                doing: format!(
-                    "restore the VM with its GUID {}: the definition in this recovery point gives it {}",
-                    original.guid, planned.guid
-                ),
-                remedy: "restore without --keep-guid; for later backups, see `export_definition` in docs/operations/hyperv.md",
-            })
-        }
-        Some(original) if !new.keep_guid && planned.guid == original.guid => Err(unexpected(
-            "import the definition under a new GUID",
-            "the planned VM has the GUID of the original",
-        )),
-        _ => Ok(()),
     }
 }

@@ -16,6 +16,7 @@ use outrider_hypervisor::{
     VmDisk, is_outrider_name,
 };
 use outrider_proto::ids::{CheckpointId, VmGuid};
+use outrider_proto::risk::Risk;
 use outrider_wmi::Object;
 use serde::{Deserialize, Serialize};
 
@@ -73,10 +74,13 @@ impl RollbackHost for HyperV {
         }
 
         if let Some(reason) = checkpoint_obstacle(&state.vm.disks) {
-            facts.warnings.push(format!(
-                "the guest of VM {name:?} gets no new VM generation ID, because {reason}: restore \
-                 a domain controller with `outrider restore --overwrite` instead"
-            ));
+            let harm = format!(
+                "the guest of VM {name:?} would get no new VM generation ID, because {reason}, so \
+                 a domain controller would not notice the rollback, and damage its directory: use \
+                 `outrider restore --overwrite` instead"
+            );
+            facts.risk = Some(Risk::new(harm, "--force"));
+            facts.warnings.push(format!("the guest of VM {name:?} gets no new VM generation ID"));
             facts.keep_obstacle = Some(reason);
         } else if state.facts.user_snapshots == UserCheckpointType::Disabled {
             facts.remarks.push(

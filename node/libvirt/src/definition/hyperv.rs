@@ -168,7 +168,7 @@ fn adapter(
     let mut parts = format!("<model type='{model}'/>");
     // A dynamic address is all zeros until the VM's first start.
     if let Ok(mac @ 1..) = u64::from_str_radix(&nic.mac, 16)
-        && new.keep_guid
+        && new.is_same_vm()
     {
         let octets: Vec<String> =
             mac.to_be_bytes()[2..].iter().map(|octet| format!("{octet:02x}")).collect();

@@ -84,7 +84,7 @@ pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainP
 
     let first_device_note = rewriter.notes.len();
     rewriter.notes.append(&mut rewriter.shared_disk_notes);
-    if !new.keep_guid {
+    if !new.is_same_vm() {
         devices.children().for_each(|device| rewriter.separate_from_original(device));
         for passed in children(root, "commandline") {
             rewriter.edits.remove(passed);
@@ -223,13 +223,13 @@ impl Rewriter<'_> {
             _ if new.networks.disconnect => Some(None),
             Some(name) if choice.is_none() && host.attachment(name).is_some() => None,
             Some(name) => Some(host.attachment(name)),
-            None => (is_exclusive && !new.keep_guid).then_some(None),
+            None => (is_exclusive && !new.is_same_vm()).then_some(None),
         };
         let Some(attachment) = replacement else {
             let own = node
                 .children()
                 .filter(|n| n.has_tag_name("mac") && !new.takes_over || n.has_tag_name("target"));
-            own.filter(|_| !new.keep_guid).for_each(|part| self.edits.remove(part));
+            own.filter(|_| !new.is_same_vm()).for_each(|part| self.edits.remove(part));
             source.into_iter().for_each(|source| self.edits.remove_attribute(source, "portid"));
             return;
         };
@@ -245,11 +245,11 @@ impl Rewriter<'_> {
         }
         let is_mapped = attachment.is_some() && test.is_none();
         let is_kept = |part: &Node<'_, '_>| match part.tag_name().name() {
-            "mac" => new.keep_guid || new.takes_over || test.is_some(),
+            "mac" => new.keeps_addresses() || test.is_some(),
             "model" | "address" | "boot" | "rom" => true,
             "source" | "" => false,
             "link" => attachment.is_some(),
-            name => is_mapped && (name != "target" || new.keep_guid),
+            name => is_mapped && (name != "target" || new.is_same_vm()),
         };
         let text = node.document().input_text();
         let parts: String =
@@ -485,6 +485,17 @@ mod tests {
         }
         new.replaces = None;
         assert!(!rewritten(&new, vm, true).expect("rewritten").xml.contains("/dev/quorum"));
+    }
+
+    #[test]
+    fn a_successor_has_the_addresses_and_devices_of_its_original_also_when_disconnected() {
+        for disconnect in [false, true] {
+            let mut new = NewVm { is_successor: true, ..restore() };
+            new.networks.disconnect = disconnect;
+
+            let xml = rewritten(&new, VmGuid::random(), true).expect("rewritten").xml;
+            assert!(xml.contains("52:54:00:60:10:a6") && xml.contains("hostdev"), "{xml}");
+        }
     }
 
     #[test]

@@ -30,11 +30,15 @@ impl Host {
             Err(error) if error.code().is_none() => return Err(error),
             // A disk is stored decrypted.
             Err(_) if purpose != SecretPurpose::Tpm => return Ok(false),
-            Err(error) => needs.warnings.push(format!(
-                "the recovery point lacks the secret {} that encrypts the VM's TPM ({error}); without it no other host can start \
-                 the VM: define it anew with private='no', or keep its value yourself and set --skip-secrets for the VM's group",
-                name_of(id)
-            )),
+            Err(error) => {
+                needs.lacks_tpm_keys = true;
+                needs.warnings.push(format!(
+                    "the recovery point lacks the secret {} that encrypts the VM's TPM ({error}); \
+                     without it no other host can start the VM: define it anew with private='no', \
+                     or keep its value yourself and set --skip-secrets for the VM's group",
+                    name_of(id)
+                ));
+            }
         }
         Ok(true)
     }

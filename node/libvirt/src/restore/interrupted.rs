@@ -56,7 +56,7 @@ fn inherits_autostart(new: &NewVm) -> bool {
 
     let replaces_original =
         new.original.is_some_and(|original| new.replaces == Some(original.guid));
-    new.keep_guid || new.takes_over || replaces_original
+    new.keeps_addresses() || replaces_original
 }
 
 #[async_trait]

@@ -55,6 +55,16 @@ pub(crate) fn disconnected(argv: &[String]) -> Vec<String> {
         hub += 1;
         out.extend(lone.into_iter().flat_map(|value| [argument.clone(), value]));
     }
+
+    // Without any of these options, QEMU adds an adapter and connects it through the host.
+    let ends_default = |argument: &String| {
+        let option = argument.trim_start_matches('-');
+        argument.starts_with('-') && matches!(option, "netdev" | "nic" | "net" | "nodefaults")
+    };
+    if !out.iter().any(ends_default) {
+        let had_default = !argv.iter().any(ends_default);
+        out.extend(["-net", if had_default { "nic" } else { "none" }].map(str::to_owned));
+    }
     out
 }
 
@@ -88,5 +98,8 @@ mod tests {
             made(r#"qemu -netdev {"type":"user","id":"a"} -net nic -net user -nic none -S"#),
             "qemu -netdev hubport,hubid=1000,id=a -net nic -nic none -S"
         );
+        assert_eq!(made("qemu -S"), "qemu -S -net nic");
+        assert_eq!(made("qemu -net user"), "qemu -net none");
+        assert_eq!(made("qemu -nodefaults"), "qemu -nodefaults");
     }
 }

@@ -148,7 +148,7 @@ impl Qemu {
             let wanted = RewriteRequest::new(new, &original, self.fleet.folder());
             let mut planned = original.rewritten(&wanted).map_err(unusable)?;
             // A VM of the same name is the only one here that has these sockets and files.
-            let is_copy = !new.keep_guid
+            let is_copy = !new.is_same_vm()
                 && new.name != original.name
                 && new.replaces != Some(VmGuid(original.uuid));
             if is_copy {

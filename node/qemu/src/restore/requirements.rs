@@ -18,6 +18,7 @@ pub(crate) fn of_backup(definition: &VmDefinition) -> StartRequirements {
     let paths = definition.required_paths().into_iter().filter(|file| file.kind != "emulator");
     needs.external.extend(paths.map(|file| format!("{} {}", file.kind, file.path.display())));
     if definition.has_emulated_tpm() {
+        needs.lacks_tpm_keys = true;
         needs.warnings.push(
             "the recovery point lacks the state of the VM's TPM, and so the keys that are sealed in it: back up the folder of its \
              swtpm yourself, or run the VM under libvirt"

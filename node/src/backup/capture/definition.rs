@@ -25,6 +25,7 @@ pub(super) struct SavedDefinition {
     pub(super) content: PointContent,
     pub(super) machine: Machine,
     pub(super) guardian_keys: Vec<GuardianKeys>,
+    pub(super) lacks_tpm_keys: bool,
 }
 
 impl Capture<'_> {
@@ -54,7 +55,8 @@ impl Capture<'_> {
         let content = self.point_content(&files, notes).await?;
         let machine = machine(context, vm.guid, self.open, notes.warnings).await?;
         let guardian_keys = guardians::export(context, work, &machine, notes.warnings).await;
-        Ok(SavedDefinition { files, sets, content, machine, guardian_keys })
+        let lacks_tpm_keys = requirements.lacks_tpm_keys;
+        Ok(SavedDefinition { files, sets, content, machine, guardian_keys, lacks_tpm_keys })
     }
 
     /// What a restore can make of a point with these configuration files.

@@ -1,13 +1,13 @@
 //! Keeps the keys that open a VM's virtual TPM with its recovery point, if its group allows that.
 
 use outrider_hypervisor::Hypervisor;
-use outrider_proto::manifest::{GuardianKeys, Machine};
+use outrider_proto::manifest::{GuardianKeys, Machine, Manifest};
 use outrider_proto::rpc::{BackupWork, GuardianReport};
 
 use crate::job::JobContext;
 
 /// Exports the private keys of the VM's guardians. A failure does not fail the backup: it is a
-/// warning here, and an alarm of the coordinators.
+/// warning here, and the coordinators do not count the VM as protected.
 pub(super) async fn export(
     context: &JobContext,
     work: &BackupWork,
@@ -44,11 +44,11 @@ pub(super) async fn export(
 }
 
 /// What the coordinators learn about the guardians.
-pub(in crate::backup) fn report(machine: &Machine, kept: &[GuardianKeys]) -> GuardianReport {
-    let tpm = machine.security.as_ref().filter(|s| s.tpm);
+pub(in crate::backup) fn report(manifest: &Manifest, lacks_tpm_keys: bool) -> GuardianReport {
+    let tpm = manifest.machine.security.as_ref().filter(|s| s.tpm);
     GuardianReport {
-        has_tpm: tpm.is_some(),
+        has_tpm: tpm.is_some() || lacks_tpm_keys,
         guardians: tpm.iter().flat_map(|s| &s.guardians).map(|g| g.signing.clone()).collect(),
-        keys_kept: !kept.is_empty(),
+        keys_kept: !manifest.guardian_keys.is_empty(),
     }
 }

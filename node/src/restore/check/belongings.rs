@@ -6,6 +6,7 @@ use outrider_hypervisor::{DiskFiles, NewVm, SharedDisk};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::ImageFormat;
 use outrider_proto::model::OmittedDisk;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{DiskConversion, DiskPlace, RestorePreview};
 
 use super::former_paths::counterparts;
@@ -14,6 +15,7 @@ use crate::job::JobError;
 use crate::restore::blocking;
 use crate::restore::finish::deletion::DeletionPlan;
 use crate::restore::finish::kept_folders::used_bytes;
+use crate::restore::request::FORCE;
 
 pub(crate) struct Belongings {
     /// The restored VM gets these.
@@ -57,8 +59,9 @@ impl RestoreInputs<'_> {
 
     /// Refuses if the restore would remove a cluster role that holds more than its VM.
     pub(crate) async fn check_role(self, new: &NewVm) -> Result<(), JobError> {
-        let original = self.manifest.vm.guid;
-        let takes_lost_role = new.keep_guid || new.clustered && new.name == self.manifest.vm_name;
+        let original = new.original.map_or(self.manifest.vm.guid, |original| original.guid);
+        let takes_lost_role =
+            new.is_same_vm() || new.clustered && new.name == self.manifest.vm_name;
 
         let vm = match new.replaces {
             Some(old_vm) => old_vm,
@@ -92,6 +95,22 @@ impl RestoreInputs<'_> {
 }
 
 impl Belongings {
+    /// What the restored VM cannot take over, and cannot do without.
+    pub(crate) fn risk(&self) -> Option<Risk> {
+        let mut harms = Vec::new();
+        if self.is_replicated {
+            harms.push(format!("the VM's {REPLICATION_ENDS}"));
+        }
+        for slot in &self.lost_adapters {
+            harms.push(format!(
+                "the restored VM would lack the Fibre Channel adapter {slot} and its disks, \
+                 because it was added after the backup"
+            ));
+        }
+
+        (!harms.is_empty()).then(|| Risk::new(harms.join("; "), FORCE))
+    }
+
     /// Adds a line for each belonging to a plan. `used_elsewhere` says why another host needs a file.
     pub(super) fn describe<'a>(
         &self,

@@ -8,13 +8,14 @@ use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
 use outrider_hypervisor::{HostFacts, Hypervisor, Inventory};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{DiskPlace, MissingResource};
 use outrider_proto::windows_names::{NodeName, ResourceName};
 
 use super::location::{self, RestoreLocation};
 use super::{former_paths, host};
 use crate::job::JobError;
-use crate::restore::request::{PointContent, RestoreRequest, StartMode};
+use crate::restore::request::{FORCE, PointContent, RestoreRequest, StartMode};
 use crate::restore::space::volumes::HostVolumes;
 use crate::restore::start::{boot, instant_recovery};
 use crate::restore::without_vm::export;
@@ -70,7 +71,7 @@ pub(crate) async fn manifest(
 }
 
 /// The warning for files of a clustered VM in a folder that the other nodes do not reach.
-pub(crate) fn unshared_folder_warning(
+pub(crate) fn failover_harm(
     hypervisor: &dyn Hypervisor,
     folder: &Path,
     roots: &[(PathBuf, u64)],
@@ -81,8 +82,8 @@ pub(crate) fn unshared_folder_warning(
 
     (hypervisor.cluster().is_some() && !is_shared).then(|| {
         format!(
-            "{} is on no Cluster Shared Volume, so the clustered VM cannot migrate or fail over: \
-             choose a shared folder, or move the files to one with Move-VMStorage",
+            "{} is on no Cluster Shared Volume, so the clustered VM cannot migrate or fail over \
+             with files there: choose a shared folder",
             folder.display()
         )
     })
@@ -135,6 +136,11 @@ impl<'a> RestoreInputs<'a> {
             self.check_path(folder)?;
         }
         Ok(warnings)
+    }
+
+    /// Goes on only without a risk, or with the operator's consent.
+    pub(crate) fn accept(self, risk: Option<Risk>) -> Result<(), JobError> {
+        Ok(risk.map_or(Ok(()), |risk| risk.unless(self.request.accepts_harm))?)
     }
 
     /// Chooses the folders, and finds the VM that is replaced.
@@ -217,12 +223,12 @@ impl<'a> RestoreInputs<'a> {
         Ok(owner.filter(|owner| *owner != this_node && is_up(owner)))
     }
 
-    /// Warns if the restored VM gets a cluster role, and a folder that only this host reaches.
-    pub(crate) fn failover_warning(
+    /// The restored VM may get a cluster role, and a folder that only this host reaches.
+    pub(crate) fn failover_risk(
         self,
         inventory: &Inventory,
         roots: &[(PathBuf, u64)],
-    ) -> Option<String> {
+    ) -> Option<Risk> {
         let Self { hypervisor, manifest, request, .. } = self;
         let folder = request.destination.named_folder()?;
 
@@ -234,7 +240,7 @@ impl<'a> RestoreInputs<'a> {
         if !had_role && !request.is_highly_available {
             return None;
         }
-        unshared_folder_warning(hypervisor.as_ref(), folder, roots)
+        failover_harm(hypervisor.as_ref(), folder, roots).map(|harm| Risk::new(harm, FORCE))
     }
 
     /// The working node that has the original, if a copy would get the original's name.

@@ -98,7 +98,7 @@ pub(crate) async fn run(
         let named_vm = request.named_replacement();
         inventory.vms.retain(|vm| vm.guid == manifest.vm.guid || Some(vm.guid) == named_vm);
     }
-    preview.remarks.extend(inputs.failover_warning(&inventory, &volumes.roots));
+    let failover_risk = inputs.failover_risk(&inventory, &volumes.roots);
     let target = inputs.locate(inventory, &volumes, &preview.disks, JobId::random()).await?;
     preview.folder = target.folder.display().to_string();
 
@@ -117,6 +117,14 @@ pub(crate) async fn run(
 
     add_effects(inputs, &facts, &new, preview).await?;
     inputs.check_role(&new).await?;
+    if let Some(old_vm) = target.replaces {
+        inputs.accept(inputs.belongings(old_vm, &new).await?.risk())?;
+
+        let targets = super::clones::merge_targets(&hypervisor.vm_files(old_vm).await?);
+        let used_elsewhere = BTreeMap::from_iter(question.used_files.clone());
+        inputs.accept(super::clones::risk(inputs, old_vm, &targets, &used_elsewhere).await)?;
+    }
+    inputs.accept(failover_risk)?;
 
     let has_trial = hypervisor.planned_vms().is_some_and(|vms| vms.validates_hardware(&new));
     if has_trial && question.trial_ms > 0 {

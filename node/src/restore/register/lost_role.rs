@@ -12,10 +12,10 @@ impl VmRestore<'_> {
         if self.request.keeps_guid() {
             self.remove_lost_role(&new, self.manifest.vm.guid).await?;
         } else if let Some(original) = new.original
-            && new.name == self.manifest.vm_name
+            && (new.is_successor || new.name == self.manifest.vm_name)
             && let Ok(Some(role)) = self.context.hypervisor.role_of_lost_vm(original.guid).await
         {
-            if new.clustered {
+            if new.clustered || new.is_successor {
                 self.remove_lost_role(&new, original.guid).await?;
             } else {
                 self.warnings.push(format!(

@@ -35,6 +35,7 @@ impl RestoreInputs<'_> {
             other_folders: target.other_folders(),
             name: target.name.clone(),
             keep_guid: request.keeps_guid(),
+            is_successor: request.identity == VmIdentity::Successor,
             // A rebuilt original keeps the MAC addresses, even if it needs a new GUID.
             takes_over: matches!(request.source.content, PointContent::Failback { .. }),
             test_network: None,

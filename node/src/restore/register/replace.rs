@@ -77,6 +77,7 @@ impl VmRestore<'_> {
         } else {
             self.inputs().check_role(new).await?;
             let belongings = self.inputs().belongings(old_vm, new).await?;
+            self.inputs().accept(belongings.risk())?;
             let new = NewVm { shared_disks: Some(belongings.shared_disks.clone()), ..new.clone() };
 
             // The rehearsal finds the host's objections to the new VM while the old one still runs.

@@ -11,6 +11,7 @@ use outrider_hypervisor::{DiskAtRest, DiskFiles, Hypervisor, PowerState, RetryHi
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::{parse, vm_key};
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{
     PlannedFile, RestoreEffects, RestorePreview, RestorePreviewRequest, RollbackWork,
 };
@@ -22,6 +23,7 @@ use crate::restore::check::former_paths::{counterparts, recorded_path};
 use crate::restore::check::{inputs, location};
 use crate::restore::difference::root_of;
 use crate::restore::files::file_stamp;
+use crate::restore::request::FORCE;
 use crate::restore::request::{self, RestoreRequest};
 use crate::restore::space::volumes::HostVolumes;
 use crate::restore::space::{SpaceGuard, SpaceNeed};
@@ -92,7 +94,8 @@ pub(crate) async fn preview(
     }
 
     let plan = inputs.plan().await?;
-    inputs.require_unshared(&plan, &BTreeMap::from_iter(question.used_files.clone())).await?;
+    let used_elsewhere = BTreeMap::from_iter(question.used_files.clone());
+    inputs.require_unshared(&plan, &used_elsewhere, &question.unchecked_files).await?;
     let estimate = inputs.estimate(&plan).await;
     let is_quick = work.quick && question.rollback_binding.is_some();
     preview.expected_write_bytes = estimate.write_bytes;
@@ -129,6 +132,9 @@ impl RollbackInputs<'_> {
                  recovery point, then roll back without --keep-replaced"
             )));
         }
+        if let Some(risk) = facts.risk {
+            risk.unless(work.force)?;
+        }
         if let Some(check) = work.boot_check.as_ref().map(request::boot_check) {
             boot::check_supported(&**hypervisor, &check)?;
         }
@@ -152,11 +158,13 @@ impl RollbackInputs<'_> {
     }
 
     /// Refuses disks on which another VM builds, such as those of a template. `used_elsewhere` has the
-    /// files that other hosts need, each with the reason.
+    /// files that other hosts may need, each with the reason; for the `unchecked` ones, a host has not
+    /// answered.
     pub(super) async fn require_unshared(
         self,
         plan: &RollbackPlan,
         used_elsewhere: &BTreeMap<String, String>,
+        unchecked: &[String],
     ) -> Result<(), JobError> {
         let disks = Vec::from_iter(plan.disks.iter().map(|pair| pair.own.clone()));
         if let Some(file) = self.host.shared_files(self.vm, &disks).await?.first() {
@@ -170,9 +178,16 @@ impl RollbackInputs<'_> {
         }
         for disk in &disks {
             let path = disk.path.display().to_string();
-            if let Some(reason) = used_elsewhere.get(&path) {
+            let Some(reason) = used_elsewhere.get(&path) else { continue };
+            if !unchecked.contains(&path) {
                 return Err(mismatch(&format!("{path} must stay as it is, because {reason}")));
             }
+
+            let harm = format!(
+                "a rollback would break each linked clone of {path}, and {reason}: repeat it when \
+                 that host answers"
+            );
+            Risk::new(harm, FORCE).unless(self.work.force)?;
         }
         Ok(())
     }

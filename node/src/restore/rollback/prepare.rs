@@ -33,8 +33,9 @@ impl Rollback<'_> {
         // An earlier attempt has checked that before it turned the VM off.
         if !was_running {
             let files = Vec::from_iter(plan.disks.iter().map(|pair| pair.own.path.clone()));
-            let used_elsewhere = takeover::files_used_elsewhere(self.context, &files).await?;
-            self.inputs().require_unshared(&plan, &used_elsewhere).await?;
+            let status = takeover::status_with_files(self.context, &files).await?;
+            let used_elsewhere = status.used_files.into_iter().collect();
+            self.inputs().require_unshared(&plan, &used_elsewhere, &status.unchecked_files).await?;
         }
         let estimate = self.inputs().estimate(&plan).await;
         self.admit(estimate.space_needs).await?;

@@ -12,7 +12,7 @@ use outrider_proto::rpc::{DiskWork, JobLease};
 
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
-use crate::restore::check::inputs::unshared_folder_warning;
+use crate::restore::check::inputs::failover_harm;
 use crate::restore::finish::left_files::{self, LeftFiles};
 use crate::restore::space::sizes::{DiskSource, Precision};
 use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
@@ -97,15 +97,8 @@ async fn restore(
         reason: "a restored disk could not be attached to its VM".to_owned(),
         own_folders: vec![folder.clone()],
     };
-    let placed = write_and_attach(
-        context,
-        &reader,
-        (disk, manifest.chunk_size),
-        &file,
-        wanted_vm,
-        resumes,
-        warnings,
-    );
+    let placed =
+        write_and_attach(context, &reader, (disk, manifest.chunk_size), &file, wanted_vm, resumes);
     let error = match Box::pin(placed).await {
         Ok(summary) => {
             left_files::forget(context).await;
@@ -132,20 +125,15 @@ async fn write_and_attach(
     file: &Path,
     wanted_vm: Option<VmGuid>,
     resumes: bool,
-    warnings: &mut Vec<String>,
 ) -> Result<String, JobError> {
-    let hypervisor = &context.hypervisor;
     let folder = file.parent().unwrap_or(file).to_owned();
 
     let target = match wanted_vm {
         Some(vm) => Some((vm, attachment(context, vm).await?)),
         None => None,
     };
-    if let Some((vm, _)) = target
-        && hypervisor.inventory().await?.vms.iter().any(|other| other.guid == vm && other.clustered)
-    {
-        let roots = hypervisor.storage_roots().await?;
-        warnings.extend(unshared_folder_warning(hypervisor.as_ref(), &folder, &roots));
+    if let Some((vm, _)) = target {
+        check_failover(context, vm, &folder).await?;
     }
     context.lease.wait_to_mutate().await?;
     let place = folder.clone();
@@ -243,6 +231,29 @@ async fn until_idle(context: &RestoreContext, vm: VmGuid) -> Result<(), JobError
         context.lease.check()?;
     }
     Ok(())
+}
+
+/// Refuses a folder that would tie a VM to this host which can fail over now.
+async fn check_failover(
+    context: &RestoreContext,
+    vm: VmGuid,
+    folder: &Path,
+) -> Result<(), JobError> {
+    let hypervisor = context.hypervisor.as_ref();
+    let vms = hypervisor.inventory().await?.vms;
+    let Some(vm) = vms.iter().find(|other| other.guid == vm && other.clustered) else {
+        return Ok(());
+    };
+
+    let roots = hypervisor.storage_roots().await?;
+    let harm_at = |path: &Path| failover_harm(hypervisor, path, &roots);
+    let mut images = vm.disks.iter().filter(|disk| disk.uncapturable.is_none());
+    let is_tied = images.any(|disk| harm_at(Path::new(&disk.path)).is_some());
+
+    match harm_at(folder).filter(|_| !is_tied) {
+        Some(harm) => Err(JobError::HostUnsuitable(format!("{harm}, or leave out --attach-to"))),
+        None => Ok(()),
+    }
 }
 
 /// Removes an incomplete file, and the folder if it is empty then. A complete disk always stays: a VM

@@ -249,7 +249,7 @@ impl VmRestore<'_> {
 
         self.target.claimed = true;
         self.progress.will_write(kept.progress.writes.into_iter().flatten());
-        self.progress.lost_role = kept.progress.lost_role.filter(|_| self.request.keeps_guid());
+        self.progress.lost_role = kept.progress.lost_role.filter(|_| self.new.is_same_vm());
         for (index, path) in files {
             self.note_reused(*index, path);
         }
@@ -280,7 +280,7 @@ impl VmRestore<'_> {
                 continue;
             }
 
-            if self.request.keeps_guid() && self.progress.lost_role.is_none() {
+            if self.new.is_same_vm() && self.progress.lost_role.is_none() {
                 self.progress.lost_role.clone_from(&kept.progress.lost_role);
                 self.save_progress().await?;
             }

@@ -226,9 +226,15 @@ pub(crate) async fn files_used_elsewhere(
     context: &JobContext,
     files: &[PathBuf],
 ) -> Result<BTreeMap<String, String>, JobError> {
-    let paths = files.iter().map(|file| file.display().to_string()).collect();
+    Ok(status_with_files(context, files).await?.used_files.into_iter().collect())
+}
 
-    Ok(ask(context, paths).await?.used_files.into_iter().collect())
+/// The [`status`], with its lists of those of `files` that must stay.
+pub(crate) async fn status_with_files(
+    context: &JobContext,
+    files: &[PathBuf],
+) -> Result<RestoreStatus, JobError> {
+    ask(context, files.iter().map(|file| file.display().to_string()).collect()).await
 }
 
 async fn ask(context: &JobContext, kept_disks: Vec<String>) -> Result<RestoreStatus, JobError> {

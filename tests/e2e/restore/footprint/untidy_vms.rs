@@ -107,7 +107,7 @@ async fn no_replication_and_no_other_resource_of_a_role_ends_unannounced() {
     let replication = Some(vec![Relation { mode: 1, state: 3, health: 1 }]);
     let shape = VmShape { replication, ..VmShape::default() };
     fabric.lab.shape_vm("primary", shape).await.expect("replicated");
-    audit.restore("--vm primary --overwrite --keep-guid --power-on").await;
+    audit.restore("--vm primary --overwrite --force --power-on").await;
 
     fabric.lab.add_to_role("web", RoleResource::Vm("db".into())).await.expect("joined");
     fabric.lab.add_to_role("archive", RoleResource::Disk("LUN 7".into())).await.expect("added");

@@ -30,6 +30,10 @@ quirks! {
     CheckpointFileListsNoCheckpoints,
     /// A VM can be imported under the GUID of an existing one; only its realization fails.
     PlannedVmMayShareId,
+    /// No definition can be imported under its own GUID.
+    ImportNeedsNewId,
+    /// A VM that is imported under a new GUID loses its dynamic MAC addresses.
+    NewIdClearsAddresses,
     /// The guest state folder of a planned VM cannot be changed.
     GuestStateRootIsFixed,
     /// No device can be removed from a planned VM with a saved state.
@@ -83,6 +87,8 @@ impl Quirk {
         let takes_feature_away = matches!(
             self,
             Self::CheckpointFileHasOwnId
+                | Self::ImportNeedsNewId
+                | Self::NewIdClearsAddresses
                 | Self::CheckpointFileListsNoCheckpoints
                 | Self::DisabledCheckpointsBlockBackups
                 | Self::FrozenFilesAreLocked

@@ -57,6 +57,9 @@ pub(crate) fn import(
     });
     let disks: Vec<Disk> = disks.collect();
     cluster.change(|s| {
+        if !new_id && s.has_quirk(Quirk::ImportNeedsNewId) {
+            return Err(broken(format!("the identifier {} cannot be used", guid(definition.id))));
+        }
         let own_id = definition.checkpoint.filter(|_| s.has_quirk(Quirk::CheckpointFileHasOwnId));
         let id = if new_id { s.new_guid() } else { own_id.unwrap_or(definition.id) };
         // A real host does not know the unclustered VMs of other hosts, and would import this one.
@@ -81,6 +84,11 @@ pub(crate) fn import(
         vm.hardware = definition.hardware.clone();
         if let Some(security) = &mut vm.hardware.security {
             security.state_key = state_key.unwrap_or(security.key);
+        }
+        if new_id && s.has_quirk(Quirk::NewIdClearsAddresses) {
+            for nic in vm.hardware.nics.iter_mut().filter(|nic| !nic.static_mac) {
+                nic.mac = "0".repeat(12);
+            }
         }
         vm.rights = false;
         vm.hardware.fixed_guest_state_root =

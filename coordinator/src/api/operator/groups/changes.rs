@@ -5,6 +5,7 @@ use outrider_control::wire;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_settings::policy::BackupOptions;
+use outrider_settings::policy::initial_policy;
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::facts::Consistency;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
@@ -66,7 +67,8 @@ pub(crate) fn create(
     now_ms: u64,
 ) -> Result<Change, Status> {
     let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)));
-    let wanted = policy(state, changes.policy.clone().unwrap_or_default(), None, now_ms)?;
+    let requested = changes.policy.clone().unwrap_or_else(initial_policy);
+    let wanted = policy(state, requested, None, now_ms)?;
     let empty = Group::new(String::new(), wanted, now_ms);
     let take = changes.take;
     let edit = validated_edit(state, &empty, changes, now_ms)?;

@@ -1,12 +1,14 @@
 //! Lists what backups and failed restores have left on hosts, and discards the latter.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use outrider_api::inventory::DiscardedDisks;
 use outrider_control::orphans::controller::parse_survey;
 use outrider_control::orphans::{
     Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, kept_disks, orphans,
 };
-use outrider_control::restores::used_files::UsedFiles;
+use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -16,6 +18,9 @@ use tonic::Status;
 
 use crate::api::operator::OperatorService;
 use crate::leader::Leader;
+
+/// How long the other hosts have to say which files their VMs use.
+const FILE_USERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl OperatorService {
     /// Deletes the files that a failed restore has kept, on every host that has some.
@@ -44,7 +49,14 @@ impl OperatorService {
         }
 
         for (folder, host) in &holders {
-            let used_files = self.leader.files_used_elsewhere(host, &folder.disks).await;
+            let deadline = tokio::time::Instant::now() + FILE_USERS_TIMEOUT;
+            let question = self.leader.files_used_elsewhere(
+                host,
+                &folder.disks,
+                FileChange::Replace,
+                deadline,
+            );
+            let used_files = question.await;
             self.read(|state| check_other_hosts(state, host, folder, &used_files, &silent_hosts))?;
         }
 
@@ -101,10 +113,15 @@ fn check_other_hosts(
     let realm_of = |host: &str| state.hosts.get(host).map(|host| &host.realm);
     let silent_host = silent_hosts.iter().find(|other| realm_of(other) == realm_of(host));
 
-    let why = if let Some((file, reason)) = used_files.first_key_value() {
+    let used_file =
+        used_files.reasons.iter().find(|(file, _)| !used_files.unchecked.contains(file));
+
+    let why = if let Some((file, reason)) = used_file {
         format!("{file} must stay, because {reason}; move the storage of that VM first")
     } else if let Some(other) = silent_host.filter(|_| !folder.disks.is_empty()) {
         format!("a VM on host {other} may use them; repeat this when its agent answers")
+    } else if let Some((file, reason)) = used_files.reasons.first_key_value() {
+        format!("{file} must stay, because {reason}; repeat this when that host answers")
     } else {
         return Ok(());
     };

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::restores::used_files::UsedFiles;
+use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_control::restores::{PlannedVm, Step, expected_downtime_ms};
 use outrider_proto::rpc;
 use outrider_state::State;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::answers;
 use crate::access::actor;
@@ -68,17 +68,19 @@ impl OperatorService {
         deadline: Instant,
     ) -> Vec<rpc::RestorePreview> {
         let is_alone = vms.len() == 1;
+        let no_files = UsedFiles::default();
         let mut previews = Vec::new();
         for vm in vms {
-            previews.push(self.preview_on_host(vm, deadline, is_alone, &UsedFiles::new()).await);
+            previews.push(self.preview_on_host(vm, deadline, is_alone, &no_files).await);
         }
 
         // The host has not seen the VMs of other hosts. It plans again if they use one of its files.
         let files = Vec::from_iter(previews.iter().flat_map(old_files).cloned());
-        let answer = timeout_at(deadline, self.leader.files_used_elsewhere(host, &files)).await;
-        let used_files = answer.unwrap_or_default();
+        let halfway = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let used_files =
+            self.leader.files_used_elsewhere(host, &files, FileChange::Replace, halfway).await;
         for (preview, vm) in previews.iter_mut().zip(vms) {
-            if old_files(preview).any(|file| used_files.contains_key(file)) {
+            if old_files(preview).any(|file| used_files.reasons.contains_key(file)) {
                 *preview = self.preview_on_host(vm, deadline, is_alone, &used_files).await;
             }
         }
@@ -168,6 +170,9 @@ fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
     row.warnings.extend(preview.warnings);
     row.remarks.extend(preview.remarks);
     row.effects = preview.effects;
+    row.risk_options.extend(preview.risk_options);
+    row.risk_options.sort();
+    row.risk_options.dedup();
 
     let Some(outline) = &mut row.outline else { return };
     outline.folder = preview.folder;

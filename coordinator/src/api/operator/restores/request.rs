@@ -328,6 +328,7 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
         discard_saved_state: request.discard_saved_state,
         zero_lost: request.zero_lost,
         decrypt: request.decrypt,
+        force: request.force,
         with_checkpoints: request.with_checkpoints,
         checkpoint: request.checkpoint.clone(),
         keep_replaced: request.keep_replaced,

@@ -36,6 +36,8 @@ pub(super) struct StoredRestore {
     keep_addresses: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     decrypt: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    force: bool,
     #[serde(default)]
     with_checkpoints: bool,
     #[serde(default)]
@@ -96,6 +98,7 @@ impl From<StoredRestore> for Restore {
             zero_lost: stored.zero_lost,
             keep_addresses: stored.keep_addresses,
             decrypt: stored.decrypt,
+            force: stored.force,
             with_checkpoints: stored.with_checkpoints,
             checkpoint: stored.checkpoint,
             keep_replaced: stored.keep_replaced,
@@ -158,6 +161,7 @@ impl From<Restore> for StoredRestore {
             zero_lost: options.zero_lost,
             keep_addresses: options.keep_addresses,
             decrypt: options.decrypt,
+            force: options.force,
             with_checkpoints: options.with_checkpoints,
             checkpoint: options.checkpoint,
             keep_replaced: options.keep_replaced,

@@ -95,7 +95,8 @@ pub(super) fn modify_planned(
     }
     if let Some(nic) = hardware.nics.iter_mut().find(|n| n.id == part) {
         if let Some(address) = settings.str("Address") {
-            if !address_is_fixed {
+            nic.static_mac = settings.bool("StaticMacAddress").unwrap_or(nic.static_mac);
+            if nic.static_mac || !address_is_fixed {
                 address.clone_into(&mut nic.mac);
             }
             return Ok(());
