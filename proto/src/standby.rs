@@ -3,6 +3,12 @@
 use crate::ids::JobId;
 use crate::rpc::{MissingResource, PlanItem, StandbyOperation, StandbyPhase, StandbyReport};
 
+/// The option with which a switch may leave data behind, or start doubtful data.
+pub const ACCEPT_LOSS: &str = "--accept-loss";
+
+/// How long a standby may lack a recovery point, unless its policy says otherwise.
+pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
+
 const INFIX: &str = "-outrider-standby-";
 const ID_DIGITS: usize = 8;
 /// Hyper-V accepts 100 in all.
@@ -61,8 +67,12 @@ impl std::fmt::Display for StandbyOperation {
 impl PlanItem {
     /// The kind of what keeps an operation from succeeding.
     pub const OBSTACLE: &str = "obstacle";
-    /// The kind of what the operator has to know, also without a dry run.
+    /// The kind of a note, which is also shown without a dry run.
     pub const WARNING: &str = "warning";
+    /// The kind of a cluster's answer that a VM runs. The text is the node.
+    pub const RUNNING: &str = "running";
+    /// The kind of a cluster's answer that a VM does not run.
+    pub const STOPPED: &str = "stopped";
 
     /// A line of this kind.
     #[must_use]

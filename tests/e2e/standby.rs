@@ -4,6 +4,7 @@ mod cluster_changes;
 mod excluded_disks;
 mod faults;
 mod switches;
+mod unplanned;
 mod way_back;
 mod workload;
 
@@ -234,8 +235,8 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
 
     // A group with VMs on both sites has mappings for both directions.
     let both = "standby enable gold --to-host dr1 --switch Production=DR --switch DR=Production";
-    let said = cli(fabric, &Vec::from_iter(both.split(' '))).stderr;
-    assert!(said.contains("no longer has --start-order, --test-every"), "{said}");
+    refuses(fabric, both, "would lose its --start-order, --test-every");
+    run(fabric, &format!("{both} --replace"));
     let written = sites.standby_writes(4).await;
     follow("Fail back");
     assert!(run(fabric, "report").to_string().contains("\"is_failback\":true"));

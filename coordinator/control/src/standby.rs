@@ -8,14 +8,17 @@ mod peers;
 pub mod plan;
 mod problems;
 mod rebuild;
+pub mod risks;
 mod sides;
 mod stalls;
+pub mod start_point;
 pub mod status;
 mod steps;
 mod strays;
 #[cfg(test)]
 mod switch_tests;
 pub mod warnings;
+pub mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

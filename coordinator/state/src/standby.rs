@@ -156,7 +156,9 @@ impl Operation {
     fn level(&self) -> u32 {
         let rebuilds = !self.options.to_host.is_empty();
 
-        if self.replaces.is_some() {
+        if self.options.accept_loss {
+            levels::SAFE_DEFAULTS
+        } else if self.replaces.is_some() {
             levels::STANDBY_FACTS
         } else if self.kind == StandbyOperation::Fencing || rebuilds || self.needs_all {
             levels::SWITCH_PLANS

@@ -5,6 +5,7 @@ pub(crate) mod group;
 mod networks;
 mod read;
 mod role;
+mod role_state;
 pub(crate) mod volumes;
 
 use self::cache::{Listing, ListingCache};

@@ -21,6 +21,10 @@ pub trait FailoverCluster: Send + Sync {
     /// the cluster does.
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError>;
 
+    /// Whether the cluster runs this VM, on any node. `None` if the VM has no role, or if this host
+    /// cannot be certain.
+    async fn role_state(&self, vm: VmGuid) -> Result<Option<RoleState>, HypervisorError>;
+
     /// Whether this host's node is paused or being drained, and so is to get no VMs.
     async fn is_paused(&self) -> Result<bool, HypervisorError> {
         Ok(false)
@@ -34,4 +38,16 @@ pub struct VmSearchResult {
     pub vms: Vec<VmGuid>,
     /// All members of the cluster, up or down; empty on a stand-alone host.
     pub cluster_hosts: Vec<String>,
+}
+
+/// The answer to [`FailoverCluster::role_state`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RoleState {
+    /// The VM runs, is paused, or is between two states.
+    Running {
+        /// Its owner.
+        node: String,
+    },
+    /// The VM is off or saved, or its node is down.
+    Stopped,
 }

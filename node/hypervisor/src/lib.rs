@@ -51,7 +51,7 @@ pub use backup::{
 };
 pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use busy_wait::BusyWait;
-pub use cluster::{FailoverCluster, VmSearchResult};
+pub use cluster::{FailoverCluster, RoleState, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
 pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::FrozenSource;

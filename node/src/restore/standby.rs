@@ -100,9 +100,9 @@ async fn carry_out(
     outcome: &mut JobOutcome,
 ) -> Result<String, JobError> {
     use StandbyAction::{
-        Activate, Announce, CheckReturn, CheckShutdown, CheckStandby, ConfirmIdle, ConfirmOff,
-        Deactivate, Fence, Release, Remove, Resync, ShutDown, Start, Test, Unregister, Unspecified,
-        Update, Verify, WriteAhead, WriteBack,
+        Activate, Announce, AskCluster, CheckReturn, CheckShutdown, CheckStandby, ConfirmIdle,
+        ConfirmOff, Deactivate, Fence, Release, Remove, Resync, ShutDown, Start, Test, Unregister,
+        Unspecified, Update, Verify, WriteAhead, WriteBack,
     };
     let host = Host {
         hypervisor: &context.hypervisor,
@@ -176,7 +176,7 @@ async fn carry_out(
         Release => return standby.release().await.map(|()| String::new()),
         Remove => return Box::pin(standby.remove(options.force)).await.map(|()| String::new()),
         ShutDown | Start | Unspecified | Announce | CheckReturn | CheckShutdown | CheckStandby
-        | ConfirmOff | Fence | WriteAhead | WriteBack | Unregister => {
+        | ConfirmOff | Fence | WriteAhead | WriteBack | Unregister | AskCluster => {
             Err(JobError::HostUnsuitable(
                 "this agent is older than the coordinators: upgrade it".into(),
             ))

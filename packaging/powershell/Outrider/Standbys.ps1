@@ -49,6 +49,12 @@ function Invoke-OutriderStandby {
     <#
     .SYNOPSIS
     Carries out an operation on standbys, all at once, and waits for it. Each failure is an error.
+    .PARAMETER Point
+    The recovery point, or its id, with which an unplanned failover starts one VM.
+    .PARAMETER Force
+    Starts or removes a standby that was changed outside Outrider, and starts a VM although another copy of it may be running.
+    .PARAMETER AcceptLoss
+    Switches although the VM then lacks a disk or newer data, or has doubtful data.
     .EXAMPLE
     Get-OutriderStandby sql* | Invoke-OutriderStandby PlannedFailover
     #>
@@ -58,13 +64,15 @@ function Invoke-OutriderStandby {
         [ValidateSet('Update', 'Verify', 'Resync', 'Test', 'PlannedFailover', 'UnplannedFailover', 'Failback', 'Undo', 'Commit', 'Remove')] [string] $Operation,
         [Parameter(Mandatory, Position = 1, ValueFromPipeline)] [object[]] $VM,
         [datetime] $Before,
+        [object] $Point,
         [switch] $Partial,
         [switch] $TurnOff,
-        [switch] $EvenIfChanged
+        [switch] $Force,
+        [switch] $AcceptLoss
     )
     begin {
         $id = "$([guid]::NewGuid())"
-        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = ($Partial -or $Operation -notin 'PlannedFailover', 'Failback'); turn_off = [bool] $TurnOff; force = [bool] $EvenIfChanged }
+        $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = ($Partial -or $Operation -notin 'PlannedFailover', 'Failback'); turn_off = [bool] $TurnOff; force = [bool] $Force; accept_loss = [bool] $AcceptLoss }
         if ($Before) { $request.before_unix_ms = ([DateTimeOffset] $Before).ToUnixTimeMilliseconds() }
     }
     process {
@@ -74,6 +82,7 @@ function Invoke-OutriderStandby {
     }
     end {
         if (-not $request.vms) { return }
+        if ($Point) { foreach ($one in $request.vms) { $one.point_id = Get-Key $Point point_id } }
         $begun = Invoke-Api POST '/standbys/operations' -Body $request
         # A VM that has switched returns if another one fails, so no result is final before all are.
         $standbys = @($begun.standbys)

@@ -246,8 +246,12 @@ pub struct StandbyRequest {
     pub boot_check_ms: u64,
     /// Turn VMs off instead of asking their guests to shut down.
     pub turn_off: bool,
-    /// Start or remove a standby although it was changed outside Outrider.
+    /// Start or remove a standby although it was changed outside Outrider, and start a VM although
+    /// another instance of it may run. An original that its own host reports as running still stops
+    /// a failover.
     pub force: bool,
+    /// Switch although the VM then lacks a disk or newer data, or has doubtful data.
+    pub accept_loss: bool,
     /// Skip the standbys that are not ready, instead of refusing the operation for all.
     pub partial: bool,
     /// A failback rebuilds the lost originals on this host.
@@ -260,7 +264,7 @@ pub struct StandbyRequest {
 #[serde(default, deny_unknown_fields)]
 pub struct WantedStandby {
     pub vm: String,
-    /// Of an unplanned failover; empty: the one that the standby holds.
+    /// Of an unplanned failover; empty: the latest one that the standby can get.
     pub point_id: String,
     /// Lower numbers start first, VMs without one last.
     pub order: Option<u32>,
@@ -279,6 +283,7 @@ impl From<StandbyRequest> for rpc::OperateStandbysRequest {
             boot_check_ms,
             turn_off,
             force,
+            accept_loss,
             partial,
             to_host,
             switches: networks,
@@ -298,6 +303,7 @@ impl From<StandbyRequest> for rpc::OperateStandbysRequest {
                 boot_check,
                 turn_off,
                 force,
+                accept_loss,
                 to_host,
                 switches: switches(networks),
             }),

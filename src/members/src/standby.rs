@@ -12,7 +12,7 @@ use outrider_api::standbys::{Standby, StandbyList};
 use outrider_proto::rpc::{self, StandbyOperation};
 use outrider_terminal::{CommandResult, output};
 
-use self::operation::{FailbackArgs, FailoverArgs, Selection, StartArgs, SwitchArgs};
+use self::operation::{FailbackArgs, FailoverArgs, Selection, StartArgs, UndoArgs};
 use self::policy::PolicyArgs;
 use super::connect::Connection;
 use super::show;
@@ -49,7 +49,7 @@ pub(super) enum Command {
     /// Copy the standbys' changes to the originals, and start the originals
     Failback(FailbackArgs),
     /// Start the originals without the standbys' changes, which are kept only as recovery points
-    Undo(SwitchArgs),
+    Undo(UndoArgs),
     /// Make a failover permanent
     Commit {
         #[command(flatten)]
@@ -68,7 +68,8 @@ pub(super) enum Command {
     Remove {
         #[command(flatten)]
         selection: Selection,
-        /// Delete them even if they were changed outside Outrider, or lack files
+        /// Delete them even if they were changed outside Outrider, lack files, or share their disks with
+        /// a linked clone, which that damages
         #[arg(long)]
         force: bool,
     },
@@ -103,7 +104,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Test(args) => args.prepare(StandbyOperation::Test),
         Command::Failover(args) => args.prepare(),
         Command::Failback(args) => args.prepare(),
-        Command::Undo(args) => args.prepare(StandbyOperation::Undo),
+        Command::Undo(args) => args.prepare(),
         Command::Commit { selection, dry_run } => {
             selection.prepare(StandbyOperation::Commit).dry(dry_run)
         }

@@ -72,7 +72,7 @@ async fn a_guest_loses_only_the_stated_writes_when_its_site_is_cut_off_and_none_
     reaches(&site.fabric, "split-brain").await;
     let report = site.outrider("backup run --vm web --wait");
     assert!(!report.contains("replaced"), "{report}");
-    site.outrider(&format!("standby failback --vm web --boot-text {on_standby}"));
+    site.outrider(&format!("standby failback --vm web --accept-loss --boot-text {on_standby}"));
     assert_eq!(
         [site.hosts[0].virsh("list --uuid --autostart"), site.hosts[1].virsh("list")],
         [uuid, String::new()]
@@ -320,8 +320,7 @@ async fn neither_an_update_nor_a_failback_overwrites_foreign_data() {
     host.run(&["qemu-io", "-c", "write -P 7 0 1M", &foreign_file]);
     replace_disk(&foreign_file);
     refuses(failback, "has data of its own");
-    let plan = site.outrider("standby undo --vm web --turn-off --dry-run").to_string();
-    assert!(plan.contains(&format!("starts with {foreign_file} there")), "{plan}");
+    refuses("standby undo --vm web --turn-off", "--accept-loss accepts this");
 
     let moved_file = Path::new(&own_file).with_extension("moved");
     host.run(&["mv", &own_file, text(&moved_file)]);

@@ -170,7 +170,7 @@ async fn coordinators_that_are_recovered_from_before_a_failover_learn_of_it() {
         }
     })
     .await;
-    run(fabric, "standby failback --vm web");
+    run(fabric, "standby failback --vm web --accept-loss");
     assert!(content(&fabric.seen("web").await) == written);
     sites.assert_follows(4).await;
 }
@@ -334,7 +334,10 @@ async fn an_edit_of_the_policy_names_each_entry_that_it_drops() {
     run(&sites.fabric, &format!("standby enable gold {lists}"));
     assert_eq!(edit("--switch C=D --switch A=B --start-order web,db"), "");
 
-    let said = edit("--to-host dr1 --switch C=D --volume /b=/c --start-order web");
+    for options in ["--to-host dr1", "--switch C=D", "--volume /b=/c", "--start-order web"] {
+        assert!(edit(options).contains("--replace accepts this"), "{options}");
+    }
+    let said = edit("--to-host dr1 --switch C=D --volume /b=/c --start-order web --replace");
     for entry in ["alpha", "A=B", "*=/a", "db"] {
         assert!(said.contains(&format!("drops {entry:?};")), "{said}");
     }

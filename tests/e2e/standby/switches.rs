@@ -244,9 +244,11 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     })
     .await;
     run(fabric, "standby update --vm template");
-    sites.fabric.agent("alpha").kill();
+    for host in ["alpha", "beta"] {
+        sites.fabric.agent(host).kill();
+        host_is_lost(&sites.fabric, host).await;
+    }
     let (fabric, lab) = (&sites.fabric, &sites.second.lab);
-    host_is_lost(fabric, "alpha").await;
     let ended = cli(fabric, &["--json", "standby", "failover", "--group=gold", "--unplanned"]);
     let skipped = ended.json()["skipped"].as_array().map(Vec::len);
     assert_eq!((ended.code, skipped), (Some(1), Some(2)), "{ended:?}");
@@ -377,8 +379,7 @@ async fn a_standby_that_is_lost_before_its_first_backup_costs_the_original_nothi
     run(fabric, "host remove dr1 --force");
     let status = reaches(fabric, "interrupted").await.to_string();
     assert!(status.contains("standby undo --vm web"), "{status}");
-    let plan = run(fabric, "standby failback --vm web --dry-run").to_string();
-    assert!(plan.contains("keeps the original's newer data"), "{plan}");
+    refuses(fabric, "standby failback --vm web", "keeps the original's newer data");
 
     run(fabric, "standby undo --vm web");
     let original = fabric.seen("web").await;
@@ -392,7 +393,7 @@ async fn an_undo_without_a_failover_does_not_claim_to_have_started_the_vm() {
     assert!(result.contains("was running already"), "{result}");
 }
 
-async fn encrypt(fabric: &Fabric) -> Point {
+pub(super) async fn encrypt(fabric: &Fabric) -> Point {
     fabric.lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
     let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
     fabric.lab.guest_write(noise).await.expect("written");

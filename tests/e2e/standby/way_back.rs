@@ -54,6 +54,8 @@ async fn a_repeated_failback_reads_the_original_again_and_a_failed_one_leaves_it
 
     fabric.lab.start_vm("web").await.expect("started");
     reaches(fabric, "split-brain").await;
+    refuses(fabric, failback, "the original is running, too");
+    let failback = "standby failback --vm web --accept-loss";
     fabric.lab.set_fault(failing("InitiateShutdown")).await.expect("in force");
     refuses(fabric, failback, "while shutting the original down");
     assert_eq!(fabric.seen("web").await.start_action, NO_START);
@@ -131,10 +133,14 @@ async fn a_standby_is_not_ready_with_data_that_a_restore_has_discarded() {
     for (seed, option) in [(3, ""), (4, "--new-guid")] {
         run(fabric, &format!("restore --point {earlier} --overwrite --wait {option}"));
         assert!(reaches(fabric, "lagging").await["problem"].to_string().contains("discarded"));
-        eventually("the plan warns", async || {
+        eventually("the plan passes over that data", async || {
             let arguments = ["standby", "failover", "--vm=web", "--unplanned", "--dry-run"];
             let plan = outrider_tests::command::cli(fabric, &arguments).stdout;
-            if plan.contains("restore has discarded") { Ok(()) } else { Err(plan) }
+            if plan.contains("has discarded") && plan.contains(&earlier) {
+                Ok(())
+            } else {
+                Err(plan)
+            }
         })
         .await;
 

@@ -72,7 +72,7 @@ pub(super) fn rebuilt_disk_warnings(state: &State, standby: &Standby) -> Vec<Str
 }
 
 /// An undo writes nothing to an original whose disks were replaced for a failback, or were lost.
-pub(super) fn lost_disk_warnings(state: &State, original: &VmKey) -> Vec<String> {
+pub(super) fn lost_disk_harms(state: &State, original: &VmKey) -> Vec<String> {
     let standby = &state.standbys.vms[original];
     // The disks of a rebuilt original may have new ids.
     let is_comparable = standby.failover.is_some() && standby.lost_original.is_none();
@@ -82,14 +82,14 @@ pub(super) fn lost_disk_warnings(state: &State, original: &VmKey) -> Vec<String>
     };
 
     let is_lost = |disk: &&DiskInfo| vm.disks.iter().all(|own| own.id != disk.id);
-    let warning = |disk: &DiskInfo| {
+    let harm = |disk: &DiskInfo| {
         format!(
             "the original no longer has the disk that was in slot {} at the failover: if it needs \
              that disk's data, put the disk back, or run `outrider standby failback`",
             disk.slot
         )
     };
-    start.disks.iter().filter(is_lost).map(warning).collect()
+    start.disks.iter().filter(is_lost).map(harm).collect()
 }
 
 /// The disks that the next backup of a standby that has taken over will read.

@@ -72,8 +72,8 @@ pub(super) fn obstacle(
         {
             Some(format!(
                 "it still has the changes that its undo has discarded: start it with the \
-                 original's data with --vm and `--point latest`, without --force; if the storage \
-                 nodes are lost, start it with those changes with {}",
+                 original's data with --vm and `--point latest`; if the storage nodes are \
+                 lost, start it with those changes with {}",
                 local_failover(standby)
             ))
         }
@@ -289,12 +289,7 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
     let mut warnings = Vec::new();
 
     if kind == Kind::Failback && present(state, original).is_some() {
-        if is_running(state, original) {
-            warnings.push(
-                "the original has been running, too: the failback overwrites its changes, and \
-                 keeps them only in a recovery point",
-            );
-        } else if standby.turned_off_ms > failover.since_ms && !standby.is_torn() {
+        if standby.turned_off_ms > failover.since_ms && !standby.is_torn() {
             warnings.push(
                 "the original was running or unreachable after the failover: the failback \
                  overwrites its changes, and keeps them only in a recovery point",
@@ -305,13 +300,6 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
                  overwrites them, and keeps them only in a recovery point",
             );
         }
-    }
-
-    if kind == Kind::Failback && is_original_newest(state, original) {
-        warnings.push(
-            "the standby was never backed up, so the failback sets the original back to an \
-             earlier backup of its own: `outrider standby undo` keeps the original's newer data",
-        );
     }
 
     if is_standby_off(state, standby) {
@@ -331,10 +319,7 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
     }
 
     if kind == Kind::Undo && is_standby_gone(state, standby) && !state.is_standby_lost(standby) {
-        warnings.push(
-            "no host reports the standby, so it is neither shut down nor backed up: make sure \
-             that it runs nowhere",
-        );
+        warnings.push("no host reports the standby, so it is neither shut down nor backed up");
     }
     warnings.into_iter().map(str::to_owned).collect()
 }

@@ -14,8 +14,6 @@ use crate::alarm::{Alarm, AlarmCode};
 use crate::instances::present;
 use crate::schedule::LeaderFacts;
 
-pub const DEFAULT_MAX_LAG_MS: u64 = 3_600_000;
-
 /// What is known about the hosts of the standbys.
 #[derive(Clone, Copy)]
 enum HostView<'a> {

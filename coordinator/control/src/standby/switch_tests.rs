@@ -3,6 +3,7 @@
 mod fitness;
 mod interference;
 mod outages;
+mod unplanned;
 
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::model::{HostFeature, OmittedDisk};

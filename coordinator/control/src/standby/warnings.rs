@@ -1,4 +1,4 @@
-//! The risks of an operation that do not stop it. Pure.
+//! The notes of an operation. They only inform: what stops it is in `risks` and `start_point`. Pure.
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
@@ -11,7 +11,7 @@ use outrider_state::retention::moment;
 use outrider_state::standby::{Operation, Standby};
 
 use super::plan::{ROLLED_BACK, host_of};
-use super::{disks, fitness, sides};
+use super::{fitness, sides, witnesses};
 use crate::instances::present;
 use crate::schedule::LeaderFacts;
 
@@ -27,25 +27,23 @@ pub(super) fn started_point<'s>(
 /// What the plan and the result of an operation warn of.
 pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String> {
     let (standby, mut warnings) = (&state.standbys.vms[key], Vec::new());
-    let side = standby.active().unwrap_or(key);
-    let change = state.unusual_change_of(side);
-    let since_ms = standby.failover.as_ref().map_or(u64::MAX, |it| it.since_ms);
-    let is_of_original = change.is_some_and(|(_, it)| it.noticed_ms < since_ms);
     let unusual = |(clean, _): (&Point, &UnusualChange)| {
         format!("the VM's data has changed unusually since recovery point {}", clean.id)
     };
     match (operation.kind, started_point(state, standby, operation)) {
-        (Kind::UnplannedFailover | Kind::PlannedFailover, Some(point)) => {
+        // A point with one of these flaws starts only if the operator has named it.
+        (Kind::UnplannedFailover, Some(point)) => {
+            let choice = state.choose_point(key, u64::MAX);
+            warnings
+                .extend(choice.filter(|own| own.point.id == point.id).and_then(|own| own.note()));
             warnings.extend(state.change_before(point).map(unusual));
             warnings.extend(
                 state
                     .suspicion(point)
                     .map(|it| format!("the standby's recovery point is suspect: {it}")),
             );
-            let starts_as_it_is =
-                operation.kind == Kind::UnplannedFailover && standby.failover.is_none();
-            if starts_as_it_is && state.is_rolled_back(key, point) {
-                warnings.push(format!("{ROLLED_BACK}: --point or --before chooses other data"));
+            if standby.failover.is_none() && state.is_rolled_back(key, point) {
+                warnings.push(ROLLED_BACK.to_owned());
             }
             if state.is_unassessed(point) {
                 warnings.push(
@@ -54,10 +52,6 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                 );
             }
         }
-        (Kind::Failback, Some(start)) if is_of_original => {
-            warnings.extend(state.change_before(start).map(unusual));
-        }
-        (Kind::Failback, _) => warnings.extend(state.change_on_disks(side).map(unusual)),
         (Kind::Commit, _) if present(state, key).is_some_and(|it| !it.state.is_off()) => {
             let text = "the original may be running, and its last changes are in no backup: turn \
                         it off, and back it up before you delete it";
@@ -72,13 +66,6 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
             warnings.extend(
                 (!state.latest(key).or(start).is_some_and(is_last)).then(|| text.to_owned()),
             );
-        }
-        (Kind::Undo, _) => {
-            let of_original = state.change_on_disks(key).or(change.filter(|_| is_of_original));
-            warnings.extend(of_original.map(unusual));
-            warnings.extend(failed_failback_warning(state, key));
-            warnings.extend(interrupted_failover_warning(state, key));
-            warnings.extend(disks::lost_disk_warnings(state, key));
         }
         _ => {}
     }
@@ -116,43 +103,7 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
     warnings
 }
 
-/// A failback that fails after its last write is followed by a new failover. An operator may take
-/// that for the first one, and expect an undo to bring the original's own data back.
-fn failed_failback_warning(state: &State, key: &VmKey) -> Option<String> {
-    let standby = &state.standbys.vms[key];
-    let failover = standby.failover.as_ref().filter(|_| standby.follows_failed_failback())?;
-
-    let branches = state.workloads.lineage(key)?.branches.iter();
-    let replaced = branches.filter(|branch| branch.is_failed_over && branch.until_ms.is_some());
-    let points = replaced.filter_map(|branch| state.history(&branch.vm).pop());
-    let own_point = points.max_by_key(|point| point.committed_ms)?;
-    Some(format!(
-        "the failed failback has written the standby's data to the original, so the undo goes back \
-         only to {}: to get the original's earlier data, restore recovery point {} as a copy",
-        moment(failover.since_ms),
-        own_point.id
-    ))
-}
-
-/// A change to another point ends the failover first, and may then fail.
-fn interrupted_failover_warning(state: &State, key: &VmKey) -> Option<String> {
-    let standby = &state.standbys.vms[key];
-    let last_kind = standby.last_operation.as_ref()?.operation();
-    let is_interrupted = standby.failover.is_none()
-        && standby.interrupted_ms.is_some()
-        && last_kind == Kind::UnplannedFailover;
-
-    let point = state.point_on_standby(standby).filter(|point| point.origin() != key)?;
-    is_interrupted.then(|| {
-        format!(
-            "the standby has run in a failover until {}, and the original may lack those changes: \
-             `outrider standby failover --unplanned` starts the standby with them",
-            moment(point.taken_ms)
-        )
-    })
-}
-
-/// An unplanned failover starts a standby as it is, even if that still waits for an update.
+/// A standby that cannot be updated starts with older data. The newer point stays restorable.
 fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Option<String> {
     let standby = &state.standbys.vms[key];
     let starts_as_it_is = operation.kind == Kind::UnplannedFailover
@@ -202,10 +153,11 @@ pub(super) fn precautions(
 
     if kind == Kind::UnplannedFailover
         && let Some(host) = host_of(state, key).filter(|host| !live.attached.contains_key(*host))
+        && witnesses::of(state, live, key).is_empty()
     {
         warnings.push(format!(
-            "the agent on host {host} is not connected, so the original may still be running: \
-             make sure that it is off"
+            "the agent on host {host} is not connected, and no other node of a cluster can be \
+             asked, so the original may still be running"
         ));
     }
 

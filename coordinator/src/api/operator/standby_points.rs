@@ -1,18 +1,22 @@
 //! Finds the recovery point that an unplanned failover is asked to start from.
 
+use outrider_control::schedule::LeaderFacts;
+use outrider_control::standby::start_point::{self, UndecidedStart};
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::rpc::{self, StandbyOperation as Kind};
 use outrider_state::State;
 use outrider_state::points::Point;
+use outrider_state::points::choice::PointChoice;
 use outrider_state::retention::moment;
 use tonic::Status;
 
 use super::names;
 use super::refusals::named;
 
-/// `None` if the request names neither a point nor a time.
+/// `None` if the standby needs no other data than it has.
 pub(super) fn chosen_point(
     state: &State,
+    live: &LeaderFacts,
     original: &VmKey,
     id: &str,
     request: &rpc::OperateStandbysRequest,
@@ -21,7 +25,13 @@ pub(super) fn chosen_point(
     let side = standby.active().unwrap_or(original);
 
     let point = match (id, request.before_unix_ms) {
-        ("", 0) => return Ok(None),
+        ("", 0) if request.operation() != Kind::UnplannedFailover => return Ok(None),
+        ("", 0) => {
+            return start_point::by_default(state, live, original).map_err(|why| match why {
+                UndecidedStart::Doubt(doubt) => named(doubt.into()),
+                UndecidedStart::FlawedStandby(risk) => risk.into(),
+            });
+        }
         _ if request.operation() != Kind::UnplannedFailover => {
             return Err(Status::invalid_argument(
                 "only an unplanned failover takes a recovery point",
@@ -39,7 +49,7 @@ pub(super) fn chosen_point(
     };
 
     let name = &standby.name;
-    point.map(|point| Some(point.id)).ok_or_else(|| {
+    point.map(|point| start_point::for_choice(state, live, original, point.id)).ok_or_else(|| {
         Status::invalid_argument(format!(
             "VM {name:?} has no such recovery point: `outrider point list` shows them"
         ))
@@ -52,14 +62,16 @@ fn latest_before<'s>(
     original: &'s VmKey,
     before_ms: u64,
 ) -> Result<Option<&'s Point>, Status> {
+    let decided = |choice: PointChoice<'s>| choice.beyond_doubt().map_err(|why| named(why.into()));
+    let of_original = state.choose_point(original, before_ms);
     let Some(active) = state.standbys.vms[original].active() else {
-        return Ok(state.latest_before(original, before_ms));
+        return of_original.map(decided).transpose();
     };
 
     // A failover to an early point has left the later ones with the original.
-    let shared = state.latest_before(active, before_ms);
-    let own = shared.filter(|point| point.origin() == active);
-    let Some(point) = own.or(state.latest_before(original, before_ms)).or(shared) else {
+    let shared = state.choose_point(active, before_ms);
+    let own = shared.clone().filter(|choice| choice.point.origin() == active);
+    let Some(point) = own.or(of_original).or(shared).map(decided).transpose()? else {
         return Ok(None);
     };
 

@@ -8,13 +8,14 @@ use outrider_api::standbys::{StandbyPlan, StandbyPlans};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::warnings::warnings;
 use outrider_control::standby::{
-    downtime, plan, status, stranded_switch, uncovered, without_standby,
+    downtime, plan, risks, status, stranded_switch, uncovered, without_standby,
 };
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::letter_case;
 use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
-use outrider_state::standby::{Operation, StandbyChange, StandbyPolicy};
+use outrider_proto::standby::DEFAULT_MAX_LAG_MS;
+use outrider_state::standby::{Operation, Standby, StandbyChange, StandbyPolicy};
 use outrider_state::{Change, Refusal, State, levels};
 use tonic::Status;
 
@@ -113,9 +114,7 @@ impl OperatorService {
     }
 
     pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
-        let live = self.leader.live();
-        let Selection { operations, mut refusals, dormant } =
-            self.read(|state| operations(state, &live, &request))?;
+        let Selection { operations, mut refusals, dormant } = self.select(&request).await?;
         if needs_all(&request) && !operations.is_empty() && !refusals.is_empty() {
             let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message())).join("; ");
             return Err(Status::failed_precondition(format!(
@@ -144,9 +143,8 @@ impl OperatorService {
     ) -> Result<StandbyPlans, Status> {
         let needs_all = needs_all(&request);
         let request = rpc::OperateStandbysRequest { partial: true, ..request };
-        let (live, deadline) = (self.leader.live(), tokio::time::Instant::now() + PLAN_TIMEOUT);
-        let Selection { mut operations, refusals, dormant } =
-            self.read(|state| operations(state, &live, &request))?;
+        let deadline = tokio::time::Instant::now() + PLAN_TIMEOUT;
+        let Selection { mut operations, refusals, dormant } = self.select(&request).await?;
         operations.sort_by_key(|(_, it)| it.order);
         let plans = futures::stream::iter(operations).map(|(vm, operation)| async move {
             let name = self.read(|state| Some(state.standbys.vms.get(&vm)?.name.clone()));
@@ -173,6 +171,35 @@ impl OperatorService {
         let is_blocked = needs_all && plans.iter().any(|it| !it.is_possible);
         plans.extend(dormant.into_iter().map(left_out));
         Ok(StandbyPlans { plans, is_blocked })
+    }
+
+    /// An unplanned failover also needs the word of the originals' clusters.
+    async fn select(&self, request: &rpc::OperateStandbysRequest) -> Result<Selection, Status> {
+        let live = self.leader.live();
+        let mut selection = self.read(|state| operations(state, &live, request))?;
+        if request.operation() != Kind::UnplannedFailover {
+            return Ok(selection);
+        }
+
+        let answers = selection.operations.iter().map(async |(vm, operation)| {
+            let name = self.read(|state| {
+                let standby = state.standbys.vms.get(vm)?;
+                (!has_begun(standby, operation.id)).then(|| standby.name.clone())
+            })?;
+            let risk = self.leader.ask_cluster(vm).await?;
+            Some((name, risk.unless(operation.options.force).err()?))
+        });
+        let answers = futures::future::join_all(Vec::from_iter(answers)).await;
+
+        let candidates = std::mem::take(&mut selection.operations);
+        for (candidate, answer) in candidates.into_iter().zip(answers) {
+            match answer {
+                None => selection.operations.push(candidate),
+                Some((_, refusal)) if !request.partial => return Err(refusal.into()),
+                Some((name, refusal)) => selection.refusals.push((name, refusal.into())),
+            }
+        }
+        Ok(selection)
     }
 }
 
@@ -204,7 +231,7 @@ pub(super) fn checked(
         ));
     }
     if policy.max_lag_ms == 0 {
-        policy.max_lag_ms = status::DEFAULT_MAX_LAG_MS;
+        policy.max_lag_ms = DEFAULT_MAX_LAG_MS;
     }
     Ok(policy.into())
 }
@@ -302,7 +329,7 @@ fn operations(
             needs_all: needs_all(request) && state.members.level >= levels::SWITCH_PLANS,
             ..Operation::new(id, kind, point)
         };
-        let point = chosen_point(state, &key, &wanted.point_id, request);
+        let point = chosen_point(state, live, &key, &wanted.point_id, request);
         match point.and_then(|point| admitted(state, live, &key, new(point))) {
             Ok(operation) => operations.push((key, operation)),
             Err(refusal) if !request.partial && !kind.is_planned() => return Err(refusal),
@@ -403,16 +430,20 @@ fn members(
     Ok(members)
 }
 
+/// Whether a request with this id is a repetition.
+fn has_begun(standby: &Standby, id: JobId) -> bool {
+    standby.operation.iter().any(|operation| operation.id == id)
+        || standby.results().any(|result| result.id == id.to_string())
+}
+
 fn admitted(
     state: &State,
     live: &LeaderFacts,
     key: &VmKey,
     mut operation: Operation,
 ) -> Result<Operation, Status> {
-    let (standby, id) = (&state.standbys.vms[key], operation.id);
-    let is_repeated = standby.operation.iter().any(|it| it.id == id)
-        || standby.results().any(|it| it.id == id.to_string());
-    if is_repeated {
+    let standby = &state.standbys.vms[key];
+    if has_begun(standby, operation.id) {
         return Ok(operation);
     }
     // An earlier attempt may have rebuilt it.
@@ -426,6 +457,9 @@ fn admitted(
     if let Some(why) = plan::obstacle(state, live, key, &operation) {
         let why = format!("is not ready for its {}: {why}", operation.kind);
         return Err(refused(&Refusal::Standby { name: standby.name.clone(), why }));
+    }
+    if let Some(risk) = risks::loss(state, key, operation.kind) {
+        risk.unless(operation.options.accept_loss)?;
     }
     if state.plans_switches(key, standby) {
         operation.log.warnings = warnings(state, key, &operation);

@@ -51,6 +51,8 @@ stored! {
         force: bool,
         to_host: String,
         switches: Vec<SwitchChoice> => each,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        accept_loss: bool,
     }
     StandbyResult {
         id: String,

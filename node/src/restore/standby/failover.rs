@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use outrider_proto::manifest::{CheckpointTree, ConfigFile, DiskManifest, Manifest};
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{StandbyOptions, StandbyWork};
 
 use super::open::{OVERLAYS_FOLDER, OpenStandby};
@@ -108,6 +109,10 @@ impl OpenStandby<'_> {
                     return Err(self.refusal(
                         "lacks what was written after a snapshot: run `outrider standby resync`",
                     ));
+                }
+                if let Some(harm) = self.harm_to_clones().await? {
+                    let accepted = Risk::new(harm, "--force").unless(options.force);
+                    accepted.map_err(|why| self.refusal(&why.to_string()))?;
                 }
                 if let Some(change) = &self.record.change {
                     self.notes.push(format!(

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use outrider_proto::ids::VmGuid;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::PlanItem;
+use outrider_proto::standby::ACCEPT_LOSS;
 
 use super::Host;
 use crate::job::{JobError, record_file};
@@ -59,18 +61,18 @@ impl LayoutChange {
     }
 
     /// For an undo, which starts the original with the disks that it has now.
-    pub(super) fn replacement_warnings(&self) -> Vec<PlanItem> {
+    pub(super) fn replacement_risks(&self) -> Vec<Risk> {
         let replaced = self.recorded.iter().filter(|(slot, _)| !self.is_same_disk(slot, slot));
-        let warning = |(slot, former_file): (&String, &PathBuf)| {
+        let risk = |(slot, former_file): (&String, &PathBuf)| {
             let text = format!(
                 "the original had {} in slot {slot} at the failover, and starts with {} there: if \
                  it needs that disk's data, put the disk back, or run `outrider standby failback`",
                 former_file.display(),
                 self.present.get(slot)?.display()
             );
-            Some(PlanItem::new(PlanItem::WARNING, text))
+            Some(Risk::new(text, ACCEPT_LOSS))
         };
-        replaced.filter_map(warning).collect()
+        replaced.filter_map(risk).collect()
     }
 }
 

@@ -307,7 +307,12 @@ impl OpenStandby<'_> {
 
     /// Refuses to change disks on which another VM depends, such as a linked clone.
     pub(super) async fn require_unshared(&self) -> Result<(), JobError> {
-        let Some(vm) = self.record.guid else { return Ok(()) };
+        self.harm_to_clones().await?.map_or(Ok(()), |harm| Err(self.refusal(&harm)))
+    }
+
+    /// What a write to its disks would do to another VM.
+    pub(super) async fn harm_to_clones(&self) -> Result<Option<String>, JobError> {
+        let Some(vm) = self.record.guid else { return Ok(None) };
         // One unreadable disk of an unrelated VM must not stop the updates of all standbys.
         let host = support(self.host.hypervisor)?;
         let search = async { host.shared_files(vm, &host.disks_at_rest(vm).await?).await };
@@ -316,12 +321,13 @@ impl OpenStandby<'_> {
             Vec::new()
         });
 
-        let Some(file) = shared_files.first() else { return Ok(()) };
-        Err(self.refusal(&format!(
-            "shares its disk {} with another VM, which would be damaged: give that VM a full copy \
-             of the disk, or delete that VM",
-            file.display()
-        )))
+        Ok(shared_files.first().map(|file| {
+            format!(
+                "shares its disk {} with another VM, which would be damaged: give that VM a full \
+                 copy of the disk, or delete that VM",
+                file.display()
+            )
+        }))
     }
 
     pub(super) async fn require_off(&self) -> Result<(), JobError> {

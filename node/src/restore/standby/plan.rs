@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytesize::ByteSize;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DiskAtRest, Hypervisor, PowerState, StartPlan, VmDisk, paths};
+use outrider_hypervisor::{
+    DiskAtRest, Hypervisor, PowerState, RoleState, StartPlan, VmDisk, paths,
+};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{PlanItem, StandbyAction, StandbyWork};
@@ -159,6 +161,14 @@ impl Host<'_> {
                 Err(error) if !error.is_absent() => Err(error.into()),
                 _ => Ok(Vec::new()),
             },
+            StandbyAction::AskCluster => {
+                let Some(cluster) = self.hypervisor.cluster() else { return Ok(Vec::new()) };
+                let answer = cluster.role_state(side).await?.map(|state| match state {
+                    RoleState::Running { node } => PlanItem::new(PlanItem::RUNNING, node),
+                    RoleState::Stopped => PlanItem::new(PlanItem::STOPPED, ""),
+                });
+                Ok(Vec::from_iter(answer))
+            }
             StandbyAction::CheckShutdown => {
                 let mut items = self.plan_last_backup(side, work).await?;
                 items.extend(self.plan_shutdown(side, work).await?);
@@ -180,7 +190,12 @@ impl Host<'_> {
                     let disks = self.hypervisor.local_vm(side).await?.disks;
                     items.extend(disks.into_iter().map(|it| PlanItem::new("disk", it.path)));
                     if let Some(layout) = self.layout_change(side).await? {
-                        items.extend(layout.replacement_warnings());
+                        let is_accepted = work.options.as_ref().is_some_and(|own| own.accept_loss);
+                        let risks = layout.replacement_risks().into_iter();
+                        let refusals = risks.filter_map(|risk| risk.unless(is_accepted).err());
+                        items.extend(
+                            refusals.map(|why| PlanItem::new(PlanItem::OBSTACLE, why.to_string())),
+                        );
                     }
                 }
                 Ok(items)

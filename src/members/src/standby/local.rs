@@ -19,14 +19,14 @@ use crate::doctor;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Start the standbys of these VMs, in this order. Make sure first that the originals are off, and stay off
+    /// Start the standbys of these VMs, in this order. Without coordinators, nothing can check that the originals are off
     #[arg(long, value_name = "VM", num_args = 1..)]
     failover: Vec<String>,
     /// Start all standbys of this host, after the named ones. Skips VMs that were deleted or off
     #[arg(long)]
     failover_all: bool,
-    /// Start a standby even if it was changed outside Outrider, or if the coordinators see its
-    /// original running
+    /// Start a standby even if it was changed outside Outrider, if it has data that a restore has
+    /// discarded, or if coordinators answer that its original may be running
     #[arg(long)]
     force: bool,
     #[command(flatten)]

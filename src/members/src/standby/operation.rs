@@ -59,11 +59,23 @@ pub(crate) struct SwitchArgs {
     /// Turn VMs off instead of asking their guests to shut down
     #[arg(long)]
     turn_off: bool,
+    /// Switch even if the plan says that the VM then lacks a disk or newer data, or has doubtful data
+    #[arg(long)]
+    accept_loss: bool,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     start: StartArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UndoArgs {
+    /// Start an original even if another VM with its GUID or its name may run
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    switch: SwitchArgs,
 }
 
 #[derive(Debug, Args)]
@@ -87,7 +99,7 @@ pub(crate) struct FailoverArgs {
     /// Shut the originals down and back them up first, so that nothing is lost
     #[arg(long, group = "how")]
     planned: bool,
-    /// The originals are lost or off: start the standbys as they are
+    /// The originals are lost or off: start the standbys with the latest data that they can get
     #[arg(long, group = "how")]
     unplanned: bool,
     /// If some VMs cannot fail over, move the others anyway; --unplanned always does
@@ -99,9 +111,10 @@ pub(crate) struct FailoverArgs {
     /// First bring the standbys to the newest recovery points before this time: 2026-12-24T18:00, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "planned")]
     before: Option<u64>,
-    /// Start a standby even if it was changed outside Outrider, or if its original was last reported
-    /// as running by a host that cannot confirm this now
-    #[arg(long, conflicts_with_all = ["planned", "point", "before"])]
+    /// Start a standby even if it was changed outside Outrider, or if the original's cluster or last
+    /// report says that it runs, and its own host cannot be asked. If no host of the original's site
+    /// answers, a failover starts without this
+    #[arg(long, conflicts_with = "planned")]
     force: bool,
     #[command(flatten)]
     switch: SwitchArgs,
@@ -149,8 +162,17 @@ impl StartArgs {
 }
 
 impl SwitchArgs {
-    pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
-        self.start.prepare(operation).with(|it| it.turn_off = self.turn_off).dry(self.dry_run)
+    fn prepare(self, operation: StandbyOperation) -> PendingOperation {
+        self.start.prepare(operation).dry(self.dry_run).with(|options| {
+            options.turn_off = self.turn_off;
+            options.accept_loss = self.accept_loss;
+        })
+    }
+}
+
+impl UndoArgs {
+    pub(super) fn prepare(self) -> PendingOperation {
+        self.switch.prepare(StandbyOperation::Undo).with(|options| options.force = self.force)
     }
 }
 
@@ -269,11 +291,11 @@ fn warn_of_unused_columns(map: &map::Map) {
 
     let unused = Vec::from_iter(filled.chain(map.unused.iter().map(String::as_str)));
     if !unused.is_empty() {
-        eprintln!(
-            "warning: these columns of the map are not used for standbys: {}; `outrider standby \
-             edit` sets their host, volumes and switches",
+        output::note(format!(
+            "these columns of the map are not used for standbys: {}; `outrider standby edit` sets \
+             their host, volumes and switches",
             unused.join(", ")
-        );
+        ));
     }
 }
 
@@ -296,6 +318,7 @@ async fn show_plans(
         before_unix_ms: wanted.before_unix_ms,
         turn_off: options.turn_off,
         force: options.force,
+        accept_loss: options.accept_loss,
         partial: wanted.partial,
         to_host: options.to_host,
         switches: options.switches.into_iter().map(|it| (it.from, it.to)).collect(),

@@ -4,12 +4,17 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_client::Operator;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc::{GroupStandbyPolicy, StandbyList, StandbyPolicy, SwitchChoice};
+use outrider_proto::standby::DEFAULT_MAX_LAG_MS;
+use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, duration, output};
 
 use super::millis;
 use crate::connect::Connection;
 use crate::restore::switch;
+
+const REPLACE: &str = "--replace";
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicyArgs {
@@ -37,6 +42,9 @@ pub(crate) struct PolicyArgs {
     /// An isolated switch for tests. Without it, libvirt hosts make a network for each test
     #[arg(long, value_name = "SWITCH")]
     test_network: Option<String>,
+    /// Drop the entries and, with `enable`, the options of the present policy that you do not repeat
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -45,14 +53,13 @@ impl PolicyArgs {
     pub(super) async fn enable(self) -> Result<StandbyList, CommandError> {
         let operator = self.connection.open()?;
         let (group, old) = self.current(&operator).await?;
-        let policy = Some(self.applied_to(StandbyPolicy::default()));
-        let request = GroupStandbyPolicy { group: group.clone(), policy };
-        let after = operator.set_standby_policy(request).await?;
-        if let Some((old, new)) = old.zip(policy_of(&after, &group)) {
-            warn_of_dropped(&old, &new);
-            warn_of_resets(&self.applied_to(old), &new);
+        if let Some(old) = &old {
+            self.accept_resets(old)?;
+            self.accept_dropped(old)?;
         }
-        Ok(after)
+
+        let policy = Some(self.applied_to(StandbyPolicy::default()));
+        Ok(operator.set_standby_policy(GroupStandbyPolicy { group, policy }).await?)
     }
 
     pub(super) async fn edit(self) -> Result<StandbyList, CommandError> {
@@ -63,13 +70,52 @@ impl PolicyArgs {
                 .hint("`outrider standby list` shows the policies, and `enable` creates one.")
         })?;
 
-        let policy = Some(self.applied_to(old.clone()));
-        let request = GroupStandbyPolicy { group: group.clone(), policy };
-        let after = operator.set_standby_policy(request).await?;
-        if let Some(new) = policy_of(&after, &group) {
-            warn_of_dropped(&old, &new);
+        self.accept_dropped(&old)?;
+
+        let policy = Some(self.applied_to(old));
+        Ok(operator.set_standby_policy(GroupStandbyPolicy { group, policy }).await?)
+    }
+
+    /// A failover would connect a VM to another network than it did, or start it too early.
+    fn accept_dropped(&self, old: &StandbyPolicy) -> Result<(), CommandError> {
+        let new = self.applied_to(old.clone());
+        let any_name: fn(&str) -> &str = |_| "";
+        let mapped_name: fn(&str) -> &str = |pair| pair.split('=').next().unwrap_or(pair);
+
+        let lists = [
+            ("--to-host", old.hosts.clone(), new.hosts, any_name),
+            ("--switch", pairs(&old.switches), pairs(&new.switches), mapped_name),
+            ("--volume", pairs(&old.volumes), pairs(&new.volumes), mapped_name),
+            ("--start-order", old.start_order.clone(), new.start_order, any_name),
+        ];
+        for (option, old, new, kind) in &lists {
+            ListEdit { option, old, new, kind: *kind }.accept(REPLACE, self.replace)?;
         }
-        Ok(after)
+        Ok(())
+    }
+
+    /// Names the options that `edit` would have kept.
+    fn accept_resets(&self, old: &StandbyPolicy) -> Result<(), CommandError> {
+        let all = [
+            ("--switch", self.switches.is_none() && !old.switches.is_empty()),
+            ("--volume", self.volumes.is_none() && !old.volumes.is_empty()),
+            ("--start-order", self.start_order.is_none() && !old.start_order.is_empty()),
+            ("--max-lag", self.max_lag.is_none() && old.max_lag_ms != DEFAULT_MAX_LAG_MS),
+            ("--test-every", self.test_every.is_none() && old.test_every_ms > 0),
+            ("--test-network", self.test_network.is_none() && !old.test_network.is_empty()),
+        ];
+        let flags =
+            Vec::from_iter(all.into_iter().filter_map(|(flag, is_reset)| is_reset.then_some(flag)));
+        if flags.is_empty() {
+            return Ok(());
+        }
+
+        let harm = format!(
+            "the policy would lose its {}, because `enable` replaces all of it: use `outrider \
+             standby edit`",
+            flags.join(", ")
+        );
+        output::accept(Risk::new(harm, REPLACE), self.replace)
     }
 
     /// The name of the group, and its policy.
@@ -114,35 +160,6 @@ fn policy_of(list: &StandbyList, group: &str) -> Option<StandbyPolicy> {
     list.policies.iter().find(|it| it.group == group)?.policy.clone()
 }
 
-/// Both policies are in the stored spelling.
-fn warn_of_dropped(old: &StandbyPolicy, new: &StandbyPolicy) {
-    output::warn_of_dropped_entries("--to-host", &old.hosts, &new.hosts);
-    output::warn_of_dropped_entries("--switch", &pairs(&old.switches), &pairs(&new.switches));
-    output::warn_of_dropped_entries("--volume", &pairs(&old.volumes), &pairs(&new.volumes));
-    output::warn_of_dropped_entries("--start-order", &old.start_order, &new.start_order);
-}
-
 fn pairs(mappings: &[SwitchChoice]) -> Vec<String> {
     mappings.iter().map(|mapping| format!("{}={}", mapping.from, mapping.to)).collect()
-}
-
-/// Names the options that `edit` would have kept.
-fn warn_of_resets(edited: &StandbyPolicy, new: &StandbyPolicy) {
-    let all = [
-        ("--switch", edited.switches != new.switches),
-        ("--volume", edited.volumes != new.volumes),
-        ("--start-order", edited.start_order != new.start_order),
-        ("--max-lag", edited.max_lag_ms != new.max_lag_ms),
-        ("--test-every", edited.test_every_ms != new.test_every_ms),
-        ("--test-network", edited.test_network != new.test_network),
-    ];
-    let flags =
-        Vec::from_iter(all.into_iter().filter_map(|(flag, is_reset)| is_reset.then_some(flag)));
-    if !flags.is_empty() {
-        eprintln!(
-            "warning: the policy no longer has {}: unlike `edit`, `enable` replaces all of it; \
-             `outrider audit` shows the old values",
-            flags.join(", ")
-        );
-    }
 }

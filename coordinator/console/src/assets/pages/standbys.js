@@ -36,10 +36,15 @@ function planOf(/** @type {Api.StandbyPlan} */ { name, items }, isAlone) {
 async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
+  const point = text("point_id", t("standby.point"), "");
   const force = check("force", t("standby.force"));
+  const acceptLoss = check("accept_loss", t("standby.acceptLoss"));
+  // Each appears when an obstacle names its option, and then stays.
+  const consents = Object.entries({ "--point": selection.vms && operation === "unplanned_failover" && point, "--force": operation === "undo" && force, "--accept-loss": acceptLoss }).flatMap(([flag, part]) => (part ? [{ flag, element: h("div", { hidden: true }, part.element) }] : []));
+  const vms = () => selection.vms?.map((one) => ({ ...one, point_id: point.read() }));
   const partial = check("partial", t("standby.partial"));
   const host = text("to_host", t("standby.toHost"), "");
-  const request = () => ({ ...selection, operation, partial: partial.read() || !PLANNED.includes(operation), turn_off: turnOff.read(), force: force.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });
+  const request = () => ({ ...selection, vms: vms(), operation, partial: partial.read() || !PLANNED.includes(operation), turn_off: turnOff.read(), force: force.read(), accept_loss: acceptLoss.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });
   const plan = h("div", { "aria-live": "polite" });
   const verdict = h("div", { "aria-live": "polite" });
   let [asked, isBlocked] = [0, false];
@@ -51,12 +56,14 @@ async function operate(operation, name, selection) {
     const { plans } = answer;
     const names = plans.filter((one) => !one.is_possible).map((one) => one.name).join(", ");
     isBlocked = answer.is_blocked;
+    const obstacles = plans.flatMap((one) => one.items).filter((item) => item.kind === "obstacle");
+    for (const { flag, element } of consents) element.hidden &&= !obstacles.some((item) => item.text.includes(flag));
     fill(plan, "error" in answer ? failure(answer.error) : plans.map((one) => planOf(one, plans.length === 1)));
     fill(verdict, names && plans.length > 1 && badge("bad", isBlocked ? t("standby.blocked", { names }) : t("standby.leftOut", { names })));
     plan.dispatchEvent(new Event("input", { bubbles: true }));
   };
   if ([...FAILOVERS, ...ENDS].includes(operation)) showPlan();
-  const choices = h("div", { onchange: showPlan }, operation === "unplanned_failover" && [before.element, force.element], operation === "failback" && host.element, selection.group && PLANNED.includes(operation) && partial.element);
+  const choices = h("div", { onchange: showPlan }, operation === "unplanned_failover" && [before.element, force.element], operation === "failback" && host.element, selection.group && PLANNED.includes(operation) && partial.element, consents.map(({ element }) => element));
   const [yes, submit] = [word("standbyAction", operation), () => ask("POST", "/standbys/operations", request())];
   const content = [choices, plan, verdict, SHUT_DOWN.includes(operation) && turnOff.element];
   const begun = await (ROUTINE.includes(operation) ? submit() : confirm({ title: `${yes}: ${name}`, text: word("standbyEffect", operation), content, yes, submit, name, isBlocked: () => isBlocked, wide: true }));

@@ -5,7 +5,7 @@ use outrider_state::jobs::{Restore, RestorePurpose};
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory};
 
 use super::*;
-use crate::standby::{disks, plan, sides};
+use crate::standby::{disks, plan, risks, sides};
 
 impl Sites {
     pub(super) fn failed_over(count: u8) -> Self {
@@ -16,14 +16,14 @@ impl Sites {
         sites
     }
 
-    fn backed_up() -> Self {
+    pub(super) fn backed_up() -> Self {
         let mut sites = Self::new(1);
         sites.back_up_original();
         sites.report(1, StandbyPhase::Ready);
         sites
     }
 
-    fn back_up_original(&mut self) {
+    pub(super) fn back_up_original(&mut self) {
         let id = self.leader.w.backup(&key(1)).expect("created");
         let job = self.state().jobs.get(id).expect("there").clone();
         self.carry_out(1, &job, Step::BackUpAhead, Verdict::Succeed);
@@ -34,6 +34,11 @@ impl Sites {
         sides::obstacle(self.state(), &self.live, &key(1), &operation).unwrap_or_default()
     }
 
+    fn risk(&self, kind: Kind) -> String {
+        let risk = risks::loss(self.state(), &key(1), kind);
+        risk.map(|risk| risk.unless(false).unwrap_err().to_string()).unwrap_or_default()
+    }
+
     fn plan_text(&mut self, kind: Kind) -> String {
         let operation = Operation::new(JobId::random(), kind, None);
         let live = &self.live;
@@ -42,12 +47,13 @@ impl Sites {
         Vec::from_iter(items.into_iter().map(|item| item.text)).join("\n")
     }
 
-    fn leave_unassessed(&mut self) {
+    pub(super) fn leave_unassessed(&mut self) {
         let point = self.state().latest(&key(1)).expect("backed up").id;
+        let first_point = self.state().history(&key(1))[0].id;
         let assessment = ChangeAssessment {
             history: ChangeHistory::default(),
             passed_limit_bytes: None,
-            compare_with: Some(point),
+            compare_with: Some(first_point),
         };
         self.leader.w.state.changes.pending.insert(key(1), (point, assessment));
     }
@@ -76,7 +82,10 @@ fn a_standby_that_is_deleted_after_its_failover_raises_an_alarm_and_is_not_commi
 #[test]
 fn an_original_that_was_put_back_into_use_by_hand_is_not_overwritten_silently() {
     let mut sites = Sites::failed_over(1);
-    assert!(!sites.plan_text(Kind::Failback).contains("overwrites its changes"));
+    assert_eq!(sites.risk(Kind::Failback), "");
+
+    sites.set_power(&key(1), 1, "running");
+    assert_says(&sites.risk(Kind::Failback), "the original is running, too");
 
     sites.set_power(&standby_key(1), 1, "off");
     sites.set_power(&key(1), 1, "running");
@@ -424,6 +433,8 @@ fn a_planned_failover_stops_if_its_backup_lacks_a_disk_of_which_the_plan_did_not
     assert_eq!(sites.running(), ["hv1"]);
 
     assert_says(&sites.plan_text(Kind::PlannedFailover), "the VM runs without them");
+    assert_says(&sites.risk(Kind::PlannedFailover), "lack shared.img");
+    assert_says(&sites.risk(Kind::PlannedFailover), "--accept-loss accepts this");
     sites.begin(Kind::PlannedFailover, true);
     sites.run(|_, _| Verdict::OmitDisk);
     assert_eq!(sites.running(), ["dr1"]);
@@ -558,7 +569,7 @@ fn the_plan_of_an_undo_names_a_disk_that_the_original_has_lost() {
         seen.disks = vec![disk("system", "system"), disk(data_id, "data")];
         sites.leader.w.apply(Change::VmSeen(seen.into()));
 
-        let plan = sites.plan_text(Kind::Undo);
+        let plan = sites.risk(Kind::Undo);
         assert_eq!(
             plan.contains("no longer has the disk that was in slot data"),
             is_lost,
