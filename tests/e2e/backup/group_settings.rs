@@ -147,7 +147,7 @@ async fn an_edit_changes_only_what_it_names_and_the_same_edit_again_changes_noth
         for (options, body, fields) in SETTINGS.iter().filter(|s| !is_http || !s.1.is_empty()) {
             let command: &[&str] = match body.starts_with(r#"{"keep""#) {
                 true => &["group", "retention", "set", id],
-                false => &["group", "edit", id],
+                false => &["group", "edit", id, "--replace"],
             };
             let edit = || match is_http {
                 true => admin.call("PATCH", &path, &serde_json::from_str(body).expect("JSON")),
@@ -183,6 +183,9 @@ fn each_option_of_a_group_is_in_the_table() {
         "--help",
         "--keep-all",
         "--dry-run",
+        "--replace",
+        "--reduce-protection",
+        "--long-lock",
     ];
     for command in [&["group", "edit", "--help"][..], &["group", "retention", "set", "--help"]] {
         let help = run(command, &[]).stdout;

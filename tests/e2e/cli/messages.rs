@@ -71,7 +71,7 @@ async fn a_new_group_names_the_groups_that_compete_for_its_vms_or_its_name() {
     assert_prints(&fabric, "group create nightly --match * --every 4h", &schedule);
 
     let advice = "group edit nightly --order 1";
-    assert_prints(&fabric, "group create gold --match SQL*", &["SQL01", advice]);
+    assert_prints(&fabric, "group create gold --match SQL* --every 1h", &["SQL01", advice]);
     assert_prints(&fabric, advice, &["SQL01 leaves group \"nightly\" for \"gold\""]);
 
     let file = fabric.dir().join("settings.json");

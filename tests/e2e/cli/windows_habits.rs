@@ -105,9 +105,12 @@ async fn times_and_zones_of_windows_are_stored_as_every_release_reads_them() {
         refused(&fabric, &arguments(&format!("group|edit|Büro 🗄|{option}")), "each with AM or PM");
     }
 
-    let confused = "group|edit|Büro 🗄|--every|30M|--lock-for|6m|--dry-run";
-    let warnings = cli(&fabric, &arguments(confused)).stderr;
-    assert!(warnings.contains("write 30min") && warnings.contains("write 6months"), "{warnings}");
+    for (option, spellings) in
+        [("--every|30M", "30months or 30min"), ("--lock-for|6m", "6min or 6months")]
+    {
+        let result = cli(&fabric, &arguments(&format!("group|edit|Büro 🗄|{option}")));
+        assert!(result.code == Some(2) && result.stderr.contains(spellings), "{result:?}");
+    }
 
     // ASCII is the same in each code page through which Windows PowerShell may pass it.
     let export = cli(&fabric, &["settings", "export"]).stdout;
