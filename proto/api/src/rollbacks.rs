@@ -36,7 +36,8 @@ pub struct RollbackRequest {
     pub keep_replaced: bool,
     /// Roll a VM back that has run since it was restored, and discard what it has written.
     pub again: bool,
-    /// Roll back although the VM would exist twice, or lose later data.
+    /// Roll back although the VM would exist twice or get no new generation ID, or a host cannot
+    /// tell whether a clone builds on it.
     pub force: bool,
     pub power_on: bool,
     /// Start the VM, and check that it boots within this time.

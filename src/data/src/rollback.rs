@@ -36,7 +36,8 @@ pub(super) struct Args {
     /// Roll a VM back that has run since it was restored, and discard what it has written
     #[arg(long)]
     again: bool,
-    /// Roll back although the VM would exist twice, or lose later data
+    /// Roll back although the VM would exist twice or get no new generation ID, or a host cannot
+    /// tell whether a clone builds on it
     #[arg(long)]
     force: bool,
     /// Start the VM afterwards

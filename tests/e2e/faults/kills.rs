@@ -74,6 +74,7 @@ impl SweptJob {
         rpc::RestoreRequest {
             point_id: point.point_id.clone(),
             rollback: true,
+            again: true,
             quick: self == Self::QuickRollback,
             power_on: true,
             ..rpc::RestoreRequest::default()

@@ -43,7 +43,7 @@ async fn a_guest_whose_files_are_destroyed_is_rolled_back_and_boots_with_them() 
         }
 
         let output = fabric.outrider(&format!(
-            "rollback --vm web --wait --boot-check 4m --boot-text {verified} {options}"
+            "rollback --vm web --again --wait --boot-check 4m --boot-text {verified} {options}"
         ));
         assert!(output.contains("has booted") && !output.contains("was compared"), "{output}");
     }
@@ -75,8 +75,8 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
     vm.virsh("destroy VM");
     vm.qemu_io("write -q -z -u 1M 1M");
     vm.content[1 << 20..2 << 20].fill(0);
-    let output =
-        fabric.outrider(&format!("rollback --point {point} --wait --quick --keep-replaced"));
+    let output = fabric
+        .outrider(&format!("rollback --point {point} --again --wait --quick --keep-replaced"));
     let description = shell(&fabric, &format!("qemu-img info {image}"));
     assert!(!description.contains("bitmaps"), "the job leaves none to remove: {description}");
     assert!(!output.contains("was compared") && !vm.is_running(), "{output}");
@@ -97,7 +97,7 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
              virsh attach-disk db {other_image} vda --subdriver qcow2 --config"
         ),
     );
-    let outcome = fabric.operator().cli(&["rollback", "--point", &point, "--wait"]);
+    let outcome = fabric.operator().cli(&["rollback", "--point", &point, "--again", "--wait"]);
     assert!(outcome.code == Some(1) && format!("{outcome:?}").contains("in the place of"));
 }
 

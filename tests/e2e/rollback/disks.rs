@@ -64,7 +64,7 @@ async fn all_settings(fabric: &Fabric) -> String {
 }
 
 async fn roll_back(fabric: &Fabric, point: &rpc::Point, options: &[&str]) -> rpc::Job {
-    let command = ["rollback", "--point", &point.point_id, "--power-on", "--wait"];
+    let command = ["rollback", "--point", &point.point_id, "--again", "--power-on", "--wait"];
     let answer = done(fabric, &[&command, options].concat());
     let job = fabric.operator.done(answer["jobs"][0]["job_id"].as_str().expect("a job")).await;
 
@@ -238,7 +238,7 @@ async fn a_template_is_refused_if_a_vm_on_any_node_builds_on_its_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_that_was_restored_under_a_new_guid_returns_to_a_point_of_its_predecessor() {
     let (fabric, point) = backed_up_vm().await;
-    done(&fabric, &["restore", "--vm", VM, "--overwrite", "--power-on", "--wait"]);
+    done(&fabric, &["restore", "--vm", VM, "--overwrite", "--new-guid", "--power-on", "--wait"]);
     spoil(&fabric, 2).await;
 
     roll_back(&fabric, &point, &[]).await;

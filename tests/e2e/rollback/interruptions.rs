@@ -116,6 +116,7 @@ async fn start(fabric: &Fabric, point: &rpc::Point, quick: bool) -> rpc::Job {
     let request = rpc::RestoreRequest {
         point_id: point.point_id.clone(),
         rollback: true,
+        again: true,
         quick,
         power_on: true,
         ..rpc::RestoreRequest::default()

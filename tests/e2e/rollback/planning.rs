@@ -107,7 +107,10 @@ async fn a_repetition_that_finds_nothing_left_to_do_finishes_its_command_without
 
     done(&fabric, &command);
     assert_eq!(rollback_count(&fabric, "db").await, 1);
-    done(&fabric, &command);
+
+    let repetition = cli(&fabric, &command);
+    assert!(repetition.code == Some(1) && repetition.stdout.contains("--again"), "{repetition:?}");
+    done(&fabric, &[&command[..], &["--again"]].concat());
     assert_eq!(rollback_count(&fabric, "db").await, 2);
 }
 

@@ -198,6 +198,7 @@ impl Method {
             rollback: !matches!(self, Self::Overwrite),
             quick: matches!(self, Self::QuickRollback),
             overwrite: matches!(self, Self::Overwrite),
+            again: true,
             power_on: true,
             ..rpc::RestoreRequest::default()
         }

@@ -214,6 +214,12 @@ impl State {
                 let vm = report.restored_vm.as_ref().or(own_vm.filter(|_| job.in_place));
                 (vm, Some(restore.point))
             }
+            // It was given up too late to be undone.
+            Work::Restore(restore)
+                if restore.undo.is_some() && self.members.level >= levels::SAFE_DEFAULTS =>
+            {
+                (report.restored_vm.as_ref(), Some(restore.point))
+            }
             Work::Standby(work) if matches!(work.step, Step::WriteBack | Step::Revert) => {
                 (own_vm, work.point())
             }

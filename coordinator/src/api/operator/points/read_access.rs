@@ -51,13 +51,13 @@ pub(in crate::api) fn find(
     now_ms: u64,
 ) -> Result<FetchAnswer, Status> {
     if !r.vm.is_empty() {
-        return choose(
-            state,
-            &names::vm_to_restore(state, &r.vm).map_err(named)?,
-            r,
-            doubt,
-            now_ms,
-        );
+        let vm = names::vm_to_restore(state, &r.vm).map_err(named)?;
+
+        let wants_latest = r.point_id.is_empty() && r.wal_file.is_empty() && r.log_query.is_empty();
+        if wants_latest && state.points.of(&vm).next().is_none() {
+            return Err(named(names::no_points(state, &r.vm)));
+        }
+        return choose(state, &vm, r, doubt, now_ms);
     }
     let point = names::point(state, &r.point_id, "").map_err(named)?;
     let r = rpc::ReadAccessRequest { point_id: point.id.to_string(), ..r.clone() };
