@@ -39,6 +39,7 @@ mod attempt;
 mod check;
 mod context;
 pub(crate) mod difference;
+mod encryption;
 mod error;
 mod files;
 mod finish;
@@ -66,6 +67,7 @@ use self::check::inputs::{self, RestoreInputs};
 use self::check::location;
 pub(crate) use self::check::preview;
 pub(crate) use self::context::{RestoreContext, hypervisor_of};
+pub use self::encryption::decryption_risk;
 pub use self::error::RestoreError;
 use self::files::{
     CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER, blocking, disks_in, is_gone, remove_file,

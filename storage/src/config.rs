@@ -1,15 +1,20 @@
 //! Configuration of a storage node (`storage.toml`).
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_process::config::{ByteSize, rate, size, time};
+use outrider_process::io::fs::volume_size;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use outrider_proto::ids::FabricId;
+use outrider_proto::restore_space::reserve_bytes;
 use serde::Deserialize;
 
 use crate::store::DiskType;
+
+/// Room for the compaction of one segment of the default size.
+const LEAST_DEFAULT_FREE_BYTES: u64 = 256 << 20;
 
 /// The configuration of a storage node.
 #[derive(Debug, Clone, Deserialize)]
@@ -95,9 +100,9 @@ pub struct Limits {
     /// A group commit happens after at most this many bytes.
     #[serde(deserialize_with = "size")]
     pub sync_bytes: ByteSize,
-    /// The node accepts no new data with less free space than this.
+    /// The node accepts no new data with less free space than this; see [`Limits::min_free_bytes`].
     #[serde(deserialize_with = "size")]
-    pub min_free: ByteSize,
+    pub min_free: Option<ByteSize>,
     /// Cache size of the tables.
     #[serde(deserialize_with = "size")]
     pub table_cache: ByteSize,
@@ -140,6 +145,23 @@ pub struct Limits {
     pub status_every: Duration,
 }
 
+impl Limits {
+    /// The space that the node leaves free on the volume of `data_dir`. By default that is the reserve
+    /// of restores, because VMs may run from the same volume. Blocks.
+    #[must_use]
+    pub fn min_free_bytes(&self, data_dir: &Path) -> u64 {
+        if let Some(configured) = self.min_free {
+            return configured.as_u64();
+        }
+
+        // Before the first start, the folder does not exist.
+        let data_dir = std::path::absolute(data_dir).unwrap_or_default();
+        let volume = data_dir.ancestors().find_map(|folder| volume_size(folder).ok());
+        let reserve = volume.map_or(0, |volume| reserve_bytes(volume.capacity_bytes));
+        reserve.max(LEAST_DEFAULT_FREE_BYTES)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -148,7 +170,7 @@ impl Default for Limits {
             forward_queue: ByteSize::mib(16),
             write_queue: ByteSize::mib(32),
             sync_bytes: ByteSize::mib(16),
-            min_free: ByteSize::mib(256),
+            min_free: None,
             table_cache: ByteSize::mib(32),
             index_memory: ByteSize::mib(256),
             collect_memory: ByteSize::mib(192),
@@ -176,4 +198,22 @@ fn month() -> Duration {
 
 fn segment() -> ByteSize {
     ByteSize::mib(256)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_leaves_the_reserve_of_restores_unless_it_is_configured_otherwise() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let data_dir = dir.path().join("not/yet/there");
+        let reserve = reserve_bytes(volume_size(dir.path()).expect("measured").capacity_bytes);
+
+        let by_default = Limits::default().min_free_bytes(&data_dir);
+        assert_eq!(by_default, reserve.max(LEAST_DEFAULT_FREE_BYTES));
+
+        let configured = Limits { min_free: Some(ByteSize::mib(1)), ..Limits::default() };
+        assert_eq!(configured.min_free_bytes(&data_dir), 1 << 20);
+    }
 }

@@ -30,7 +30,11 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     let spare = config.data_dir.join(RENEWED_CERTIFICATE_DIR);
     let (found, identity) = doctor::identity(&config.identity_dir, Some(&spare), &wanted, false);
     let mut out = vec![found];
-    out.push(doctor::folder("data_dir", &config.data_dir, config.limits.min_free.as_u64()));
+    out.push(doctor::folder(
+        "data_dir",
+        &config.data_dir,
+        config.limits.min_free_bytes(&config.data_dir),
+    ));
     out.extend(segments(&config.data_dir));
     out.extend(config.index_dir.iter().map(|dir| doctor::folder("index_dir", dir, 0)));
     out.extend(doctor::owners(&config.identity_dir, &config.data_dir));

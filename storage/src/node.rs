@@ -259,12 +259,13 @@ impl StorageServer {
         let bytes = |size: outrider_process::config::ByteSize| {
             usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
         };
+        let min_free = limits.min_free_bytes(&config.data_dir);
         let store_config = StoreConfig {
             segment_size: config.segment_size.as_u64(),
             sync_bytes: limits.sync_bytes.as_u64(),
             queue_bytes: bytes(limits.write_queue),
-            min_free: limits.min_free.as_u64(),
-            reserve: if config.read_only { 0 } else { limits.min_free.as_u64().min(MAX_RESERVE) },
+            min_free,
+            reserve: if config.read_only { 0 } else { min_free.min(MAX_RESERVE) },
             quota: config.quota.map_or(u64::MAX, |quota| quota.as_u64()),
             read_only: config.read_only,
             index_memory: limits.index_memory.as_u64(),

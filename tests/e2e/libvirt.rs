@@ -4,6 +4,7 @@
 mod administration;
 mod boot_disk;
 mod daemon;
+mod encryption;
 pub(crate) mod fixture;
 mod footprint;
 mod hyperv_points;

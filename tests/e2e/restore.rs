@@ -15,6 +15,8 @@ mod left_files;
 mod neighbours;
 mod planning;
 mod priority;
+#[cfg(unix)]
+mod privacy;
 mod replacement;
 #[cfg(target_os = "linux")]
 pub(crate) mod served_disks;

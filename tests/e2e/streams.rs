@@ -155,7 +155,7 @@ async fn a_stream_comes_back_the_same_from_the_fabric_its_copies_and_its_root_re
     ));
 
     let kit = site.fabric.recovery_kit().await;
-    site.sh("echo last | outrider backup stream --name dump");
+    site.sh("echo last | outrider backup stream --name dump --stdin");
     site.fabric.lose_coordinator(0);
     assert_eq!(
         site.sh(&format!("outrider restore --vm dump --to - --offline --kit {kit:?}")),
@@ -182,7 +182,7 @@ async fn a_group_runs_the_configured_commands_and_keeps_only_complete_output() {
         assert!(!job.data_safe && job.reason.contains(why), "{job:?}");
         assert_eq!(operator.points(name).await, []);
     }
-    site.sh("echo x | outrider backup stream --name sent; outrider group create all --vm good --vm sent --every 1s");
+    site.sh("echo x | outrider backup stream --name sent --stdin; outrider group create all --vm good --vm sent --every 1s");
     eventually("the schedule has run twice", async || match operator.points("good").await.len() {
         2.. => Ok(()),
         points => Err(format!("{points} points")),

@@ -127,6 +127,9 @@ pub struct ExternalCopy {
     pub has_unreadable_points: bool,
     /// The points that may be suspect or held, because a note on them is missing or unreadable.
     pub unknown_verdicts: BTreeSet<PointId>,
+    /// A fabric that has begun to copy here after the kit's fabric had stopped. It may have later
+    /// points of the same VMs.
+    pub successor: Option<FabricId>,
 }
 
 enum CopyStorage {
@@ -149,6 +152,7 @@ impl ExternalCopy {
             omitted_points: folder.unreadable_points().iter().map(|id| (*id, u64::MAX)).collect(),
             has_unreadable_points: !folder.unreadable_points().is_empty(),
             unknown_verdicts: BTreeSet::new(),
+            successor: None,
             is_looked_up: false,
             storage: CopyStorage::Folder(folder),
         }
@@ -181,9 +185,12 @@ impl ExternalCopy {
         if list.archived > 0 {
             notify(CopyNotice::Archived(&name, list.archived));
         }
-        if matches!(scope, CopyScope::Backups | CopyScope::Prefix("")) {
-            report_successors(&name, &repository, &list, notify).await;
-        }
+        let successor = match scope {
+            CopyScope::Backups | CopyScope::Prefix("") => {
+                report_successors(&name, &repository, &list, notify).await
+            }
+            _ => None,
+        };
         let mut omitted_points = BTreeMap::new();
         for (point, written_ms) in &list.unreadable {
             omitted_points.insert(*point, written_ms.saturating_add(MAX_CLOCK_LAG_MS));
@@ -243,6 +250,7 @@ impl ExternalCopy {
             omitted_points,
             has_unreadable_points: !list.unreadable.is_empty(),
             unknown_verdicts,
+            successor,
             is_looked_up,
             storage: CopyStorage::Target { repository, reader, points },
         })
@@ -474,23 +482,24 @@ impl ExternalCopy {
     }
 }
 
-/// No restore depends on the other fabrics of a target, so an error is only a notice.
+/// Returns one of them. A key may be limited to its own fabric, so an error is only a notice.
 async fn report_successors(
     name: &str,
     repository: &Repository,
     own: &PointList,
     notify: fn(CopyNotice<'_>),
-) {
+) -> Option<FabricId> {
     let copy_times = own.points.iter().map(|point| point.copied_unix_ms);
     let last_copy_ms = copy_times.chain(own.unreadable.values().copied()).max().unwrap_or(0);
 
     let successors = Box::pin(repository.successors(last_copy_ms)).await;
-    for fabric in successors.fabrics {
-        notify(CopyNotice::Succeeded(name, fabric));
+    for fabric in &successors.fabrics {
+        notify(CopyNotice::Succeeded(name, *fabric));
     }
     if let Some(error) = &successors.error {
         notify(CopyNotice::SuccessorsUnchecked(name, error));
     }
+    successors.fabrics.first().copied()
 }
 
 /// The points whose roots warn of encryption, while no note says what has become of that. A hold on

@@ -434,6 +434,7 @@ fn of_restore(restore: &Restore) -> u32 {
     match restore.kind {
         _ if restore.options.keep_addresses || restore.options.decrypt => SAFE_DEFAULTS,
         _ if restore.options.force => SAFE_DEFAULTS,
+        RestoreKind::Files(ref files) if files.no_acls => SAFE_DEFAULTS,
         RestoreKind::Rollback(_) => ROLLBACKS,
         _ if has_confirmation => CONFIRMED_RESTORES,
         _ if is_planned => RESTORE_PLANS,

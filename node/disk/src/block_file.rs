@@ -80,12 +80,17 @@ impl BlockFile {
         Ok(Self::new(path, file, true))
     }
 
-    /// Creates a new file. Fails if the file exists and leaves that file unchanged.
+    /// Creates a new file. Fails if the file exists and leaves that file unchanged. On Unix, only
+    /// its owner can open it.
     ///
     /// # Errors
     /// [`DiskError::Io`].
     pub fn create_new(path: &Path) -> Result<Self, DiskError> {
-        let file = OpenOptions::new()
+        let mut options = OpenOptions::new();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
+        let file = options
             .read(true)
             .write(true)
             .create_new(true)

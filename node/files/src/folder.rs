@@ -5,6 +5,7 @@
 //! and renamed when it is complete. An interrupted restore can therefore simply be run again.
 
 mod existing;
+mod privacy;
 
 use std::borrow::Borrow;
 use std::collections::hash_map::Entry;
@@ -15,9 +16,10 @@ use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
-use cap_std::fs::{Dir, Metadata, OpenOptions};
+use cap_std::fs::{Dir, Metadata};
 use outrider_disk::guest::xattr::ExtendedAttributes;
 use outrider_disk::guest::{GuestTime, Name, SecurityDescriptor, Stat};
+use outrider_process::io::private;
 
 pub use self::existing::{is_named, looks_unchanged};
 use crate::content::{Content, Part};
@@ -30,7 +32,7 @@ use crate::transfer::{Acl, FileOutcome, Target, TargetError};
 /// Options for restored files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Replace existing files. Without this option, an existing file of the same size and time
+    /// Replace existing files. Without this option, an existing file with the same time and content
     /// counts as restored, and any other existing file is reported as a problem.
     pub overwrite: bool,
     /// Apply the guest's user and group ids, and with them the setuid and setgid bits, POSIX ACLs
@@ -48,6 +50,9 @@ pub struct Folder {
     dir: Dir,
     options: Options,
     keeps_acls: bool,
+    /// Its path, if other users may enter it. What is created directly in it is private then.
+    open_root: Option<PathBuf>,
+    has_narrowed_modes: bool,
     /// Whether the first name of each path stands for this folder.
     is_restored: bool,
     /// Folders with something else in their place. A link there leads to unrelated files.
@@ -86,13 +91,16 @@ struct Directory {
 }
 
 impl Folder {
-    /// Opens a folder. Creates it and its parents if they do not exist.
+    /// Opens a folder. If it does not exist, creates it for its owner alone.
     ///
     /// # Errors
     /// Errors from the operating system.
     pub fn open(path: &Path, options: Options) -> io::Result<Self> {
-        std::fs::create_dir_all(path)?;
-        Ok(Self::of(Dir::open_ambient_dir(path, ambient_authority())?, options))
+        private::ensure_folder(path)?;
+
+        let dir = Dir::open_ambient_dir(path, ambient_authority())?;
+        let open_root = system::admits_others(&dir).then(|| path.to_owned());
+        Ok(Self { open_root, ..Self::of(dir, options) })
     }
 
     /// Opens an existing folder by its path within `root`.
@@ -149,6 +157,8 @@ impl Folder {
             dir,
             options,
             keeps_acls,
+            open_root: None,
+            has_narrowed_modes: false,
             is_restored: false,
             displaced: HashSet::new(),
             problems: Vec::new(),
@@ -188,9 +198,7 @@ impl Folder {
         acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<(), TargetError> {
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        let file = self.dir.open_with(part, &options).map_err(refused("create it"))?.into_std();
+        let file = self.create_file(part, stat).map_err(refused("create it"))?;
         let mut out = &file;
         content
             .read(&mut |part| match part {
@@ -355,10 +363,11 @@ impl Target for Folder {
 
         // Who may enter an existing folder changes only on request.
         // A POSIX ACL belongs to the mode, which is always set.
-        let acl = acl
+        let mut acl = acl
             .filter(|it| matches!(it, Acl::Posix(_)) || there.is_none() || self.options.overwrite);
+        let stat = &self.narrowed(&path, stat, &mut acl);
         match there {
-            None => self.dir.create_dir(&path).map_err(refused("create it"))?,
+            None => self.create_folder(&path, stat).map_err(refused("create it"))?,
             Some(there) if there.is_dir() => self.enter_existing(&path, &there)?,
             Some(_) => {
                 self.displaced.insert(path);
@@ -376,13 +385,15 @@ impl Target for Folder {
         &mut self,
         path: &[u8],
         stat: &Stat,
-        acl: Option<Acl>,
+        mut acl: Option<Acl>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let file = self.path(path)?;
-        if self.is_there(&file, stat)? {
+        if self.is_there(&file, stat, content)? {
             return Ok(FileOutcome::Same);
         }
+
+        let stat = &self.narrowed(&file, stat, &mut acl);
         if self.keeps_identical_files
             && !is_named(path)
             && !matches!(acl, Some(Acl::Ntfs(_)))
@@ -405,6 +416,11 @@ impl Target for Folder {
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError> {
         let path = self.path(path)?;
         let first = self.path(first)?;
+        // The names of a file share its mode, which a private folder may have allowed to be open.
+        if self.is_exposed(&path) && !self.is_exposed(&first) {
+            return Ok(false);
+        }
+
         // Fall back to [`Target::file`], which compares an existing copy and refuses to replace a
         // folder.
         if self.there(&path)?.is_some_and(|there| !self.options.overwrite || there.is_dir()) {

@@ -16,6 +16,7 @@
 //! | [`versions`], [`changes`] | how one file, or a sample of all, differs between points |
 //! | [`mod@transfer`] | copies files and folders to a [`transfer::Target`] |
 //! | [`folder`], [`archive`] | the targets: a local folder; a tar or zip stream |
+//! | [`permissions`] | finds files that a target without permissions would expose |
 //! | [`names`] | maps a guest's file names to names that the target allows |
 //!
 //! Reading blocks on storage. Do it in a thread that may block, such
@@ -33,6 +34,7 @@ pub mod folder;
 pub mod listing;
 mod mounts;
 pub mod names;
+pub mod permissions;
 pub mod point;
 mod point_disk;
 mod read_ahead;

@@ -106,7 +106,7 @@ pub enum Acl {
 pub enum FileOutcome {
     /// The file was created.
     New,
-    /// The file already existed with this size and time.
+    /// The file already existed with this content.
     Same,
 }
 

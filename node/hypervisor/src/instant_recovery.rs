@@ -11,7 +11,7 @@ use outrider_files::PointDisk;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 
-use super::HypervisorError;
+use super::{DiskKey, HypervisorError};
 use crate::lease::Lease;
 
 /// Exports the disks of a recovery point to a VM. An export belongs to the job of its lease.
@@ -81,6 +81,8 @@ pub struct ExportedDisk {
     pub image: PathBuf,
     /// The disk to create the image like, and whether to keep its id. `None` if the image exists.
     pub create: Option<(DiskManifest, bool)>,
+    /// Encrypts the image.
+    pub key: Option<DiskKey>,
     /// The disk at the recovery point.
     pub source: Arc<PointDisk>,
 }

@@ -17,6 +17,7 @@ mod cluster;
 pub mod cluster_role;
 pub mod config;
 mod dirty_bitmaps;
+mod encryption;
 mod error;
 pub mod facts;
 mod frozen;
@@ -53,6 +54,7 @@ pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use busy_wait::BusyWait;
 pub use cluster::{FailoverCluster, RoleState, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
+pub use encryption::{DOMAIN_XML, DiskEncryption, DiskKey, DiskProtection, has_encrypted_disk};
 pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::FrozenSource;
 pub use guardians::GuardianStore;
@@ -82,6 +84,11 @@ pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
 pub trait Hypervisor: BackupSource + RestoreTarget {
     /// Runs a VM from its recovery point.
     fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
+        None
+    }
+
+    /// Restores disks that the hypervisor encrypts.
+    fn disk_encryption(&self) -> Option<&dyn DiskEncryption> {
         None
     }
 

@@ -8,6 +8,7 @@ use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
 use serde::{Deserialize, Serialize};
 
+use crate::DiskKey;
 use crate::cluster_role::RoleSettings;
 use crate::requirements::PointConfig;
 
@@ -44,6 +45,12 @@ pub struct NewVm {
     pub replaces: Option<VmGuid>,
     /// Disk files by slot.
     pub disks: Vec<(String, PathBuf)>,
+    /// The keys of those of `disks` that are encrypted, by slot.
+    #[serde(skip)]
+    pub disk_keys: BTreeMap<String, DiskKey>,
+    /// The parents of those of `disks` that are overlays, by slot. A parent has its overlay's key.
+    #[serde(skip)]
+    pub disk_parents: BTreeMap<String, PathBuf>,
     /// For each of `disks` that was renamed, the path under which it was written.
     pub written_as: BTreeMap<PathBuf, PathBuf>,
     /// The disks that it takes from the VM that it replaces, instead of those that the definition has

@@ -6,13 +6,13 @@ pub(crate) mod hyperv;
 mod networks;
 pub(crate) mod requirements;
 pub(crate) mod rewrite;
-mod secrets;
+pub(crate) mod secrets;
 pub(crate) mod shared_disks;
 mod tuning;
 
 use std::path::Path;
 
-use outrider_hypervisor::NetworkMapping;
+use outrider_hypervisor::{DiskKey, NetworkMapping};
 use outrider_proto::rpc::RestoreEffects;
 use roxmltree::Document;
 
@@ -126,6 +126,17 @@ fn interface(attachment: Option<Attachment<'_>>, parts: &str) -> String {
 /// The format of an image that a restore wrote.
 fn image_format(file: &Path) -> &'static str {
     if file.extension().is_some_and(|extension| extension == "raw") { "raw" } else { "qcow2" }
+}
+
+/// The `<source>` of an image that a restore has written.
+pub(crate) fn image_source(file: &Path, key: Option<&DiskKey>) -> String {
+    let file = escape(file.display());
+    match key {
+        Some(DiskKey { reference, .. }) => format!(
+            "<source file='{file}'><encryption format='luks'>{reference}</encryption></source>"
+        ),
+        None => format!("<source file='{file}'/>"),
+    }
 }
 
 /// Attributes of a disk's driver while it reads from a recovery point: a guest that is paused while

@@ -32,8 +32,8 @@ use std::sync::Arc;
 
 use outrider_hypervisor::config::QemuConfig;
 use outrider_hypervisor::{
-    BootTest, DirtyBitmaps, DiskAttachment, Hypervisor, InstantRecovery, PlannedVms, RollbackHost,
-    StandbyHost,
+    BootTest, DirtyBitmaps, DiskAttachment, DiskEncryption, Hypervisor, InstantRecovery,
+    PlannedVms, RollbackHost, StandbyHost,
 };
 // For all file operations, because a volume may not answer.
 use outrider_process::runtime::blocking::run as blocking;
@@ -128,6 +128,10 @@ impl Hypervisor for Libvirt {
     }
 
     fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        Some(self)
+    }
+
+    fn disk_encryption(&self) -> Option<&dyn DiskEncryption> {
         Some(self)
     }
 

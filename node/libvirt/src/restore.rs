@@ -2,6 +2,7 @@
 
 mod attachment;
 mod boot;
+mod encryption;
 mod files;
 mod in_place;
 mod instant_recovery;
@@ -20,8 +21,8 @@ use outrider_hypervisor::layout::LAYOUT_FILE;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::BOOT_PREFIX;
 use outrider_hypervisor::{
-    BackendError, DefinedVm, DiskToReplace, HypervisorError, NewDisk, NewVm, RestoreTarget,
-    SharedDisk, VmDisk, VmFiles, VmToReplace,
+    BackendError, DefinedVm, DiskEncryption, DiskToReplace, HypervisorError, NewDisk, NewVm,
+    RestoreTarget, SharedDisk, VmDisk, VmFiles, VmToReplace,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{DiskManifest, ImageFormat};
@@ -149,14 +150,7 @@ impl RestoreTarget for Libvirt {
     ) -> Result<Box<dyn NewDisk>, DiskError> {
         let block_size =
             if disk.format == ImageFormat::Raw { disk.block_size } else { CLUSTER_BYTES };
-        let created = writer::create(path, &DiskManifest { block_size, ..disk.clone() })?;
-        let private = fs::set_permissions(path, Permissions::from_mode(0o600));
-        private.map_err(|source| DiskError::Io {
-            path: path.to_owned(),
-            op: "set the mode of",
-            source,
-        })?;
-        Ok(created)
+        writer::create(path, &DiskManifest { block_size, ..disk.clone() })
     }
 
     fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
@@ -253,6 +247,10 @@ impl RestoreTarget for Libvirt {
         }
         lease.may_mutate()?;
         self.host.install_secrets(&plan.xml, &new.config).await?;
+        for key in new.disk_keys.values() {
+            self.install_key(lease, key).await?;
+        }
+
         let place = folder.clone();
         let restored = domain.clone();
         if let Some(aside) = blocking(move || set_tpm_state_aside(&place, &restored)).await? {
@@ -339,6 +337,7 @@ impl RestoreTarget for Libvirt {
     async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.stop_vm(lease, vm).await?;
         self.host.exports.end(lease.job());
+        self.host.remove_temporary_key(lease.job()).await?;
         let domain = match self.host.read_domain(vm).await {
             Err(error) if error.is_absent() => return Ok(()),
             domain => domain?,

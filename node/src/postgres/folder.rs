@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use bytesize::ByteSize;
 use outrider_postgres::{ConsistencyPoint, RecoveryPlan, WalScanner, history_text};
 use outrider_process::io::fs::FsError;
+use outrider_process::io::private;
 use outrider_process::runtime::blocking;
 use outrider_proto::ids::PointId;
 use tokio::fs;
@@ -272,10 +273,10 @@ impl DataFolder {
     }
 
     async fn create(&mut self) -> io::Result<()> {
-        fs::create_dir_all(&self.path).await?;
-        #[cfg(unix)]
-        fs::set_permissions(&self.path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-            .await?;
+        let path = self.path.clone();
+        let create = move || private::ensure_folder(&path).and_then(|()| private::restrict(&path));
+        blocking::spawn(create).await.map_err(io::Error::other)??;
+
         // Of two commands for one folder, the second fails here.
         fs::File::create_new(self.path.join(SETTINGS)).await?;
         self.entry(SETTINGS);

@@ -88,6 +88,7 @@ pub(super) async fn run(
 
     // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
     let mut new = inputs.new_vm(&target, inputs.config().await?);
+    new.disk_keys = inputs.disk_keys(&new.config, context.lease.job()).await?;
     let vm_to_stop = target.replaces.filter(|_| !target.has_stopped_old_vm());
     if let Some(old_vm) = vm_to_stop {
         new.shared_disks = Some(hypervisor.shared_disks(old_vm, &new).await?);

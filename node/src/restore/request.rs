@@ -66,6 +66,8 @@ pub(crate) struct RestoreRequest {
     pub(crate) networks: NetworkMapping,
     pub(crate) is_highly_available: bool,
     pub(crate) discards_saved_state: bool,
+    /// Whether encrypted disks are written in the clear.
+    pub(crate) decrypts: bool,
     pub(crate) start: StartMode,
     /// Whether it brings back a VM that is lost.
     pub(crate) is_recovery: bool,
@@ -225,6 +227,7 @@ impl RestoreRequest {
             networks: NetworkMapping::default(),
             is_highly_available: false,
             discards_saved_state: false,
+            decrypts: false,
             start: StartMode::LeaveOff,
             is_recovery: false,
             accepts_harm: false,
@@ -263,6 +266,7 @@ impl RestoreRequest {
             networks: NetworkMapping { choices: switches.collect(), disconnect: work.disconnect },
             is_highly_available: work.highly_available,
             discards_saved_state: work.discard_saved_state,
+            decrypts: work.decrypt,
             start: StartMode::parse(work, mode),
             is_recovery: work.is_recovery,
             accepts_harm: work.force,

@@ -414,6 +414,8 @@ pub struct FileRestoreRequest {
     pub volume: String,
     /// It gets a new folder with the files.
     pub folder: String,
+    /// Let the files inherit the permissions of that folder, even if their own are stricter.
+    pub no_acls: bool,
 }
 
 /// The options of `outrider disk restore`.
@@ -431,6 +433,8 @@ pub struct DiskRestoreRequest {
     pub to_host: String,
     /// It gets a new folder with the disk; empty: the folder of a disk of `attach_to`.
     pub folder: String,
+    /// Write an encrypted disk in the clear.
+    pub decrypt: bool,
 }
 
 pub(crate) fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {

@@ -5,5 +5,7 @@ pub mod disk;
 pub mod fs;
 pub mod mounts;
 pub mod partial;
+pub mod private;
+pub mod stdin;
 pub mod text;
 pub mod uncached;

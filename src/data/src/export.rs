@@ -16,7 +16,8 @@ use super::connect::Connection;
 use super::which::PointSelector;
 use super::without_coordinators::OfflineAccess;
 use crate::export::local::{
-    ExportScope, STORAGE_TIMEOUT, announce_outage, export_and_report_loss, report_lost,
+    ExportConsent, ExportScope, STORAGE_TIMEOUT, announce_outage, export_and_report_loss,
+    report_lost,
 };
 
 #[derive(Debug, ClapArgs)]
@@ -41,6 +42,9 @@ pub(super) struct Args {
     /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
     #[arg(long)]
     zero_lost: bool,
+    /// Write the disks in the clear, although libvirt had encrypted them
+    #[arg(long)]
+    decrypt: bool,
     /// How long to wait for storage nodes that do not answer; 10 minutes unless given
     #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
     storage_timeout: Option<Duration>,
@@ -112,6 +116,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     };
     let (point, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
     let point = point.waiting(args.storage_timeout.unwrap_or(STORAGE_TIMEOUT), announce_outage);
-    let export = export_and_report_loss(operator.as_ref(), point, what, args.zero_lost, &args.to);
+    let consent = ExportConsent { zero_lost: args.zero_lost, decrypt: args.decrypt };
+    let export = export_and_report_loss(operator.as_ref(), point, what, consent, &args.to);
     Ok(Box::pin(export).await?.print(json))
 }

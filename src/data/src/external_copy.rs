@@ -1,4 +1,4 @@
-//! Options and warnings of commands that read a copy outside the fabric.
+//! Options and notes of commands that read a copy outside the fabric.
 
 use std::path::{Path, PathBuf};
 
@@ -109,45 +109,48 @@ pub(super) async fn open_copy(
     Ok(ExternalCopy::of_folder(name, folder, show))
 }
 
-/// Opens a folder of `outrider point copy`, and warns of each file in it that is not used.
+/// Opens a folder of `outrider point copy`, and names each file in it that is not used.
 pub(super) fn open_folder(dir: &Path, mode: OpenMode) -> Result<FolderRepository, CommandError> {
-    Ok(FolderRepository::open(dir, mode, &mut |skipped| {
-        eprintln!("warning: {}", output::plain(&skipped.to_string()));
-    })?)
+    Ok(FolderRepository::open(dir, mode, &mut output::note)?)
 }
 
+/// These only inform. Where one of them puts the latest point in doubt, a choice by name is refused.
 fn show(notice: CopyNotice<'_>) {
     match notice {
-        CopyNotice::Tampered(name) => eprintln!(
-            "warning: someone has hidden or overwritten objects in {name}; their locked versions are read. --as-of TIME also ignores recovery points that were added after the intrusion"
-        ),
-        CopyNotice::Archived(name, count) => eprintln!(
-            "warning: {count} recovery points in {name} are in an archive tier; restore its objects to an online tier at the provider"
-        ),
-        CopyNotice::Succeeded(name, fabric) => eprintln!(
-            "warning: {name} has later copies by fabric {fabric}, which this kit does not open. If \
-             that fabric has replaced this one, look for later recovery points with its kit"
-        ),
-        CopyNotice::SuccessorsUnchecked(name, error) => eprintln!(
-            "warning: {name} was not checked for later copies by another fabric: {}. If a fabric \
-             has replaced this one, look for later recovery points with its kit",
+        CopyNotice::Tampered(name) => output::note(format!(
+            "someone has hidden or overwritten objects in {name}; their locked versions are read. \
+             --as-of TIME also ignores recovery points that were added after the intrusion"
+        )),
+        CopyNotice::Archived(name, count) => output::note(format!(
+            "{count} recovery points in {name} are in an archive tier; restore its objects to an \
+             online tier at the provider"
+        )),
+        CopyNotice::Succeeded(name, fabric) => output::note(format!(
+            "{name} has later copies by fabric {fabric}, which this kit does not open. If that \
+             fabric has replaced this one, look for later recovery points with its kit"
+        )),
+        CopyNotice::SuccessorsUnchecked(name, error) => output::note(format!(
+            "{name} was not checked for later copies by another fabric: {}. If a fabric has \
+             replaced this one, look for later recovery points with its kit",
             with_causes(error)
-        ),
-        CopyNotice::Unreadable(point) => eprintln!(
-            "warning: recovery point {point} is left out, and may be the latest of its VM: its root is damaged or cannot be read"
-        ),
-        CopyNotice::UnknownVerdict(point) => eprintln!(
-            "warning: recovery point {point} may be suspect: a note on it needs a newer kit, or \
-             is missing, damaged or forged"
-        ),
-        CopyNotice::Unauthenticated(stored) => eprintln!(
-            "warning: recovery point {}, copied {}, is left out: it needs a newer kit, or is forged",
+        )),
+        CopyNotice::Unreadable(point) => output::note(format!(
+            "recovery point {point} is left out, and may be the latest of its VM: its root is \
+             damaged or cannot be read"
+        )),
+        CopyNotice::UnknownVerdict(point) => output::note(format!(
+            "recovery point {point} may be suspect: a note on it needs a newer kit, or is missing, \
+             damaged or forged"
+        )),
+        CopyNotice::Unauthenticated(stored) => output::note(format!(
+            "recovery point {}, copied {}, is left out: it needs a newer kit, or is forged",
             stored.source.id,
             output::time(stored.copied_unix_ms)
-        ),
-        CopyNotice::Unchecked(error) => eprintln!(
-            "warning: the packs and locks of these points were not checked: {error}. A restore checks all that it reads"
-        ),
+        )),
+        CopyNotice::Unchecked(error) => output::note(format!(
+            "the packs and locks of these points were not checked: {error}. A restore checks all \
+             that it reads"
+        )),
         CopyNotice::Skipped(point) => eprintln!(
             "note: the later recovery point {} is suspect; --point reads it all the same",
             point.point_id

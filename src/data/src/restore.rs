@@ -24,7 +24,9 @@ use super::job;
 use super::wait::{AwaitedWork, WaitArgs};
 use super::which::PointArgs;
 use super::without_coordinators::OfflineAccess;
-use crate::export::local::{ExportScope, STORAGE_TIMEOUT, announce_outage, export_from};
+use crate::export::local::{
+    ExportConsent, ExportScope, STORAGE_TIMEOUT, announce_outage, export_from,
+};
 use crate::warnings::announce;
 
 /// Restores VMs: their disks are rebuilt sparse, the VMs are defined and, if asked, started.
@@ -376,7 +378,8 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
     let reading = fabric.read(&point, &vm).await?.waiting(STORAGE_TIMEOUT, announce_outage);
-    Ok(Box::pin(export_from(reading, what, args.zero_lost, to)).await?.print(json))
+    let consent = ExportConsent { zero_lost: args.zero_lost, decrypt: args.decrypt };
+    Ok(Box::pin(export_from(reading, what, consent, to)).await?.print(json))
 }
 
 async fn to_standard_output(args: Args, json: bool) -> CommandResult {

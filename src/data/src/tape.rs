@@ -81,7 +81,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     };
     let is_complete = is_complete && report.damaged.is_empty() && report.problems.is_empty();
     for problem in &report.problems {
-        eprintln!("warning: {problem}");
+        eprintln!("error: {problem}");
     }
     for id in &report.damaged {
         eprintln!("error: recovery point {id} is damaged or missing in the stream");

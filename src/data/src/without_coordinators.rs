@@ -172,19 +172,27 @@ impl Fabric {
         }
     }
 
-    /// Refuses to take a point for the latest of its VM while a later one may be unreadable.
+    /// Refuses to take a point for the latest of its VM while a later one may be unreadable, or may
+    /// need the kit of another fabric.
     fn check_is_latest(&self, point: PointId, vm: &str) -> Result<(), CommandError> {
         let omitted_points = match self {
             Self::Nodes { found, .. } => found.unreadable_roots.clone(),
             Self::Copy { copy, .. } => copy.omitted_after(point),
         };
-        let Some(omitted) = omitted_points.first() else { return Ok(()) };
+        let why = match (omitted_points.first(), self) {
+            (Some(omitted), _) => {
+                format!("recovery point {omitted} cannot be read, and may be the latest")
+            }
+            (None, Self::Copy { copy: ExternalCopy { successor: Some(fabric), .. }, .. }) => {
+                format!("fabric {fabric} has made later copies, which only its own kit opens")
+            }
+            (None, _) => return Ok(()),
+        };
 
         let what = format!("the latest recovery point of {vm:?} is unknown");
-        let why = format!("recovery point {omitted} cannot be read, and may be the latest");
         let hint = format!(
-            "Use another copy, or replace --vm by --point {point} to take the latest point that \
-             can be read."
+            "Use another copy or kit, or replace --vm by --point {point} to take the latest point \
+             that can be read."
         );
         Err(CommandError::refused(what).because(why).hint(hint))
     }

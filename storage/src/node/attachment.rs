@@ -59,7 +59,11 @@ impl StorageServer {
             health: Arc::clone(&self.health),
             followed: self.followed.clone(),
             dir: config.data_dir.clone(),
-            usage: UsageHistory::open(&config.data_dir, config.limits.min_free.as_u64()).into(),
+            usage: UsageHistory::open(
+                &config.data_dir,
+                config.limits.min_free_bytes(&config.data_dir),
+            )
+            .into(),
             every: config.limits.status_every,
         };
         tasks.spawn_critical("registry", registry.run(tasks.token()));

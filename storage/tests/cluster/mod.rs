@@ -123,7 +123,7 @@ impl Cluster {
                 barrier: Duration::from_secs(3),
                 forward_timeout: Duration::from_millis(300),
                 catch_up_every: Duration::from_millis(200),
-                min_free: ByteSize::mib(1),
+                min_free: Some(ByteSize::mib(1)),
                 ..Default::default()
             },
         }

@@ -74,7 +74,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["outrider-proto", "outrider-process", "outrider-format", "outrider-repository"],
     ),
     ("outrider-disk", &[]),
-    ("outrider-files", &["outrider-proto", "outrider-repository", "outrider-disk"]),
+    (
+        "outrider-files",
+        &["outrider-proto", "outrider-process", "outrider-repository", "outrider-disk"],
+    ),
     ("outrider-postgres", &["outrider-proto"]),
     ("outrider-wmi", &["outrider-disk"]),
     (

@@ -158,8 +158,8 @@ impl LibvirtFabric {
     pub(crate) fn export(&self, point: &str) -> PathBuf {
         let folder = self.fabric.dir().join(format!("export-{point}"));
         let to = folder.to_str().expect("UTF-8");
-        let outcome =
-            self.operator().cli(&["export", "--point", point, "--to", to, "--format", "raw"]);
+        let export = ["export", "--point", point, "--to", to, "--format", "raw", "--decrypt"];
+        let outcome = self.operator().cli(&export);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
         folder
     }

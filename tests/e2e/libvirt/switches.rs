@@ -15,7 +15,7 @@ use crate::standby::{holds, reaches};
 const ADAPTER: &str = "<interface type='network'><source network='default'/>\
                        <model type='virtio'/><rom enabled='no'/>";
 
-async fn start(site: &LibvirtFabric, name: &str, images: &[&str], devices: &str) {
+pub(super) async fn start(site: &LibvirtFabric, name: &str, images: &[&str], devices: &str) {
     // At the reset vector: write "U\n" to the first serial port, and halt.
     let mut rom = vec![0xf4; 1 << 16];
     rom[0xfff0..0xfff9].copy_from_slice(b"\xba\xf8\x03\xb0U\xee\xb0\n\xee");
@@ -26,7 +26,7 @@ async fn start(site: &LibvirtFabric, name: &str, images: &[&str], devices: &str)
     site.known(name, 0, "running").await;
 }
 
-fn guest_write(host: &Daemon, disk: usize, write: &str) {
+pub(super) fn guest_write(host: &Daemon, disk: usize, write: &str) {
     let device = format!("/machine/peripheral/virtio-disk{disk}/virtio-backend");
     host.virsh(&format!("qemu-monitor-command web --hmp 'qemu-io -d {device} \"write {write}\"'"));
 }
@@ -82,7 +82,7 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     site.outrider("group create gold --every 0s --vm web");
     site.outrider("standby enable gold --to-host kvm2 --switch *=default");
     let said = site.outrider("standby failover --vm web --planned --turn-off");
-    assert!(said.contains("not encrypted"), "{said}");
+    assert!(!said.contains("not encrypted"), "{said}");
     // The raw volume and the image with an internal snapshot.
     assert_eq!(said.matches("must read all of").count(), 2, "{said}");
     let moved = second.virsh("dumpxml --inactive web");

@@ -108,6 +108,12 @@ async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_cloc
         fabric.operator.cli(&all)
     };
     assert_eq!(copy(&["--existing"]).code, Some(3));
+    let below = dir.join("copies");
+    let unmounted = fabric.operator.cli(&["point", "copy", "--vm", VM, "--to", text(&below)]);
+    assert!(
+        unmounted.code == Some(3) && unmounted.stderr.contains("--allow-local"),
+        "{unmounted:?}"
+    );
     assert_eq!(std::fs::read_dir(&dir).expect("there").count(), 0, "nothing was begun");
     let begun = good(copy(&[]));
     assert!(begun.json()["new_folder"] == true && begun.stderr.contains("new folder"), "{begun:?}");

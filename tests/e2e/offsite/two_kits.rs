@@ -46,7 +46,8 @@ async fn the_wrong_kit_and_the_wrong_folder_are_named() {
     let stale =
         cli(&new, &[&export[..], &["--from", text(&nas), "--kit", text(&old_kit)]].concat());
     let warning = format!("has later copies by fabric {}", new.ca.fabric());
-    assert!(stale.code == Some(0) && stale.stderr.contains(&warning), "{stale:?}");
+    assert!(stale.code == Some(3) && stale.stderr.contains(&warning), "{stale:?}");
+    assert!(stale.stderr.contains("--point") && !exported.exists(), "{stale:?}");
 
     let list = ["point", "list", "--from", text(&nas), "--kit", text(&new_kit)];
     assert!(!cli(&new, &list).stderr.contains("later copies"));

@@ -10,7 +10,7 @@ use super::Site;
 
 /// Starts a backup of standard input, and returns when the agent has read most of `content`.
 async fn begin(site: &Site, content: &[u8]) -> (Child, Job) {
-    let mut sender = site.shell("exec outrider backup stream --name dump");
+    let mut sender = site.shell("exec outrider backup stream --name dump --stdin");
     let mut sender =
         sender.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     sender.stdin.as_mut().expect("piped").write_all(content).expect("sent");
@@ -36,6 +36,7 @@ async fn an_incomplete_stream_makes_no_point() {
     ] {
         site.fails(&format!("outrider backup stream --name dump -- {command}"), why);
     }
+    site.fails("(echo half; exit 1) | outrider backup stream --name dump", "--stdin accepts this");
     site.fails("outrider backup stream --name dump <.", "Is a directory");
     site.fails("outrider backup stream --name ../dump -- yes", "cannot name a stream");
     site.fails("outrider backup stream --name dump --agent nowhere -- yes", "no agent answers");

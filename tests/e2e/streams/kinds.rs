@@ -17,7 +17,7 @@ async fn mixed_site() -> Site {
     let fabric = &site.fabric;
     fabric.vm("web", "alpha", 4 << 20).await;
     fabric.operator.placed_on("main", GUEST).await;
-    site.sh(r"echo rows | outrider backup stream --name dump
+    site.sh(r"echo rows | outrider backup stream --stdin --name dump
         printf '1\t0/1000000\tpromoted\n' >00000002.history
         outrider postgres archive --name main 00000002.history
         outrider group create all --vm web --vm main --vm dump --max-restore-age 1d
@@ -50,7 +50,7 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
     site.sh("outrider verify restore --group all");
     site.fails("outrider verify restore --vm main.wal >&2", "has no test restore");
 
-    site.sh("echo more | outrider backup stream --name later
+    site.sh("echo more | outrider backup stream --stdin --name later
         outrider group create tested --vm later --test-restore-every 1d");
     eventually("all that owe a restore have proven one", async || {
         let list = done(fabric, &["vm", "list"]);

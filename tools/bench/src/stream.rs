@@ -66,7 +66,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     for (version, file) in (1..).zip(&args.versions) {
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .args(["backup", "stream", "--name", "bench", "--agent"])
+            .args(["backup", "stream", "--name", "bench", "--stdin", "--agent"])
             .arg(fabric.socket())
             .stdin(piped(file)?);
         let (before, meter) = (fabric.stored_bytes(), fabric.meter());

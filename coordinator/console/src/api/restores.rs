@@ -29,14 +29,22 @@ async fn start(call: Call, request: RestoreRequest) -> ApiResult<JobAnswer> {
 }
 
 async fn start_disk(call: Call, request: DiskRestoreRequest) -> ApiResult<JobAnswer> {
-    let DiskRestoreRequest { point, vm, disk, mut attach_to, to_host: host, folder } = request;
+    let DiskRestoreRequest { point, vm, disk, mut attach_to, to_host: host, folder, decrypt } =
+        request;
     let visible = call.visible();
     let point_id = visible.point(&point, &vm)?.id.to_string();
     if !attach_to.is_empty() {
         attach_to = visible.vm(&attach_to)?.to_string();
     }
-    let request =
-        rpc::RestoreDiskRequest { point_id, vm: String::new(), disk, attach_to, host, folder };
+    let request = rpc::RestoreDiskRequest {
+        point_id,
+        vm: String::new(),
+        disk,
+        attach_to,
+        host,
+        folder,
+        decrypt,
+    };
     Ok((&call.operator().restore_disk(request).await?).into())
 }
 

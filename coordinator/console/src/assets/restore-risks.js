@@ -5,7 +5,7 @@ import { option, problem } from "./parts.js";
 import { word } from "./texts.js";
 import "./texts/restore.js";
 
-const RISK_OPTIONS = ["again", "connect", "force"];
+const RISK_OPTIONS = ["again", "connect", "decrypt", "force"];
 
 /** A box appears when a plan names its option, and stays while it is ticked. */
 export function riskChoices() {

@@ -239,6 +239,7 @@ fn work(job: &Job, policy: &BackupPolicy, state: &State) -> WireWork {
                 into_vm: files.into_vm,
                 in_place: files.in_place,
                 relayed: files.relayed,
+                no_acls: files.no_acls,
                 undo,
             }),
             (RestoreKind::Disk(disk), undo) => WireWork::RestoreDisk(rpc::DiskWork {
@@ -246,6 +247,7 @@ fn work(job: &Job, policy: &BackupPolicy, state: &State) -> WireWork {
                 disk_id: disk.disk_id.clone(),
                 slot: disk.slot.clone(),
                 folder: r.folder.clone(),
+                decrypt: r.options.decrypt,
                 attach_to: disk
                     .attach_to
                     .as_ref()

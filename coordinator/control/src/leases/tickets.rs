@@ -149,8 +149,15 @@ mod tests {
             let guest = Guest { domain, quota: 0, vm: link, devices: None, shared: [].into() };
             w.state.guests.insert(name.clone(), guest);
             let (paths, volume, disk) = Default::default();
-            let files =
-                FileSelection { paths, disk, volume, into_vm: true, in_place: false, relayed };
+            let files = FileSelection {
+                paths,
+                disk,
+                volume,
+                into_vm: true,
+                in_place: false,
+                relayed,
+                no_acls: false,
+            };
             let copy = Restore::copy(point, manifest, name.clone(), "vm1".into());
             let work = Work::Restore(Box::new(Restore { kind: RestoreKind::Files(files), ..copy }));
             let (id, (group, traceparent, scheduled)) = (JobId::random(), Default::default());

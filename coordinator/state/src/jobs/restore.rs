@@ -205,6 +205,9 @@ pub struct FileSelection {
     /// Whether the host is the guest in the VM. It gets no keys of the point: the leader reads that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub relayed: bool,
+    /// Whether the files inherit the permissions of their folder, even if their own are stricter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_acls: bool,
 }
 
 /// One disk of a recovery point.

@@ -9,9 +9,13 @@ use outrider_disk::guest::Stat;
 
 use super::{DIFFERENT, Folder, refused};
 use crate::content::Content;
+use crate::error::ContentError;
 use crate::system;
 use crate::times::{is_same, system_time};
 use crate::transfer::TargetError;
+
+const CHANGED: &str = "a file of this name, size and time is there, but has other content, and was \
+                       kept: --overwrite replaces it";
 
 /// A writer that fails unless it gets the bytes of this file.
 struct Comparison(File);
@@ -38,7 +42,12 @@ impl Folder {
     }
 
     /// Whether the same file already exists. Fails if an existing file must not be replaced.
-    pub(super) fn is_there(&self, path: &Path, stat: &Stat) -> Result<bool, TargetError> {
+    pub(super) fn is_there(
+        &self,
+        path: &Path,
+        stat: &Stat,
+        content: &Content<'_>,
+    ) -> Result<bool, TargetError> {
         let Some(there) = self.there(path)? else { return Ok(false) };
         if there.is_dir() {
             return Err(TargetError::This("a folder of this name is in its place".into()));
@@ -51,7 +60,19 @@ impl Folder {
         let same = there.is_file()
             && there.len() == stat.size
             && time.zip(modified).is_some_and(|(here, guest)| is_same(here, guest));
-        if same { Ok(true) } else { Err(TargetError::This(DIFFERENT.into())) }
+        if !same {
+            return Err(TargetError::This(DIFFERENT.into()));
+        }
+
+        // Bit rot, and some ransomware, leave the size and the time as they were.
+        let file = self.dir.open(path).map_err(refused("compare it"))?.into_std();
+        // Where the cache cannot be dropped, comparing with it is still better than trusting.
+        let _ = system::forget_cached(&file);
+        match content.write_to(&mut Comparison(file)) {
+            Ok(()) => Ok(true),
+            Err(ContentError::Write(_)) => Err(TargetError::This(CHANGED.into())),
+            Err(error) => Err(TargetError::Content(error)),
+        }
     }
 
     /// The existing file, if it has this content and as many names as the guest's.

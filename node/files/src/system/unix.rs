@@ -8,7 +8,9 @@ use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cap_std::fs::{Dir, Metadata, MetadataExt};
+use cap_std::fs::{
+    Dir, DirBuilder, DirBuilderExt, Metadata, MetadataExt, OpenOptions, OpenOptionsExt,
+};
 use outrider_disk::guest::SecurityDescriptor;
 use outrider_disk::guest::xattr::{ACCESS_ACL, DEFAULT_ACL, ExtendedAttributes};
 use rustix::fs::{AtFlags, Gid, Uid, chownat};
@@ -25,6 +27,32 @@ pub(crate) fn path(bytes: &[u8]) -> PathBuf {
 
 pub(crate) fn inode(metadata: &Metadata) -> Option<Inode> {
     Some(Inode { device: metadata.dev(), number: metadata.ino(), links: metadata.nlink() })
+}
+
+/// The permission bits.
+pub(crate) fn mode(metadata: &Metadata) -> u16 {
+    (metadata.mode() & 0o777) as u16
+}
+
+/// Whether users other than its owner may enter the directory.
+pub(crate) fn admits_others(dir: &Dir) -> bool {
+    !dir.dir_metadata().is_ok_and(|metadata| mode(&metadata) & 0o011 == 0)
+}
+
+/// Whether the directory's file system stores who may read a file, which FAT and exFAT do not.
+pub(crate) fn holds_permissions(dir: &Dir) -> bool {
+    const FAT_TYPES: [rustix::fs::FsWord; 2] = [0x4d44, 0x2011_bab0];
+
+    !rustix::fs::fstatfs(dir).is_ok_and(|volume| FAT_TYPES.contains(&volume.f_type))
+}
+
+pub(crate) fn create_file(dir: &Dir, path: &Path, is_private: bool) -> io::Result<File> {
+    let mode = if is_private { 0o600 } else { 0o666 };
+    Ok(dir.open_with(path, OpenOptions::new().write(true).create_new(true).mode(mode))?.into_std())
+}
+
+pub(crate) fn create_folder(dir: &Dir, path: &Path, is_private: bool) -> io::Result<()> {
+    dir.create_dir_with(path, DirBuilder::new().mode(if is_private { 0o700 } else { 0o777 }))
 }
 
 /// Creates a symbolic link with exactly this text as its target.

@@ -25,6 +25,31 @@ pub(crate) fn path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(String::from_utf8_lossy(bytes).replace('/', "\\"))
 }
 
+/// Windows has no permission bits.
+pub(crate) fn mode(_metadata: &Metadata) -> u16 {
+    0o777
+}
+
+/// Any folder may pass an open ACL on.
+pub(crate) fn admits_others(_dir: &Dir) -> bool {
+    true
+}
+
+/// Whether the directory's file system stores who may read a file.
+pub(crate) fn holds_permissions(dir: &Dir) -> bool {
+    holds_acls(dir)
+}
+
+/// The file inherits the ACL of its folder.
+pub(crate) fn create_file(dir: &Dir, path: &Path, _is_private: bool) -> io::Result<File> {
+    Ok(dir.open_with(path, OpenOptions::new().write(true).create_new(true))?.into_std())
+}
+
+/// The folder inherits the ACL of its parent.
+pub(crate) fn create_folder(dir: &Dir, path: &Path, _is_private: bool) -> io::Result<()> {
+    dir.create_dir(path)
+}
+
 /// Creates a symbolic link. Windows may require a privilege for it.
 pub(crate) fn symbolic_link(dir: &Dir, to: &[u8], at: &Path, directory: bool) -> io::Result<()> {
     let to = String::from_utf8_lossy(to).into_owned();

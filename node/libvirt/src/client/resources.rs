@@ -22,6 +22,10 @@ impl Client {
         self.call(remote(144), as_argument(defined)?.bytes(value).u32(0)).await.map(drop)
     }
 
+    pub(crate) async fn undefine_secret(&self, id: &SecretId) -> Result<(), RpcError> {
+        self.call(remote(146), self.secret(id).await?).await.map(drop)
+    }
+
     pub(crate) async fn find_domain(&self, name: &str) -> Result<(), RpcError> {
         self.call(remote(23), XdrWriter::default().string(name)).await.map(drop)
     }

@@ -11,7 +11,7 @@ use crate::domain::Domain;
 use crate::error::LibvirtError;
 use crate::{Host, STATE_DIR, blocking};
 
-pub(crate) const DOMAIN_XML: &str = "domain.xml";
+pub(crate) use outrider_hypervisor::DOMAIN_XML;
 pub(crate) const NVRAM: &str = "nvram.fd";
 /// Exists if the domain starts with its host.
 pub(crate) const AUTOSTART: &str = "autostart";

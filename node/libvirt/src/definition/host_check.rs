@@ -10,6 +10,7 @@ use outrider_proto::rpc::MissingResource;
 
 use super::files::DOMAIN_XML;
 use super::requirements::{Requirement, SecretPurpose, lacks_capability, requirements};
+use super::secrets::secret_reference;
 use crate::domain::Disk;
 use crate::error::LibvirtError;
 use crate::{Host, blocking};
@@ -95,7 +96,13 @@ impl Host {
     ) -> Result<Option<MissingResource>, LibvirtError> {
         let (kind, name) = requirement.label();
         let path = match requirement {
-            Requirement::Secret(id, _) => return self.check_secret(id, &new.config).await,
+            Requirement::Secret(id, _) => {
+                // A restored disk is encrypted with the value that QEMU will get.
+                let reference = secret_reference(id);
+                let is_disk_key = new.disk_keys.values().any(|key| key.reference == reference);
+                let missing = self.check_secret(id, &new.config).await?;
+                return Ok(missing.filter(|secret| !(is_disk_key && secret.prevents_start)));
+            }
             // An adapter without its network was disconnected.
             Requirement::Network(_) | Requirement::Remote(_) => return Ok(None),
             Requirement::ConsoleAddress(address) => {

@@ -10,7 +10,9 @@ use roxmltree::{Document, Node};
 
 use super::requirements::{Requirement, boot_files};
 use super::tuning::Tuning;
-use super::{Attachment, DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
+use super::{
+    Attachment, DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format, image_source,
+};
 use crate::domain::{Disk, has_nvram};
 use crate::error::LibvirtError;
 use crate::xml::{XmlEdits, child, child_attribute, child_text, children, escape};
@@ -140,7 +142,7 @@ impl Rewriter<'_> {
         let new = self.request.new;
         let held = disk.as_ref().and_then(|d| new.disks.iter().find(|(slot, _)| *slot == d.slot));
         if let Some((slot, file)) = held {
-            self.restored_disk(node, file);
+            self.restored_disk(node, slot, file);
             return Some(slot.clone());
         }
 
@@ -182,16 +184,25 @@ impl Rewriter<'_> {
         None
     }
 
-    fn restored_disk(&mut self, node: Node<'_, '_>, file: &Path) {
+    fn restored_disk(&mut self, node: Node<'_, '_>, slot: &str, file: &Path) {
         self.edits.set_attribute(node, "type", "file");
         let written_path = self.request.new.written_path(file);
-        self.effects.conversions.extend(conversion(node, written_path));
+        let key = self.request.new.disk_keys.get(slot);
+        self.effects.conversions.extend(conversion(node, written_path, key.is_some()));
+
+        // libvirt finds a parent by itself, but not the parent's secret.
+        let mut source = image_source(file, key);
+        if let Some(parent) = self.request.new.disk_parents.get(slot).filter(|_| key.is_some()) {
+            source += &format!(
+                "<backingStore type='file'><format type='{}'/>{}<backingStore/></backingStore>",
+                image_format(parent),
+                image_source(parent, key)
+            );
+        }
+
         for part in node.children() {
             match part.tag_name().name() {
-                "source" => {
-                    self.edits
-                        .replace(part, format!("<source file='{}'/>", escape(file.display())));
-                }
+                "source" => self.edits.replace(part, source.clone()),
                 "driver" => {
                     self.edits.set_attribute(part, "type", image_format(written_path));
                     for (name, value) in
@@ -371,18 +382,18 @@ impl Rewriter<'_> {
 }
 
 /// How a disk changes that is restored to `file`, unless it was a file of that format.
-fn conversion(node: Node<'_, '_>, file: &Path) -> Option<DiskConversion> {
+fn conversion(node: Node<'_, '_>, file: &Path, has_key: bool) -> Option<DiskConversion> {
     let (disk, format) = (Disk::parse(node)?, image_format(file));
     let kind = match node.attribute("type").unwrap_or("file") {
         "block" => "block device",
         "network" => "network disk",
         other => other,
     };
-    let is_encrypted = node.descendants().any(|n| n.has_tag_name("encryption"));
+    let is_decrypted = !has_key && node.descendants().any(|n| n.has_tag_name("encryption"));
     let (was, is) =
-        if is_encrypted { ("LUKS-encrypted ", " that is not encrypted") } else { ("", "") };
+        if is_decrypted { ("LUKS-encrypted ", " that is not encrypted") } else { ("", "") };
     let name = Requirement::of_disk(node).map(|source| source.label().1).unwrap_or_default();
-    (kind != "file" || is_encrypted || disk.top.format != format).then(|| DiskConversion {
+    (kind != "file" || is_decrypted || disk.top.format != format).then(|| DiskConversion {
         from: format!("{was}{} {kind} {name}", disk.top.format),
         to: format!("{format} file{is}"),
         disk: disk.target,

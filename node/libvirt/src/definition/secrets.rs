@@ -10,6 +10,7 @@ use super::requirements::{Requirement, SecretId, SecretPurpose, requirements};
 use crate::Host;
 use crate::client::resources::NO_SECRET;
 use crate::error::LibvirtError;
+use crate::xml::escape;
 
 impl Host {
     /// Adds a secret to a backup. Returns false if it only has to be named.
@@ -28,7 +29,7 @@ impl Host {
         match read.await.map_err(LibvirtError::host("read a secret")) {
             Ok(contents) => needs.secrets.extend(stored_names(id).into_iter().zip(contents)),
             Err(error) if error.code().is_none() => return Err(error),
-            // A disk is stored decrypted.
+            // A disk is stored decrypted, so a restore can do without its secret.
             Err(_) if purpose != SecretPurpose::Tpm => return Ok(false),
             Err(error) => {
                 needs.lacks_tpm_keys = true;
@@ -99,7 +100,13 @@ impl Host {
     }
 }
 
-fn name_of(id: &SecretId) -> String {
+/// The `<secret>` by which an encrypted disk names its passphrase.
+pub(crate) fn secret_reference(id: &SecretId) -> String {
+    let attribute = if matches!(id, SecretId::Uuid(_)) { "uuid" } else { "usage" };
+    format!("<secret type='passphrase' {attribute}='{}'/>", escape(name_of(id)))
+}
+
+pub(crate) fn name_of(id: &SecretId) -> String {
     match id {
         SecretId::Uuid(uuid) => uuid.to_string(),
         SecretId::Usage(_, name) => name.clone(),
@@ -107,7 +114,7 @@ fn name_of(id: &SecretId) -> String {
 }
 
 /// The names of a secret's XML and value in a recovery point.
-fn stored_names(id: &SecretId) -> [String; 2] {
+pub(crate) fn stored_names(id: &SecretId) -> [String; 2] {
     let name = name_of(id).replace('%', "%25").replace('/', "%2F");
     ["xml", "value"].map(|part| format!("{SECRET_PREFIX}{name}.{part}"))
 }

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DiskAttachment, HypervisorError};
+use outrider_hypervisor::{DiskAttachment, DiskKey, HypervisorError};
 use outrider_proto::ids::VmGuid;
 
 use super::{allow_traversal, folder_of};
 use crate::definition::hyperv::{driver, letters};
+use crate::definition::image_source;
 use crate::domain::Disk;
-use crate::xml::escape;
-use crate::{Libvirt, blocking};
+use crate::{Host, Libvirt, blocking};
 
 #[async_trait]
 impl DiskAttachment for Libvirt {
@@ -27,8 +27,21 @@ impl DiskAttachment for Libvirt {
         file: &Path,
         sector_bytes: Option<u32>,
     ) -> Result<(), HypervisorError> {
-        let client = &self.host.client;
-        let disks = self.host.all_disks(vm).await?;
+        self.host.attach_disk(lease, vm, file, sector_bytes, None).await
+    }
+}
+
+impl Host {
+    pub(super) async fn attach_disk(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        file: &Path,
+        sector_bytes: Option<u32>,
+        key: Option<&DiskKey>,
+    ) -> Result<(), HypervisorError> {
+        let client = &self.client;
+        let disks = self.all_disks(vm).await?;
         if disks.iter().flat_map(Disk::images).any(|image| Path::new(&image.path) == file) {
             return Ok(());
         }
@@ -38,10 +51,10 @@ impl DiskAttachment for Libvirt {
             .expect("there are more names than disks");
         let sector = sector_bytes.unwrap_or(512);
         let xml = format!(
-            "<disk type='file' device='disk'>{}<source file='{}'/><target dev='{target}' bus='virtio'/>\
+            "<disk type='file' device='disk'>{}{}<target dev='{target}' bus='virtio'/>\
              <blockio logical_block_size='{sector}' physical_block_size='{sector}'/></disk>",
             driver(file, false),
-            escape(file.display())
+            image_source(file, key)
         );
         let folder = folder_of(file).to_owned();
         blocking(move || allow_traversal(&folder)).await?;
@@ -49,6 +62,6 @@ impl DiskAttachment for Libvirt {
         let stored = client.is_persistent(vm).await?;
         lease.may_mutate()?;
         client.attach_device(vm, &xml, live, stored).await?;
-        Ok(self.host.refresh(vm).await.map(drop)?)
+        Ok(self.refresh(vm).await.map(drop)?)
     }
 }

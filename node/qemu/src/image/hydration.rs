@@ -15,7 +15,8 @@ use outrider_process::runtime::blocking;
 use outrider_proto::seal::is_zero;
 use serde::Deserialize;
 
-use super::overlay::{ImageOptions, is_export, qemu_img};
+use super::overlay::{EncryptionOptions, ImageOptions, is_export, output_of, qemu_img};
+use super::source::{ImageSource, Passphrase, tool_command};
 use crate::error::QemuError;
 use crate::monitor::replies::ImageInfo;
 
@@ -31,6 +32,7 @@ pub(super) struct ExportedImage {
     pub(super) path: PathBuf,
     /// The block options with which QEMU opens the export.
     pub(super) backing: ImageOptions,
+    pub(super) passphrase: Option<Passphrase>,
     pub(super) source: Arc<dyn HydrationSource>,
 }
 
@@ -135,9 +137,16 @@ impl ExportedImage {
         let chain = ImageOptions::Qcow2 {
             file: ImageOptions::File { filename: self.path.display().to_string() }.into(),
             backing: self.backing.clone().into(),
+            encrypt: self
+                .passphrase
+                .as_ref()
+                .map(|_| EncryptionOptions::Luks { key_secret: "key" }),
         };
         let check = async {
-            let map = qemu_img(["map", "-U", "--output=json", &chain.file_name()]).await?;
+            let options = ["map", "-U", "--output=json"];
+            let mut command = tool_command("qemu-img", &options, self.passphrase.as_ref())?;
+            command.arg(chain.file_name());
+            let map = output_of(command).await?;
             let map: Vec<MapExtent> = serde_json::from_slice(&map)?;
             blocking::spawn(move || gaps_are_zero(&map, &*source)).await?
         };
@@ -152,10 +161,15 @@ impl ExportedImage {
     }
 
     async fn rebase(&self, options: &[&str]) -> Result<(), QemuError> {
-        let mut arguments = ["rebase", "-q", "-f", "qcow2"].map(OsStr::new).to_vec();
-        arguments.extend(options.iter().map(OsStr::new));
-        arguments.push(self.path.as_os_str());
-        qemu_img(arguments).await.map_err(failed("complete", &self.path))?;
+        let image = ImageSource {
+            path: self.path.clone(),
+            format: "qcow2".into(),
+            passphrase: self.passphrase.clone(),
+        };
+        let options = [&["rebase", "-q"], options].concat();
+
+        let rebase = async { output_of(image.command("qemu-img", &options, "")?).await };
+        rebase.await.map_err(failed("complete", &self.path))?;
         sync(&self.path).await
     }
 }

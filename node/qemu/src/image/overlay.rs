@@ -10,6 +10,8 @@ use std::sync::Arc;
 use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
+use outrider_process::io::private;
+use outrider_process::runtime::blocking;
 use outrider_proto::ids::JobId;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -17,6 +19,8 @@ use tokio::process::Command;
 
 use crate::error::QemuError;
 use crate::image::hydration::{ExportedImage, ExportedImages};
+use crate::image::luks;
+use crate::image::source::Passphrase;
 use crate::image::writer::missing;
 use crate::monitor::replies::ImageInfo;
 use crate::monitor::wire::to_json;
@@ -59,12 +63,18 @@ impl ExportServers {
         let name = |at: usize| format!("{EXPORT_PREFIX}{at}");
         for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create.is_some()) {
             let size = outrider_disk::ReadDisk::info(&*disk.source).size;
-            let made = create(&disk.image, size, socket, &name(at)).await;
+            let made = match &disk.key {
+                Some(key) => {
+                    create_encrypted(&disk.image, size, socket, &name(at), key.into()).await
+                }
+                None => create(&disk.image, size, socket, &name(at)).await,
+            };
             made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
         }
         let images = disks.iter().enumerate().map(|(at, disk)| ExportedImage {
             path: disk.image.clone(),
             backing: export_options(socket, &name(at)),
+            passphrase: disk.key.as_ref().map(Passphrase::from),
             source: disk.source.clone(),
         });
         let images = ExportedImages(images.collect());
@@ -119,7 +129,25 @@ pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str)
     let (below, size) = (export_options(socket, export).file_name(), size.to_string());
     let create = ["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &below].map(OsStr::new);
     qemu_img(create.into_iter().chain([image.as_os_str(), size.as_ref()])).await?;
+    private::restrict(image)?;
     tokio::fs::File::open(image).await?.sync_all().await
+}
+
+async fn create_encrypted(
+    image: &Path,
+    size: u64,
+    socket: &Path,
+    export: &str,
+    passphrase: Passphrase,
+) -> io::Result<()> {
+    let below = export_options(socket, export).file_name();
+    let image = image.to_owned();
+
+    let create = move || {
+        luks::create_image(&image, size, &passphrase, &["-u", "-F", "raw", "-b", &below])?;
+        std::fs::File::open(image)?.sync_all()
+    };
+    blocking::spawn(create).await?
 }
 
 fn export_options(socket: &Path, export: &str) -> ImageOptions {
@@ -132,10 +160,29 @@ fn export_options(socket: &Path, export: &str) -> ImageOptions {
 #[derive(Clone, Serialize)]
 #[serde(tag = "driver", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub(super) enum ImageOptions {
-    File { filename: String },
-    Nbd { server: SocketAddress, export: String, reconnect_delay: u32 },
-    Raw { file: Box<Self> },
-    Qcow2 { file: Box<Self>, backing: Box<Self> },
+    File {
+        filename: String,
+    },
+    Nbd {
+        server: SocketAddress,
+        export: String,
+        reconnect_delay: u32,
+    },
+    Raw {
+        file: Box<Self>,
+    },
+    Qcow2 {
+        file: Box<Self>,
+        backing: Box<Self>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        encrypt: Option<EncryptionOptions>,
+    },
+}
+
+#[derive(Clone, Serialize)]
+#[serde(tag = "format", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
+pub(super) enum EncryptionOptions {
+    Luks { key_secret: &'static str },
 }
 
 #[derive(Clone, Serialize)]
@@ -172,12 +219,14 @@ pub async fn backing_chain(top: &Path, format: &str) -> io::Result<Vec<ImageInfo
 pub async fn qemu_img(
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> io::Result<Vec<u8>> {
-    let out = Command::new("qemu-img")
-        .args(arguments)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output()
-        .await;
+    let mut command = std::process::Command::new("qemu-img");
+    command.args(arguments).stdin(Stdio::null());
+    output_of(command).await
+}
+
+/// Like [`qemu_img`], for a prepared command.
+pub(super) async fn output_of(command: std::process::Command) -> io::Result<Vec<u8>> {
+    let out = Command::from(command).kill_on_drop(true).output().await;
     let out = out.map_err(|e| missing("qemu-img", e))?;
     if out.status.success() {
         return Ok(out.stdout);

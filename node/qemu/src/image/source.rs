@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_export::nbd::NbdClient;
-use outrider_hypervisor::{DiskAccess, NewDisk};
+use outrider_hypervisor::{DiskAccess, DiskKey, NewDisk};
 
 use super::writer::{self, QemuNbd};
 
@@ -27,6 +27,12 @@ pub struct ImageSource {
 /// Reaches the tools through a pipe, and so is in no file and on no command line.
 #[derive(Clone)]
 pub struct Passphrase(pub Vec<u8>);
+
+impl From<&DiskKey> for Passphrase {
+    fn from(key: &DiskKey) -> Self {
+        Self(key.passphrase.clone())
+    }
+}
 
 impl std::fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -96,25 +102,37 @@ impl ImageSource {
     }
 
     pub(super) fn command(&self, tool: &str, options: &[&str], more: &str) -> io::Result<Command> {
-        let (mut command, mut driver) = (Command::new(tool), self.format.clone());
-        command.args(options).stdin(Stdio::null());
-        if let Some(Passphrase(bytes)) = &self.passphrase {
-            if bytes.len() > MAX_PASSPHRASE_BYTES {
-                return Err(io::Error::other("its passphrase is too long"));
-            }
-            let (input, mut output) = io::pipe()?;
-            output.write_all(bytes)?;
-            command.args(["--object", "secret,id=key,file=/dev/stdin"]).stdin(input);
-            driver = match driver.as_str() {
-                "raw" => "luks,key-secret=key".to_owned(),
-                format => format!("{format},encrypt.key-secret=key"),
-            };
-        }
+        let mut command = tool_command(tool, options, self.passphrase.as_ref())?;
+        let driver = match (self.format.as_str(), &self.passphrase) {
+            (format, None) => format.to_owned(),
+            ("raw", Some(_)) => "luks,key-secret=key".to_owned(),
+            (format, Some(_)) => format!("{format},encrypt.key-secret=key"),
+        };
+
         // A comma ends a value.
         let file = self.path.to_string_lossy().replace(',', ",,");
         command.arg("--image-opts").arg(format!("driver={driver}{more},file.filename={file}"));
         Ok(command)
     }
+}
+
+/// A command of QEMU's tools that has the passphrase as the secret `key`.
+pub(super) fn tool_command(
+    tool: &str,
+    options: &[&str],
+    passphrase: Option<&Passphrase>,
+) -> io::Result<Command> {
+    let mut command = Command::new(tool);
+    command.args(options).stdin(Stdio::null());
+    let Some(Passphrase(bytes)) = passphrase else { return Ok(command) };
+
+    if bytes.len() > MAX_PASSPHRASE_BYTES {
+        return Err(io::Error::other("its passphrase is too long"));
+    }
+    let (input, mut output) = io::pipe()?;
+    output.write_all(bytes)?;
+    command.args(["--object", "secret,id=key,file=/dev/stdin"]).stdin(input);
+    Ok(command)
 }
 
 impl DiskAccess for ImageSource {

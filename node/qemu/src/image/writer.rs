@@ -12,6 +12,7 @@ use outrider_disk::DiskError;
 use outrider_disk::block_file::BlockFile;
 use outrider_export::nbd::NbdClient;
 use outrider_hypervisor::NewDisk;
+use outrider_process::io::private;
 use outrider_proto::manifest::DiskManifest;
 
 use super::source::ImageSource;
@@ -94,10 +95,11 @@ pub fn create_overlay(path: &Path, parent: &Path) -> Result<(), DiskError> {
     let created = run(Command::new("qemu-img")
         .args(["create", "-q", "-f", "qcow2", "-F", format_of(parent), "-b"])
         .args([parent, path]));
-    created.map_err(|source| DiskError::Io { path: path.to_owned(), op: "make", source })
+    let restricted = created.and_then(|()| private::restrict(path));
+    restricted.map_err(|source| DiskError::Io { path: path.to_owned(), op: "make", source })
 }
 
-fn format_of(path: &Path) -> &str {
+pub(super) fn format_of(path: &Path) -> &str {
     path.extension().and_then(OsStr::to_str).filter(|it| NBD_FORMATS.contains(it)).unwrap_or("raw")
 }
 
@@ -194,9 +196,9 @@ impl Drop for QemuNbd {
 
 impl ImageWriter {
     fn create(path: &Path, format: &str, disk: &DiskManifest) -> io::Result<Self> {
-        if path.exists() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
+        // `qemu-img` keeps the mode of a file that it overwrites.
+        private::create_file(path)?;
+
         let cluster = disk.block_size;
         let usual = (512..=2 << 20).contains(&cluster) && cluster.is_power_of_two();
         let mut make = Command::new("qemu-img");
@@ -204,7 +206,9 @@ impl ImageWriter {
         if usual && format == "qcow2" {
             make.args(["-o", &format!("cluster_size={cluster}")]);
         }
-        run(make.arg(path).arg(disk.size.to_string()))?;
+        run(make.arg(path).arg(disk.size.to_string())).inspect_err(|_| {
+            let _ = std::fs::remove_file(path);
+        })?;
         let writer = Self::open(path, format)?;
         match writer.nbd.as_ref().map_or(0, NbdClient::size) {
             size if size == disk.size => Ok(writer),
@@ -308,10 +312,9 @@ mod tempfile_folder {
 
     impl Folder {
         pub(crate) fn new() -> io::Result<Self> {
-            use std::os::unix::fs::DirBuilderExt;
             let name = format!("outrider-{}", uuid::Uuid::new_v4().simple());
             let path = std::env::temp_dir().join(name);
-            std::fs::DirBuilder::new().mode(0o700).create(&path)?;
+            super::private::create_folder(&path)?;
             Ok(Self(path))
         }
 

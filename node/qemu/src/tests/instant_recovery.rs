@@ -253,6 +253,7 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
     let lent = images.iter().zip(disks).map(|(image, disk)| ExportedDisk {
         image: image.clone(),
         create: Some((stored.manifest.disks[0].clone(), false)),
+        key: None,
         source: Arc::new(disk),
     });
     let loan = agent.export(&lease, &world.path("copy"), lent.collect()).await.expect("served");

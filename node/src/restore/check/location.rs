@@ -376,7 +376,7 @@ pub(crate) fn create_folder(folder: &Path, chosen_by_operator: bool) -> Result<(
     let parent = folder.parent().unwrap_or(folder);
     std::fs::create_dir_all(parent).map_err(JobError::file("make the folder", parent))?;
 
-    match std::fs::create_dir(folder) {
+    match outrider_process::io::private::create_vm_folder(folder) {
         Ok(()) => outrider_process::io::fs::sync_dir(&folder.join(".."))
             .map_err(|e| JobError::file("sync", parent)(std::io::Error::other(e))),
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {

@@ -103,6 +103,7 @@ pub(crate) async fn run(
     preview.folder = target.folder.display().to_string();
 
     let mut new = inputs.new_vm(&target, inputs.config().await?);
+    new.disk_keys = inputs.disk_keys(&new.config, JobId::random()).await?;
     let deletions = match target.replaces {
         Some(old_vm) => {
             Some(add_replacement(inputs, &target, old_vm, &mut new, question, preview).await?)

@@ -48,6 +48,8 @@ impl RestoreInputs<'_> {
             original_realm: manifest.vm.realm.clone(),
             replaces: target.replaces,
             disks: self.disks_of(None, target),
+            disk_keys: BTreeMap::new(),
+            disk_parents: BTreeMap::new(),
             written_as: BTreeMap::new(),
             shared_disks: None,
             starts_with_host: None,

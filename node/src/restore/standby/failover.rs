@@ -31,9 +31,19 @@ impl OpenStandby<'_> {
             self.record.folder.join(OVERLAYS_FOLDER),
             self.record.disk_paths(),
         );
-        let create = move |(number, disk): (u32, PathBuf)| {
+        let keys = self.disk_keys().await?;
+        let manifests = Vec::from_iter(self.record.disks().iter().map(|it| it.manifest.clone()));
+        let disks = disks.into_iter().zip(manifests);
+        let create = move |(number, (parent, disk)): (u32, (PathBuf, DiskManifest))| {
             std::fs::create_dir_all(&folder).map_err(JobError::file("create", &folder))?;
-            Ok(support(&hypervisor)?.create_overlay(&folder.join(number.to_string()), &disk)?)
+
+            let stem = folder.join(number.to_string());
+            Ok(match hypervisor.disk_encryption().zip(keys.get(&disk.slot)) {
+                Some((encryption, key)) => {
+                    encryption.create_encrypted_overlay(&stem, &parent, disk.size, key)?
+                }
+                None => support(&hypervisor)?.create_overlay(&stem, &parent)?,
+            })
         };
         let overlays = self.file.locked(|_| (1..).zip(disks).map(create).collect()).await?;
         let (network, support) = (self.test_network(work)?, support(self.host.hypervisor)?);

@@ -12,6 +12,7 @@ use outrider_hypervisor::{
 };
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::write_private;
+use outrider_process::io::private;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::standby::standby_name;
 
@@ -19,6 +20,7 @@ use super::record::{Contents, Phase, Record, RecordFile, Stamp};
 use super::{Host, plan, support};
 use crate::job::JobError;
 use crate::restore::check::trial;
+use crate::restore::encryption::{self, DiskKeys};
 use crate::restore::redo;
 use crate::restore::register::planned_vms;
 use crate::restore::{DEFINITION_FOLDER, blocking, safe_name};
@@ -167,19 +169,32 @@ impl OpenStandby<'_> {
         Ok(None)
     }
 
+    pub(super) async fn disk_keys(&self) -> Result<DiskKeys, JobError> {
+        let has_keys = |contents: &&Contents| contents.disks.iter().any(|disk| disk.is_encrypted);
+        let Some(contents) = self.record.contents.as_ref().filter(has_keys) else {
+            return Ok(DiskKeys::new());
+        };
+
+        let new = self.record.new_vm(self.host.hypervisor, contents, Vec::new(), false).await?;
+        Ok(new.disk_keys)
+    }
+
     async fn apply(&mut self) -> Result<(), JobError> {
+        let keys = self.disk_keys().await?;
         let mut logs = Vec::new();
         for disk in self.record.disks() {
             let Some((log, len)) = disk.redo.clone() else { continue };
             let (hypervisor, folder, file) =
                 (self.host.hypervisor.clone(), self.record.folder.clone(), disk.file());
             logs.push(log.clone());
+            let key = keys.get(&disk.manifest.slot).cloned();
             let apply = move |_: &Path| {
-                Ok(redo::apply(
-                    &folder.join(log),
-                    len,
-                    support(&hypervisor)?.open_for_update(&folder.join(file))?,
-                )?)
+                let path = folder.join(file);
+                let disk = match hypervisor.disk_encryption().zip(key) {
+                    Some((encryption, key)) => encryption.open_encrypted(&path, &key).write()?,
+                    None => support(&hypervisor)?.open_for_update(&path)?,
+                };
+                Ok(redo::apply(&folder.join(log), len, disk)?)
             };
             if len > 0 {
                 self.file.locked(apply).await?;
@@ -405,6 +420,10 @@ impl OpenStandby<'_> {
         if let Err(error) = support(self.host.hypervisor)?.revoke_access(&new.folder).await {
             tracing::warn!(%error, "cannot revoke the access of a standby's earlier VMs");
         }
+        let folder = new.folder.clone();
+        let restricted = blocking(move || private::restrict_vm_folder(&folder)).await?;
+        restricted.map_err(JobError::file("set the ACL of", &new.folder))?;
+
         Ok(self.host.hypervisor.define_vm(self.host.lease, &new).await?)
     }
 }
@@ -445,11 +464,22 @@ impl Record {
             switches.clone()
         };
 
+        let encrypted_disks = contents.disks.iter().filter(|disk| disk.is_encrypted);
+        let slots = encrypted_disks.map(|disk| disk.manifest.slot.clone()).collect();
+        let disk_keys = encryption::standby_keys(hypervisor.as_ref(), &config, slots).await?;
+
+        let own_files = contents.disks.iter().map(|disk| (disk, folder.join(disk.file())));
+        let overlaid = own_files.zip(&files).filter(|((_, own_file), file)| own_file != *file);
+        let disk_parents =
+            overlaid.map(|((disk, parent), _)| (disk.manifest.slot.clone(), parent)).collect();
+
         let mut machine = contents.machine.clone();
         machine.hardware.memory_bytes = contents.memory_bytes;
         Ok(NewVm {
             definition: folder.join(DEFINITION_FOLDER).join(config_name(definition)),
             config,
+            disk_keys,
+            disk_parents,
             machine,
             folder: folder.clone(),
             name: if takes_over { name.clone() } else { standby_name(name, *id) },

@@ -109,6 +109,8 @@ pub(super) struct StandbyDisk {
     /// a state that no point has: it is neither started, written nor removed.
     #[serde(default)]
     pub(super) is_released: bool,
+    #[serde(default)]
+    pub(super) is_encrypted: bool,
 }
 
 impl StandbyDisk {

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use outrider_disk::{ByteRange, MaskedDisk, ReadDisk};
 use outrider_hypervisor::facts::DiskFileFormat;
-use outrider_hypervisor::{TrialDepth, VmDisk};
+use outrider_hypervisor::{DiskKey, TrialDepth, VmDisk};
 use outrider_process::io::fs::{create_dir_durable, sync_dir};
 use outrider_proto::ids::{ChunkId, VmKey};
 use outrider_proto::manifest::{DiskManifest, Manifest};
@@ -21,6 +21,7 @@ use super::{Host, support};
 use crate::job::JobError;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, location, trial};
+use crate::restore::encryption::{self, DiskKeys};
 use crate::restore::redo::RedoWriter;
 use crate::restore::request::{Destination, RestoreRequest};
 use crate::restore::space::reserve;
@@ -92,12 +93,18 @@ pub(super) fn take_same<T>(
     Some(earlier.remove(at))
 }
 
+/// Creates the standby's folder, unless an earlier update has. Blocks.
+fn ensure_vm_folder(folder: &Path) -> Result<(), JobError> {
+    if folder.is_dir() { Ok(()) } else { location::create_folder(folder, false) }
+}
+
 /// A recovery point on its way into a standby.
 struct Update<'a> {
     context: &'a RestoreContext,
     reader: &'a RestoreReader,
     manifest: &'a Manifest,
     action: StandbyAction,
+    keys: DiskKeys,
     /// Makes the names of its files unique.
     number: u64,
 }
@@ -105,6 +112,10 @@ struct Update<'a> {
 impl Update<'_> {
     fn subfolder(&self) -> PathBuf {
         format!("point-{}", self.number).into()
+    }
+
+    fn key_of(&self, disk: &StandbyDisk) -> Option<&DiskKey> {
+        self.keys.get(&disk.manifest.slot).filter(|_| disk.is_encrypted)
     }
 }
 
@@ -151,10 +162,11 @@ impl OpenStandby<'_> {
             guardians.into_iter().chain(manifest.omitted.iter().map(|it| it.message.clone())),
         );
 
+        let keys = self.install_keys(inputs).await?;
         context.phase("writing disks");
         let contents = Box::pin(self.stage(
             inputs,
-            &Update { context, reader, manifest, action, number: self.record.revision },
+            &Update { context, reader, manifest, action, keys, number: self.record.revision },
         ))
         .await?;
         self.check(&contents, action).await?;
@@ -187,6 +199,20 @@ impl OpenStandby<'_> {
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
         let held = format!("the standby {verb} recovery point {}", manifest.point);
         Ok([vec![held], adjustments].concat().join("; "))
+    }
+
+    /// Gives the hypervisor the keys of the disks, so that they need not lie beside them.
+    async fn install_keys(&self, inputs: RestoreInputs<'_>) -> Result<DiskKeys, JobError> {
+        let Host { hypervisor, lease, .. } = self.host;
+        let Some(encryption) = hypervisor.disk_encryption() else { return Ok(DiskKeys::new()) };
+
+        let config = inputs.config().await?;
+        let slots = inputs.manifest.disks.iter().map(|disk| disk.slot.clone()).collect();
+        let keys = encryption::standby_keys(hypervisor.as_ref(), &config, slots).await?;
+        for key in keys.values() {
+            encryption.install_key(lease, key).await?;
+        }
+        Ok(keys)
     }
 
     /// Enlarges the files of disks that have grown. If that fails or is interrupted, the standby
@@ -234,6 +260,7 @@ impl OpenStandby<'_> {
             redo: None,
             growth_bytes: 0,
             is_released: false,
+            is_encrypted: update.keys.contains_key(&disk.slot),
         };
         let planned: Vec<StandbyDisk> = manifest.disks.iter().enumerate().map(planned).collect();
         self.save(|it| {
@@ -249,8 +276,15 @@ impl OpenStandby<'_> {
                 })
             })
         };
+        let own_folder = self.record.folder.clone();
+        self.file.locked(move |_| ensure_vm_folder(&own_folder)).await?;
         for_folders("create", create_dir_durable).await?;
-        for file in &manifest.config {
+
+        let mut config = Vec::from_iter(&manifest.config);
+        config.retain(|file| {
+            update.keys.values().all(|key| !key.redundant_files.contains(&file.name))
+        });
+        for file in &config {
             write_config_file(
                 update.reader,
                 file,
@@ -265,7 +299,7 @@ impl OpenStandby<'_> {
             chunk_size: manifest.chunk_size,
             machine: manifest.machine.clone(),
             memory_bytes: manifest.machine.hardware.memory_bytes,
-            config: manifest.config.iter().map(|it| it.name.clone()).collect(),
+            config: config.iter().map(|it| it.name.clone()).collect(),
             subfolder,
             disks: planned,
             adjustments: Vec::new(),
@@ -276,6 +310,10 @@ impl OpenStandby<'_> {
         for disk in &mut contents.disks {
             let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
             let old = old.filter(|it| !it.is_released);
+            // A comparison is about the disk as it is. The next update encrypts it.
+            if update.action == StandbyAction::Verify {
+                disk.is_encrypted &= old.as_ref().is_none_or(|old| old.is_encrypted);
+            }
             *disk = self.stage_disk(update, disk.clone(), old).await?;
         }
         for_folders("sync", sync_dir).await?;
@@ -292,7 +330,8 @@ impl OpenStandby<'_> {
         let (was, is) = (&old.manifest, &new.manifest);
         let is_alike = (was.disk_id == is.disk_id
             || !self.host.hypervisor.capabilities().stable_disk_ids)
-            && was.logical_sector == is.logical_sector;
+            && was.logical_sector == is.logical_sector
+            && old.is_encrypted == new.is_encrypted;
         let has_tree = update.action == StandbyAction::Update
             && self
                 .record
@@ -320,14 +359,23 @@ impl OpenStandby<'_> {
             format: DiskFileFormat::Image,
             uncapturable: None,
         };
+        let key = update.key_of(&new).filter(|_| old.is_encrypted).cloned();
+        let open = move || match hypervisor.disk_encryption().zip(key) {
+            Some((encryption, key)) => {
+                encryption.open_encrypted(file.path.as_ref(), &key).read().ok()
+            }
+            None => hypervisor.open_old_disk(&file),
+        };
+
+        // What is added to an encrypted file need not read as zeros.
         let may_grow = update.action != StandbyAction::Verify
+            && !new.is_encrypted
             && support(self.host.hypervisor)?.can_grow_files();
         let fits = |size: u64| size == is.size || may_grow && size < is.size;
-        let mut disk: Arc<dyn ReadDisk> =
-            match blocking(move || hypervisor.open_old_disk(&file)).await? {
-                Some(disk) if is_alike && fits(disk.info().size) => disk.into(),
-                other => return self.write_whole(update, new, other.map(OldDisk::new)).await,
-            };
+        let mut disk: Arc<dyn ReadDisk> = match blocking(open).await? {
+            Some(disk) if is_alike && fits(disk.info().size) => disk.into(),
+            other => return self.write_whole(update, new, other.map(OldDisk::new)).await,
+        };
 
         let growth_bytes = is.size - disk.info().size;
         if update.action == StandbyAction::Verify {
@@ -355,8 +403,11 @@ impl OpenStandby<'_> {
         let hypervisor = self.host.hypervisor.clone();
         let file = path.clone();
         let like = new.manifest.clone();
-        let create =
-            move || Ok((reserve::guard(hypervisor.create_disk(&file, &like, true)?, &file), 0));
+        let key = update.key_of(&new).cloned();
+        let create = move || {
+            let disk = encryption::create_disk(&*hypervisor, &file, &like, true, key.as_ref())?;
+            Ok((reserve::guard(disk, &file), 0))
+        };
         let options = WriteOptions { old, ..WriteOptions::default() };
         let write = disk::write_rest(
             reader,
@@ -403,6 +454,7 @@ impl OpenStandby<'_> {
             redo: Some((log, len)),
             growth_bytes: 0,
             is_released: false,
+            is_encrypted: old.is_encrypted,
         })
     }
 

@@ -91,7 +91,8 @@ impl VmRestore<'_> {
         for ((file, image), source) in self.files.iter().zip(self.disk_paths()).zip(sources) {
             let is_new = !self.progress.disks.contains(&file.name);
             let create = is_new.then(|| (file.disk.clone(), self.request.keeps_guid()));
-            disks.push(ExportedDisk { image, create, source: Arc::new(source) });
+            let key = self.new.disk_keys.get(&file.slot).cloned();
+            disks.push(ExportedDisk { image, create, key, source: Arc::new(source) });
         }
         disks
     }

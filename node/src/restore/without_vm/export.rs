@@ -7,6 +7,7 @@ use outrider_disk::DiskError;
 use outrider_disk::merge::set_parent;
 use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 use outrider_process::io::partial::PartialFile;
+use outrider_process::io::private;
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest, StreamManifest};
 use outrider_repository::read_stream;
@@ -91,7 +92,7 @@ async fn write_stream(
     let mut files = ExportedFiles::default();
     let path = files.add(dir, safe_name(&stream.file_name, "stream"))?;
     let failed = |source| DiskError::Io { path: path.clone(), op: "write", source };
-    let mut file = tokio::fs::File::from_std(create_private(&path).map_err(failed)?);
+    let mut file = tokio::fs::File::from_std(private::create_file(&path).map_err(failed)?);
 
     let volumes = [dir.to_owned()];
     tokio::select! {
@@ -146,13 +147,6 @@ impl ExportedFiles {
     }
 }
 
-fn create_private(path: &Path) -> io::Result<std::fs::File> {
-    let mut options = std::fs::File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.write(true).create_new(true).open(path)
-}
-
 async fn write_disks(
     reader: &RestoreReader,
     manifest: &Manifest,
@@ -196,7 +190,7 @@ async fn write_config(
 ) -> Result<(), RestoreError> {
     let content = read_config(reader, file, chunk_size).await?;
     let write = move || {
-        let written = create_private(&path)
+        let written = private::create_file(&path)
             .and_then(|mut file| file.write_all(&content).and_then(|()| file.sync_all()));
         written.map_err(|source| DiskError::Io { path, op: "write", source })
     };
@@ -258,7 +252,7 @@ pub async fn export_tree(
 
     let folder = dir.join(DISKS_FOLDER);
     let made = |source| DiskError::Io { path: dir.to_owned(), op: "make the folder", source };
-    std::fs::create_dir_all(&folder).map_err(made)?;
+    private::ensure_folder(&folder).map_err(made)?;
     let mut exported = ExportedFiles::default();
     let paths = files.iter().map(|file| exported.add(&folder, file.name.clone()));
     let paths = paths.collect::<Result<Vec<_>, _>>()?;

@@ -16,6 +16,7 @@ use into_vm::GuestTarget;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_process::io::private;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::model::parse;
@@ -30,7 +31,7 @@ use tokio::runtime::Handle;
 use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::JobCounters;
 use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
-use crate::restore::without_vm::private_folder::make_private;
+use crate::restore::without_vm::private_folder::claim_folder;
 use crate::restore::{RestoreReader, blocking, fetch_manifest};
 
 /// Memory for chunks that were read lately, in bytes.
@@ -198,6 +199,10 @@ impl FileRestore {
         let mut doubts: Vec<String> = doubts.collect();
         doubts.dedup();
 
+        if self.is_through_hypervisor() {
+            into_vm::check_permissions(volumes, &places, &self.work)?;
+        }
+
         let space = self.claim_space(&places)?;
         let progress = &mut |so_far: &TransferReport| {
             JobCounters::set(&self.stats.read_bytes, so_far.bytes);
@@ -285,7 +290,8 @@ impl FileRestore {
         }
         let folder = Path::new(&self.work.folder);
         // User ids have a meaning only on the machine that the files are from.
-        let options = Options { owners: self.work.into_vm, ..Options::default() };
+        let options =
+            Options { owners: self.work.into_vm, no_acls: self.work.no_acls, overwrite: false };
         let mounts = PresentMounts::read(&self.context)?;
 
         if self.work.in_place {
@@ -303,8 +309,12 @@ impl FileRestore {
         let is_in_guest = self.host_folder().is_none();
         let space_check =
             is_in_guest.then(|| guest_space::admit(places, folder, mounts)).transpose()?;
+        // With --no-acls, the files on Windows are to inherit from the folder that the operator chose.
+        let inherits = cfg!(windows) && options.no_acls;
+        let create: fn(&Path) -> _ =
+            if inherits { |path| std::fs::create_dir(path) } else { private::create_folder };
         let opened =
-            make_private(folder, self.resumes).and_then(|()| Folder::open(folder, options));
+            claim_folder(folder, self.resumes, create).and_then(|()| Folder::open(folder, options));
         let target = opened.map_err(|error| {
             JobError::Files(format!(
                 "cannot create {} on host {}: {error}; name a folder that exists there",
@@ -312,6 +322,9 @@ impl FileRestore {
                 self.context.host
             ))
         })?;
+        if let Some(risk) = target.permission_loss(places) {
+            risk.unless(options.no_acls)?;
+        }
 
         Ok(Box::new(match space_check {
             Some(check) => target.with_space_check(check),

@@ -1,12 +1,17 @@
 //! Folders for what a restore has read from a guest.
 
-use std::fs::{DirBuilder, Metadata};
+use std::fs::Metadata;
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Creates a folder that other users of a Linux host cannot enter. Windows passes the rights of the
-/// parent on.
-pub(crate) fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()> {
+use outrider_process::io::private;
+
+/// Creates a folder for one job with `create`. With `may_exist`, takes that of an earlier attempt.
+pub(crate) fn claim_folder(
+    folder: &Path,
+    may_exist: bool,
+    create: fn(&Path) -> std::io::Result<()>,
+) -> std::io::Result<()> {
     if !folder.has_root() {
         return Err(ErrorKind::InvalidFilename.into());
     }
@@ -16,17 +21,14 @@ pub(crate) fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()
             || Error::new(ErrorKind::AlreadyExists, "it belongs to another user; remove it");
         return is_own(&there).then_some(()).ok_or_else(foreign);
     }
-    let builder = &mut DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
-    builder.create(folder)
+    create(folder)
 }
 
 /// Creates a private folder and its parents, or takes the agent's own. Returns its absolute path.
 pub(crate) fn in_scratch(folder: &Path) -> std::io::Result<PathBuf> {
     let folder = std::path::absolute(folder)?;
     folder.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    make_private(&folder, true).map(|()| folder)
+    claim_folder(&folder, true, private::create_folder).map(|()| folder)
 }
 
 #[cfg(unix)]
@@ -48,6 +50,8 @@ mod tests {
         let parent = tempfile::tempdir().expect("a folder");
         let folder = parent.path().join("job");
         let link = parent.path().join("link");
+        let make_private =
+            |path: &Path, may_exist| claim_folder(path, may_exist, private::create_folder);
         make_private(&folder, false).expect("new");
         make_private(&folder, false).expect_err("a first attempt needs a new folder");
         make_private(&folder, true).expect("a later attempt continues");

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{BusyWait, DiskAttachment, HypervisorError};
+use outrider_hypervisor::{BusyWait, DiskAttachment, DiskKey, HypervisorError};
 use outrider_process::io::fs::{remove_tree, sync_dir};
+use outrider_process::io::private;
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model::{parse, parse_optional};
@@ -17,15 +18,23 @@ use crate::restore::finish::left_files::{self, LeftFiles};
 use crate::restore::space::sizes::{DiskSource, Precision};
 use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
 use crate::restore::without_vm::export::named_as;
-use crate::restore::without_vm::private_folder::make_private;
+use crate::restore::without_vm::private_folder::claim_folder;
 use crate::restore::write::disk;
 use crate::restore::{
-    RestoreContext, RestoreReader, blocking, fetch_manifest, remove_if_empty, safe_name,
+    RestoreContext, RestoreReader, blocking, encryption, fetch_manifest, remove_if_empty, safe_name,
 };
 
 /// The subfolder for the file until it is complete. Nothing uses a file there, so it may be removed.
 const INCOMPLETE: &str = "incomplete";
 const WAYS_OUT: &str = "free space there, or name a folder on another volume";
+
+/// The disk of the recovery point, and how it is written.
+#[derive(Clone, Copy)]
+struct WantedDisk<'a> {
+    disk: &'a DiskManifest,
+    chunk_size: u32,
+    key: Option<&'a DiskKey>,
+}
 
 pub(crate) async fn run(
     context: &RestoreContext,
@@ -87,6 +96,11 @@ async fn restore(
         return Err(JobError::HostUnsuitable(why));
     }
     let wanted_vm = parse_optional::<VmGuid>("DiskWork", "attach_to", &work.attach_to)?;
+    let key = if work.decrypt {
+        None
+    } else {
+        encryption::single_disk_key(hypervisor.as_ref(), &reader, &manifest, disk).await?
+    };
 
     // An earlier attempt may have completed the disk, so each failure from here on looks for it.
     let description = LeftFiles {
@@ -97,8 +111,8 @@ async fn restore(
         reason: "a restored disk could not be attached to its VM".to_owned(),
         own_folders: vec![folder.clone()],
     };
-    let placed =
-        write_and_attach(context, &reader, (disk, manifest.chunk_size), &file, wanted_vm, resumes);
+    let wanted = WantedDisk { disk, chunk_size: manifest.chunk_size, key: key.as_ref() };
+    let placed = write_and_attach(context, &reader, wanted, &file, wanted_vm, resumes);
     let error = match Box::pin(placed).await {
         Ok(summary) => {
             left_files::forget(context).await;
@@ -121,7 +135,7 @@ async fn restore(
 async fn write_and_attach(
     context: &RestoreContext,
     reader: &RestoreReader,
-    (disk, chunk_size): (&DiskManifest, u32),
+    wanted: WantedDisk<'_>,
     file: &Path,
     wanted_vm: Option<VmGuid>,
     resumes: bool,
@@ -142,18 +156,34 @@ async fn write_and_attach(
         if let Some(parent) = place.parent().filter(|_| place.has_root()) {
             std::fs::create_dir_all(parent)?;
         }
-        make_private(&place, resumes).and_then(|()| complete.try_exists())
+        claim_folder(&place, resumes, private::create_vm_folder)
+            .and_then(|()| complete.try_exists())
     };
     if !blocking(prepare).await?.map_err(JobError::file("make the folder", &folder))? {
         context.phase("writing disks");
-        write(context, reader, (disk, chunk_size), &folder, file).await?;
+        write(context, reader, wanted, &folder, file).await?;
+    }
+
+    let encrypted = context.hypervisor.disk_encryption().zip(wanted.key);
+    if let Some((encryption, key)) = encrypted {
+        encryption.install_key(&context.lease, key).await?;
     }
     let Some((vm, attachment)) = target else {
-        return Ok(format!("the disk is {} on host {}", file.display(), context.host));
+        let lock = wanted.key.map(|key| format!(", encrypted with {}", key.reference));
+        let lock = lock.unwrap_or_default();
+        return Ok(format!("the disk is {} on host {}{lock}", file.display(), context.host));
     };
     context.phase("attaching the disk");
     until_idle(context, vm).await?;
-    attachment.attach_disk(&context.lease, vm, file, Some(disk.logical_sector)).await?;
+
+    let lease = &context.lease;
+    let sector = wanted.disk.logical_sector;
+    match encrypted {
+        Some((encryption, key)) => {
+            encryption.attach_encrypted(lease, vm, file, sector, key).await?
+        }
+        None => attachment.attach_disk(lease, vm, file, Some(sector)).await?,
+    }
     Ok(format!("the disk is {}, attached to VM {vm}", file.display()))
 }
 
@@ -173,7 +203,7 @@ async fn attachment(context: &RestoreContext, vm: VmGuid) -> Result<&dyn DiskAtt
 async fn write(
     context: &RestoreContext,
     reader: &RestoreReader,
-    (disk, chunk_size): (&DiskManifest, u32),
+    WantedDisk { disk, chunk_size, key }: WantedDisk<'_>,
     folder: &Path,
     file: &Path,
 ) -> Result<(), JobError> {
@@ -197,7 +227,11 @@ async fn write(
     let hypervisor = context.hypervisor.clone();
     let path = partial.clone();
     let like = disk.clone();
-    let create = move || Ok(reserve::guard(hypervisor.create_disk(&path, &like, false)?, &path));
+    let key = key.cloned();
+    let create = move || {
+        let disk = encryption::create_disk(&*hypervisor, &path, &like, false, key.as_ref())?;
+        Ok(reserve::guard(disk, &path))
+    };
     let writing = Box::pin(disk::write(reader, disk, None, chunk_size, &partial, create));
     let counted = disk::counted(reader, vec![(disk.clone(), None)], chunk_size, writing);
     let written = space.report_while(context, counted).await?;

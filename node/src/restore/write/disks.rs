@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use outrider_disk::DiskError;
-use outrider_hypervisor::{Hypervisor, NewDisk, VmDisk};
+use outrider_hypervisor::{DiskKey, Hypervisor, NewDisk, VmDisk};
 use outrider_proto::manifest::DiskManifest;
 use tokio::sync::watch;
 
@@ -18,7 +18,7 @@ use super::old_disk::OldDisk;
 use crate::job::JobError;
 use crate::restore::progress::file::PartialDisk;
 use crate::restore::space::reserve;
-use crate::restore::{VmRestore, blocking, remove_file};
+use crate::restore::{VmRestore, blocking, encryption, remove_file};
 
 /// Time after which a disk that is being written is made durable, so that a restarted agent
 /// continues there. Each time, the disk waits for its volume.
@@ -145,6 +145,7 @@ impl VmRestore<'_> {
             parent: file.over.and_then(|parent| self.disk_paths().get(parent).cloned()),
             like: file.disk.clone(),
             keeps_disk_id: self.request.keeps_guid(),
+            key: self.new.disk_keys.get(&file.slot).cloned(),
         };
         let open = move || new_file.open(begun_disk);
 
@@ -217,6 +218,7 @@ struct NewFile {
     parent: Option<PathBuf>,
     like: DiskManifest,
     keeps_disk_id: bool,
+    key: Option<DiskKey>,
 }
 
 impl NewFile {
@@ -236,7 +238,13 @@ impl NewFile {
         // A restore with checkpoints was refused if the hypervisor has none.
         match self.parent.as_ref().zip(self.hypervisor.checkpoint_trees()) {
             Some((parent, trees)) => trees.create_child(&self.path, parent),
-            None => self.hypervisor.create_disk(&self.path, &self.like, self.keeps_disk_id),
+            None => encryption::create_disk(
+                &*self.hypervisor,
+                &self.path,
+                &self.like,
+                self.keeps_disk_id,
+                self.key.as_ref(),
+            ),
         }
     }
 }

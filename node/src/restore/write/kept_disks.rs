@@ -170,7 +170,9 @@ impl VmRestore<'_> {
             let Some(path) = kept.disk_for(self.inputs(), file) else { continue };
             let has_parent =
                 file.over.is_none_or(|parent| equal.iter().any(|(found, _)| *found == parent));
-            if !has_parent || self.progress.disks.contains(&file.name) {
+            // A kept disk can only be compared if it is in the clear.
+            let is_encrypted = self.new.disk_keys.contains_key(&file.slot);
+            if !has_parent || is_encrypted || self.progress.disks.contains(&file.name) {
                 continue;
             }
 

@@ -3,8 +3,6 @@
 //! A rename is durable only after its directory has been synced, and a file's content only after
 //! the file has been synced (POSIX `fsync`, rationale). Windows syncs directories by itself.
 
-#[cfg(windows)]
-mod acl;
 mod folders;
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -134,7 +132,7 @@ fn replace_with(
         _ => {}
     }
     let created = if is_private {
-        platform::create_private(&temporary)
+        super::private::create_file(&temporary)
     } else {
         File::create_new(&temporary)
     };
@@ -288,18 +286,14 @@ pub(super) fn parent_of(path: &Path) -> &Path {
 
 #[cfg(unix)]
 mod platform {
-    use std::fs::{File, OpenOptions};
+    use std::fs::File;
     use std::io;
-    use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+    use std::os::unix::fs::MetadataExt;
     use std::path::Path;
 
     pub(super) fn copy_access(from: &std::fs::Metadata, to: &File) -> io::Result<()> {
         std::os::unix::fs::fchown(to, Some(from.uid()), Some(from.gid()))?;
         to.set_permissions(from.permissions())
-    }
-
-    pub(super) fn create_private(path: &Path) -> io::Result<File> {
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
     }
 
     pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -357,8 +351,6 @@ mod platform {
     use std::fs::File;
     use std::io;
     use std::path::Path;
-
-    pub(super) use super::acl::create_private;
 
     pub(super) fn forget_cached(_file: &File, _offset: u64, _len: u64) {}
 

@@ -1,4 +1,4 @@
-//! An output file that gets its name only when it is complete.
+//! An output file that gets its name only when it is complete, and is private to its owner.
 //!
 //! It is written in a new folder beside its target, so no existing file is touched. The writer holds
 //! a lock there, by which a later run tells the remains of a killed run from work in progress.
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::fs::{FsError, parent_of, sync_dir};
+use super::private;
 
 /// Prefix of the temporary folder's name.
 const PREFIX: &str = ".outrider-unfinished-";
@@ -48,7 +49,7 @@ impl PartialFile {
         let lock = File::create_new(folder.path().join(LOCK))?;
         // Where the file system has no locks, other runs get none either, and leave the folder alone.
         lock.try_lock().ok();
-        fs::create_dir(folder.path().join(DATA))?;
+        private::create_folder(&folder.path().join(DATA))?;
         Ok(Self { _lock: lock, folder, target: target.to_owned() })
     }
 
@@ -59,6 +60,8 @@ impl PartialFile {
 
     /// Gives the synced file its name, durably. Without `replace`, a file that has appeared there meanwhile stays.
     pub fn finish(self, replace: bool) -> io::Result<()> {
+        private::restrict(&self.path())?;
+
         // A link never replaces a file. Where there are no links, only a check comes before the rename.
         if replace || fs::hard_link(self.path(), &self.target).is_err() {
             if !replace && self.target.symlink_metadata().is_ok() {
@@ -155,6 +158,21 @@ mod tests {
         assert!(!was_named.expect("finished"));
         write_complete::<(), FsError>(&target, false, |_| unreachable!()).expect_err("it exists");
         assert_eq!(fs::read(&target).expect("there"), b"new");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn others_can_read_a_file_neither_while_it_is_written_nor_afterwards() {
+        use std::os::unix::fs::MetadataExt;
+
+        let dir = tempfile::tempdir().expect("a folder");
+        let target = dir.path().join("out");
+        let mode = |path: &Path| path.metadata().expect("there").mode() & 0o777;
+
+        let file = written(&target, "secret");
+        assert_eq!(mode(parent_of(&file.path())), 0o700);
+        file.finish(false).expect("named");
+        assert_eq!(mode(&target), 0o600);
     }
 
     #[test]

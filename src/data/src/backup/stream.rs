@@ -7,13 +7,18 @@ use std::process::ExitCode;
 
 use outrider_node::stream::client::AgentStream;
 use outrider_node::stream::{DEFAULT_SOCKET, StoredStream};
+use outrider_process::io::stdin;
+use outrider_proto::risk::Risk;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StreamArgs {
     #[command(flatten)]
     stream: LocalStream,
-    /// A recovery point is made only if it exits with 0. Without it, standard input is read to its end
+    /// Read a pipe, although a program that fails before it leaves an incomplete recovery point
+    #[arg(long, conflicts_with = "command")]
+    stdin: bool,
+    /// A recovery point is made only if it exits with 0. Without it, a file on standard input is read
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -42,7 +47,14 @@ pub(super) async fn run(args: StreamArgs, json: bool) -> CommandResult {
             return Err(CommandError::usage("there is nothing to back up")
                 .hint("Add `-- COMMAND`, or redirect standard input."));
         }
-        None => stream.back_up(std::io::stdin()).await,
+        None => {
+            if stdin::is_pipe() {
+                let harm = "if the program before this pipe fails, its incomplete output becomes \
+                            the latest recovery point. Let Outrider run it with `-- COMMAND`";
+                output::accept(Risk::new(harm, "--stdin"), args.stdin)?;
+            }
+            stream.back_up(std::io::stdin()).await
+        }
     };
     let stored = stored.map_err(|error| {
         CommandError::from(error).during(format!("cannot back up stream {:?}", stream.name))

@@ -45,7 +45,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         let note = format!(
             "the disk has sectors of {sector} bytes, which a raw file does not record: attach it with that size"
         );
-        eprintln!("warning: {note}");
+        output::note(&note);
         notes.push(note);
     }
     let size = opened.disk().info().size;

@@ -32,6 +32,9 @@ pub(crate) struct Args {
         required_unless_present = "attach_to"
     )]
     folder: Option<String>,
+    /// Write an encrypted disk in the clear
+    #[arg(long)]
+    decrypt: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -47,6 +50,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         attach_to: args.attach_to.unwrap_or_default(),
         host: args.to_host.unwrap_or_default(),
         folder: args.folder.unwrap_or_default(),
+        decrypt: args.decrypt,
     };
     let began =
         job::StartedJobs { jobs: vec![operator.restore_disk(request).await?], skipped: Vec::new() };

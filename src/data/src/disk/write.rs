@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::connect::Connection;
 use crate::export::local::{
-    STORAGE_TIMEOUT, announce_outage, keep_disk, reader, report_lost, salvage, whole_disks,
-    with_progress,
+    STORAGE_TIMEOUT, announce_outage, check_encryption, keep_disk, reader, report_lost, salvage,
+    whole_disks, with_progress,
 };
 use crate::which::PointSelector;
 use crate::without_coordinators::OfflineAccess;
@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Write zeros where data is lost, list those ranges, and exit with 1 if there are any. Reads the point twice
     #[arg(long)]
     zero_lost: bool,
+    /// Write the disk in the clear, although libvirt had encrypted disks of its VM
+    #[arg(long)]
+    decrypt: bool,
     #[command(flatten)]
     offline: OfflineAccess,
     #[command(flatten)]
@@ -63,6 +66,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
 async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
     let (mut manifest, mut reader, mut lost) = (point.manifest().await?, reader(point), Vec::new());
+    check_encryption(&reader, &manifest, args.decrypt).await?;
+
     let whole = keep_disk(&mut manifest, Some(&args.disk))?;
     if whole.is_none() {
         manifest.config.clear();
@@ -100,15 +105,20 @@ async fn write(args: &Args, point: &OpenPoint, json: bool) -> CommandResult {
         }
         let restoring = device.restore(&reader, machine.as_ref(), manifest.chunk_size);
         let restored = with_progress(&reader.stats, restoring).await;
-        if let Err(error) = outrider_backends::forget_old_partitions(&args.to) {
-            eprintln!(
-                "warning: the kernel may still show the device's old partitions: {error}; use none \
-                 of them, and run `blockdev --rereadpt {}` or reboot",
-                quote(args.to.display())
-            );
-        }
+        let forgotten = outrider_backends::forget_old_partitions(&args.to);
         restored.map_err(|error| {
             CommandError::from(error).hint("The device is of no use until a restore completes.")
+        })?;
+
+        // Whatever uses an old partition would write into the restored data.
+        forgotten.map_err(|error| {
+            let _ = report_lost(&lost);
+            CommandError::new("the disk is written, but the kernel may still show old partitions")
+                .because(error.to_string())
+                .hint(format!(
+                    "Use none of them. Run `blockdev --rereadpt {}`, or reboot.",
+                    quote(args.to.display())
+                ))
         })?;
     }
     if json {

@@ -11,6 +11,7 @@ use indicatif::ProgressBar;
 use outrider_client::Operator;
 use outrider_node::pipeline::{JobCounters, WorkerPool};
 use outrider_node::restore::{self, ImageKind, LAYOUT_FILE, MachinePoint, RestoreReader};
+use outrider_process::io::private;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
 use outrider_proto::{error_code, rpc};
@@ -37,16 +38,23 @@ pub(crate) enum ExportScope<'a> {
     Tree,
 }
 
+/// What the operator has accepted for an export.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ExportConsent {
+    pub(crate) zero_lost: bool,
+    pub(crate) decrypt: bool,
+}
+
 /// Like [`export_from`]. If data is lost, the coordinators learn of it.
 pub(crate) async fn export_and_report_loss(
     operator: Option<&Operator>,
     point: OpenPoint,
     scope: ExportScope<'_>,
-    zero_lost: bool,
+    consent: ExportConsent,
     to: &Path,
 ) -> Result<ExportOutput, CommandError> {
     let point_id = point.id.to_string();
-    let exported = export_from(point, scope, zero_lost, to).await;
+    let exported = export_from(point, scope, consent, to).await;
     if let Some(operator) = operator
         && exported.as_ref().map_or_else(is_loss, |it| !it.lost_ranges.is_empty())
     {
@@ -72,23 +80,25 @@ pub async fn export_point(
     let point = OpenPoint::in_cluster(&access, operator.identity())?;
     let scope = ExportScope::Flat { checkpoint: None, disk: None, kind: ImageKind::Original };
 
-    Ok(Box::pin(export_from(point, scope, false, to)).await?.files)
+    Ok(Box::pin(export_from(point, scope, ExportConsent::default(), to)).await?.files)
 }
 
 /// Writes the disks of a recovery point into a folder, which is created if it is missing.
 pub(crate) async fn export_from(
     reading: OpenPoint,
     scope: ExportScope<'_>,
-    zero_lost: bool,
+    ExportConsent { zero_lost, decrypt }: ExportConsent,
     to: &Path,
 ) -> Result<ExportOutput, CommandError> {
-    std::fs::create_dir_all(to)
-        .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
     let (mut reader, mut lost_ranges, mut has_disks) = (reader(&reading), Vec::new(), false);
     let stats = reader.stats.clone();
     let work = async {
         let mut manifest = restore::fetch_manifest(&reader, reading.manifest_id).await?;
         has_disks = manifest.stream.is_none();
+        check_encryption(&reader, &manifest, decrypt).await?;
+        private::ensure_folder(to)
+            .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
+
         Ok(match scope {
             ExportScope::Flat { checkpoint, disk, kind } => {
                 let mut manifest = match checkpoint {
@@ -130,6 +140,24 @@ pub(crate) async fn export_from(
         error.during(format!("cannot export recovery point {point} to {}", to.display()))
     })?;
     Ok(ExportOutput { point_id: point.to_string(), files, lost_ranges })
+}
+
+/// Refuses to write the data of encrypted disks in the clear, unless the operator accepts that.
+pub(crate) async fn check_encryption(
+    reader: &RestoreReader,
+    manifest: &Manifest,
+    decrypt: bool,
+) -> Result<(), CommandError> {
+    // With the option, a definition that is lost must not keep the disks from being saved.
+    if decrypt {
+        return Ok(());
+    }
+
+    let risk = restore::decryption_risk(reader, manifest).await.map_err(|error| {
+        CommandError::from(error)
+            .hint("The definition shows whether a disk is encrypted; --decrypt does without it.")
+    })?;
+    risk.map_or(Ok(()), |risk| output::accept(risk, false))
 }
 
 /// Tells the operator why nothing moves.
@@ -229,7 +257,7 @@ fn disk_of(manifest: &Manifest, wanted: &str) -> Result<DiskManifest, CommandErr
         .clone())
 }
 
-/// Refuses a format that has only sectors of 512 bytes for a disk with others, and warns if the
+/// Refuses a format that has only sectors of 512 bytes for a disk with others, and says so if the
 /// format leaves their size to the hypervisor. Partition tables count in sectors, so with the wrong
 /// size the disk looks empty.
 fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), CommandError> {
@@ -241,9 +269,11 @@ fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), CommandE
                 return Err(CommandError::refused(format!("{has}, and a VMDK file has only sectors of 512 bytes: the guest would find no partitions"))
                     .hint("Use --format vhdx, which records the size; or raw or qcow2, and set the size in the hypervisor."));
             }
-            ImageKind::Raw | ImageKind::Qcow2 => eprintln!(
-                "warning: {has}, which a {format} file does not record: attach it with that size (QEMU: logical_block_size={sector},physical_block_size={sector}), or the guest finds no partitions"
-            ),
+            ImageKind::Raw | ImageKind::Qcow2 => output::note(format!(
+                "{has}, which a {format} file does not record: attach it with that size (QEMU: \
+                 logical_block_size={sector},physical_block_size={sector}), or the guest finds no \
+                 partitions"
+            )),
             // The writer of VHDs refuses such a disk.
             ImageKind::Original | ImageKind::Vhdx | ImageKind::Vhd => {}
         }

@@ -10,6 +10,7 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{FileOutcome, Target};
 use outrider_files::{Content, ContentError, GuestFile};
+use outrider_process::io::private;
 use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -114,7 +115,7 @@ fn make(
     };
     // `Path` ignores a separator at the end, with which a person names a folder.
     if to.to_string_lossy().ends_with(std::path::is_separator) {
-        std::fs::create_dir_all(to).map_err(|error| failed(error.to_string()))?;
+        private::ensure_folder(to).map_err(|error| failed(error.to_string()))?;
     }
 
     let (folder, name) = if to.is_dir() {

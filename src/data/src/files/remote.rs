@@ -33,6 +33,7 @@ impl Remote {
         paths: &[OsString],
         dir: &Path,
         in_place: bool,
+        no_acls: bool,
         json: bool,
     ) -> CommandResult {
         Box::pin(source.select_point()).await?;
@@ -50,6 +51,7 @@ impl Remote {
             host: self.to_host.unwrap_or_default(),
             folder: text(dir.as_os_str())?,
             in_place,
+            no_acls,
         };
         let operator = source.connection.open()?;
         let job = operator.restore_files(request).await?;

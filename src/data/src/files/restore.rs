@@ -11,7 +11,7 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, transfer};
 use outrider_process::io::partial::write_complete;
-use outrider_terminal::output::bytes;
+use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
@@ -28,14 +28,14 @@ pub(crate) struct Args {
     paths: Vec<OsString>,
     #[command(flatten)]
     to: RestoreDestination,
-    /// Replace files that exist; without it they are kept, and those of the same size and time count as restored
+    /// Replace files that exist; without it they are kept, and identical ones count as restored
     #[arg(long)]
     overwrite: bool,
     /// Keep the guest's user and group ids, set-user-id bits, POSIX ACLs and extended attributes
     /// (needs root)
     #[arg(long, requires = "dir")]
     owners: bool,
-    /// Let files from NTFS inherit the permissions of the folder, and not keep their ACLs
+    /// Let files inherit the permissions of the folder, even if their own ACLs are stricter
     #[arg(long, requires = "dir")]
     no_acls: bool,
     #[command(flatten)]
@@ -94,7 +94,7 @@ struct FileProblem<'a> {
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { paths, to, overwrite, owners, no_acls, remote, in_place, source } = args;
     if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
-        return Box::pin(remote.restore(source, &paths, dir, in_place, json)).await;
+        return Box::pin(remote.restore(source, &paths, dir, in_place, no_acls, json)).await;
     }
     let stdout = [&to.zip, &to.tar].into_iter().flatten().any(|file| is_stdout(file));
     if json && stdout {
@@ -120,7 +120,21 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                 let during = || format!("cannot restore into {}", dir.display());
                 let folder = Folder::open(&dir, Options { overwrite, owners, no_acls });
                 let mut folder = folder.map_err(|e| CommandError::from(e).during(during()))?;
+                if let Some(risk) = folder.permission_loss(&places) {
+                    output::accept(risk, no_acls)?;
+                }
+                if owners && !places.iter().any(GuestFile::is_below_private_folder) {
+                    folder = folder.with_guest_permissions();
+                }
+
                 let report = run_transfer(&places, &mut folder).map_err(|f| f.during(during()))?;
+                if folder.has_narrowed_modes() {
+                    eprintln!(
+                        "note: other users can enter {}, so what was restored directly into it is \
+                         private to its owner",
+                        dir.display()
+                    );
+                }
                 (dir, report)
             }
             RestoreDestination { zip: Some(file), .. } => {

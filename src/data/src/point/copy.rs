@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use clap::Args as ClapArgs;
 use outrider_client::Operator;
 use outrider_folder::{FolderRepository, OpenMode};
+use outrider_offsite::missing_mount;
+use outrider_proto::risk::Risk;
 use outrider_proto::{model, rpc};
 use outrider_repository::{CopyStats, OpenPoint};
 use outrider_terminal::output::{self, bytes};
@@ -29,9 +31,12 @@ pub(crate) struct Args {
     /// Also read what the folder has already, and copy again what is damaged
     #[arg(long)]
     check: bool,
-    /// Refuse to begin a new folder, as would happen in the empty mount point of a disk that is not mounted
+    /// Refuse to begin a new folder
     #[arg(long)]
     existing: bool,
+    /// Begin a new folder on this machine's own disk, although it looks like a mount point
+    #[arg(long, conflicts_with = "existing")]
+    allow_local: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -59,12 +64,14 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
     let fabric = operator.identity().peer().fabric.parse()?;
     let mode = if args.existing { OpenMode::Extend(fabric) } else { OpenMode::Create(fabric) };
+    if !args.existing {
+        check_mount(&args)?;
+    }
+
     let folder = open_folder(&args.to, mode)?;
     if folder.is_new() {
-        eprintln!(
-            "warning: {} held no recovery points, so this copy begins a new folder. If you expected earlier copies there, check that the disk is mounted; --existing refuses a new folder",
-            args.to.display()
-        );
+        let dir = args.to.display();
+        output::note(format!("{dir} held no recovery points, so this copy begins a new folder"));
     }
     let damaged: Vec<String> = folder.damaged_entries().map(|id| id.to_string()).collect();
     if args.check && !damaged.is_empty() {
@@ -114,6 +121,21 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         );
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Refuses to begin a folder in the place of a disk that is not mounted.
+fn check_mount(args: &Args) -> Result<(), CommandError> {
+    let dir = std::path::absolute(&args.to)?;
+    let Some(finding) = missing_mount(&dir).filter(|_| !FolderRepository::exists(&dir)) else {
+        return Ok(());
+    };
+
+    let harm = format!(
+        "{}: {finding}, so the copy would fill this machine's own disk, and be lost with it. Mount \
+         the disk or share first",
+        dir.display()
+    );
+    output::accept(Risk::new(harm, "--allow-local"), args.allow_local)
 }
 
 async fn copy(

@@ -12,6 +12,7 @@ use clap::Args as ClapArgs;
 use clap::builder::NonEmptyStringValueParser;
 use outrider_client::Operator;
 use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc;
 use outrider_proto::seal::DomainKeys;
 use outrider_reader::{CopyScope, ExternalCopy, ImagePoint, ImportCache};
@@ -50,6 +51,9 @@ pub(crate) struct Args {
     /// Where an import from another fabric remembers what it has sent, about 100 bytes for each chunk; without it the user's cache folder
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
+    /// Import although the storage nodes may run full; the newest points come first
+    #[arg(long, conflicts_with = "image")]
+    ignore_space: bool,
     /// Show how much would be read and stored, and import nothing
     #[arg(long, conflicts_with = "image")]
     dry_run: bool,
@@ -105,6 +109,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         }
         return Ok(ExitCode::SUCCESS);
     }
+    if let Some(risk) = estimate.shortage() {
+        output::accept(risk, args.ignore_space)?;
+    }
+
     let (backend, progress) = (copy.backend(), ImportProgress::new(selected.len(), total));
     let catalogue = Coordinators { operator: &operator, locks: copy.locks() };
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
@@ -114,11 +122,11 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         let dir = parent.join(format!("outrider-import-{}-{fabric}", kit.fabric));
         match ImportCache::open(&dir) {
             Ok(cache) => (importer, cache_dir) = (importer.with_cache(Box::new(cache)), Some(dir)),
-            Err(error) => eprintln!(
-                "warning: {} cannot be used ({error}), so this import needs more memory, and \
-                 reads more if it is repeated; --cache-dir names another folder",
+            Err(error) => output::note(format!(
+                "{} cannot be used ({error}), so this import needs more memory, and reads more if \
+                 it is repeated; --cache-dir names another folder",
                 dir.display()
-            ),
+            )),
         }
     }
     let is_narrowed = args.point.is_some() || args.vm.is_some();
@@ -128,7 +136,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     // The newest come first, because they are usually needed first.
     for source in selected.into_iter().rev() {
         let before = importer.sent_bytes();
-        let result = import(&mut importer, &copy, &source, kit.as_ref(), &progress).await;
+        let result = match check_verdict(&copy, &source, args.point.is_some()) {
+            Ok(()) => import(&mut importer, &copy, &source, kit.as_ref(), &progress).await,
+            Err(refusal) => Err(refusal),
+        };
         let sent = importer.sent_bytes() - before;
         let (name, taken) = (output::plain(&source.vm_name), output::time(source.taken_unix_ms));
         let mut entry = ImportResult {
@@ -152,25 +163,15 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                 }
                 if !source.suspicion.is_empty() {
                     let why = source.suspicion.replace(&source.point_id, &imported.point_id);
-                    let (id, why) = (&imported.point_id, output::plain(&why));
-                    eprintln!("warning: recovery point {id} is suspect: {why}");
+                    output::note(format!("recovery point {} is suspect: {why}", imported.point_id));
                 }
                 if !source.change_warning.is_empty() {
-                    let warning = output::plain(&source.change_warning);
-                    eprintln!("warning: recovery point {}: {warning}", imported.point_id);
+                    let id = &imported.point_id;
+                    output::note(format!("recovery point {id}: {}", source.change_warning));
                 }
                 if let Some(verdict) = source.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
                     let (id, hold) = (&imported.point_id, output::plain(&verdict.hold));
                     eprintln!("note: {id} is held, and not locked. At its source, it was {hold}");
-                }
-                if source.point_id.parse().is_ok_and(|id| copy.unknown_verdicts.contains(&id)) {
-                    ok = false;
-                    eprintln!(
-                        "warning: recovery point {} may lack a mark as suspect, because a note on \
-                         it is missing or cannot be read; repeat the import later or with the \
-                         newest kit, or open some of its files before you rely on it",
-                        imported.point_id
-                    );
                 }
                 (entry.point_id, entry.new) = (Some(imported.point_id), Some(imported.new));
             }
@@ -199,6 +200,21 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         output::result(ok, &ImportOutput { dir: &from, points: done, estimate: Some(estimate) });
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Without its mark, a suspect point could become the latest of its VM in this fabric.
+fn check_verdict(
+    copy: &ExternalCopy,
+    point: &rpc::Point,
+    is_named: bool,
+) -> Result<(), CommandError> {
+    if !copy.unknown_verdicts.contains(&point.point_id.parse()?) {
+        return Ok(());
+    }
+
+    let harm = "it may lack a mark as suspect, because a note on it is missing or cannot be read. \
+                Repeat the import later, or with the newest kit";
+    Ok(Risk::new(harm, "--point").unless(is_named).map_err(Status::from)?)
 }
 
 async fn import_image(

@@ -26,6 +26,8 @@ use crate::without_coordinators::OfflineAccess;
 const MEMORY: usize = 256 << 20;
 /// How often the point is opened again, so that it is not removed while it is served.
 const RENEW: Duration = Duration::from_secs(3600);
+/// The pause after a renewal that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -114,8 +116,9 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if let Some((target, ..)) = target
         && !target.stop().await
     {
-        eprintln!(
-            "warning: initiators are still connected, so the iSCSI target stays; their reads wait until you run this command again"
+        output::note(
+            "initiators are still connected, so the iSCSI target stays; their reads wait until you \
+             run this command again",
         );
     }
     gateway.stop().await;
@@ -126,11 +129,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 async fn keep(operator: Option<&Operator>, point: &str) -> Infallible {
     loop {
         tokio::time::sleep(RENEW).await;
-        if let Some(operator) = operator
-            && let Err(error) = operator.read_access(point).await
-        {
-            let why = CommandError::from(error).sentence();
-            eprintln!("warning: recovery point {point} may be removed while it is served: {why}");
+        let Some(operator) = operator else { continue };
+        let Err(error) = operator.read_access(point).await else { continue };
+
+        let why = CommandError::from(error).sentence();
+        output::note(format!("cannot keep recovery point {point} from removal, retrying: {why}"));
+        while operator.read_access(point).await.is_err() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -10,6 +10,7 @@ use outrider_node::postgres::{
     WaitBudget, base_label, foreign_tablespace, insists_on_target, is_standby,
 };
 use outrider_postgres::{LogPart, LogQuery, WalFile};
+use outrider_process::io::private;
 use outrider_proto::error_code::WAL_GAP;
 use outrider_proto::rpc::ReadAccessRequest;
 use outrider_reader::CopyScope;
@@ -46,7 +47,7 @@ pub(super) async fn run(args: &Fetch, json: bool) -> ExitCode {
 
 async fn fetch(args: &Fetch, json: bool) -> CommandResult {
     let is_segment = matches!(args.file.parse::<WalFile>()?, WalFile::Segment(..));
-    let mut read = read_in_time(args, std::fs::File::create_new(&args.path)?).await;
+    let mut read = read_in_time(args, private::create_file(&args.path)?).await;
     if is_segment && matches!(read, Ok(Some(_))) {
         read = spare_other_servers(&args.path).and(read);
     }

@@ -10,6 +10,7 @@ use outrider_node::postgres::{DataFolder, RecoveryTarget, UnreadPart, packaged_p
 use outrider_postgres::{BranchSpan, DatabaseStatus, LogQuery, RecoveryPlan};
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::PointId;
+use outrider_proto::risk::Risk;
 use outrider_proto::shell::quote;
 use outrider_terminal::output::{self, exact_time};
 use outrider_terminal::{CommandError, CommandResult};
@@ -35,6 +36,9 @@ pub(crate) struct Recover {
     /// Leave archiving on, for a server that replaces production
     #[arg(long)]
     keep_archiving: bool,
+    /// Prepare the folder although replaying its log may fill the volume
+    #[arg(long)]
+    ignore_space: bool,
     /// Show the base backup and the timeline, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -100,11 +104,12 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     let needs_service = args.keep_archiving && folder.lacks_configuration;
     warnings.extend(configuration_warnings(&folder, args.keep_archiving));
     if folder.may_fill_volume {
-        warnings.push(format!(
-            "replaying {} of WAL may fill this volume, which stops every server that uses it: \
-             before the start, free that much space, or move the folder to another volume",
+        let harm = format!(
+            "replaying {} of WAL may fill this volume, which stops every server that uses it. Free \
+             that much space, or name a folder on another volume",
             output::bytes(folder.wal_bytes)
-        ));
+        );
+        output::accept(Risk::new(harm, "--ignore-space"), args.ignore_space)?;
     }
     let lacks_files = !folder.missing_files.is_empty();
     for path in &folder.tablespaces {
@@ -119,7 +124,7 @@ pub(super) async fn run(args: &Recover, json: bool) -> CommandResult {
     }
     let (point_id, wal_files) = (plan.base.to_string(), folder.wal_files);
     folder.keep();
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    warnings.iter().for_each(output::note);
     if json {
         let to_unix_ms = plan.to_ms;
         output::result(

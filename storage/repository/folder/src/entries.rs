@@ -57,7 +57,7 @@ pub(super) struct PointEntry {
     pub(super) keys: String,
 }
 
-/// A file in `points` that is not used. Its text is a warning, and contains untrusted file names.
+/// A file in `points` that is not used. Its text is a note, and contains untrusted file names.
 #[derive(Debug)]
 pub enum SkippedEntry {
     /// The entry of a point cannot be read.

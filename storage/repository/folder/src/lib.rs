@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use outrider_process::io::fs;
+use outrider_process::io::{fs, private};
 use outrider_proto::ids::{FabricId, PointId};
 use outrider_proto::{model, rpc};
 use outrider_repository::{CopyStats, OpenPoint, copy_point};
@@ -28,6 +28,19 @@ pub use self::error::FolderError;
 
 const DATA_DIR: &str = "data";
 const POINTS_DIR: &str = "points";
+
+/// The records are encrypted, but the entries name VMs and their disks. `dir` itself is often an
+/// existing mount point.
+fn create_folders(dir: &Path) -> Result<(), fs::FsError> {
+    for folder in [dir.to_owned(), dir.join(POINTS_DIR), dir.join(DATA_DIR)] {
+        if !folder.is_dir() {
+            private::ensure_folder(&folder)
+                .map_err(fs::FsError::io("create directory", &folder))?;
+            fs::sync_dir(&folder.join(".."))?;
+        }
+    }
+    Ok(())
+}
 
 /// What opening a folder requires of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +63,12 @@ pub struct FolderRepository {
 }
 
 impl FolderRepository {
+    /// Whether a copy has begun in this folder. Blocks.
+    #[must_use]
+    pub fn exists(dir: &Path) -> bool {
+        dir.join(POINTS_DIR).is_dir()
+    }
+
     /// The size of all its records.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
@@ -69,7 +88,7 @@ impl FolderRepository {
         let mut entries = PointEntries::read(dir, skipped)?;
         let no_points = || FolderError::NoPoints { dir: dir.to_owned() };
         let fabric = match mode {
-            OpenMode::Read(_) if !dir.join(POINTS_DIR).is_dir() => return Err(no_points()),
+            OpenMode::Read(_) if !Self::exists(dir) => return Err(no_points()),
             OpenMode::Read(fabric) => fabric.or(entries.main_fabric()).ok_or_else(no_points)?,
             OpenMode::Extend(_) if entries.is_empty() => {
                 return Err(FolderError::WouldBeNew { dir: dir.to_owned() });
@@ -80,7 +99,7 @@ impl FolderRepository {
             return Err(FolderError::OtherFabric { dir: dir.to_owned(), found, expected: fabric });
         }
         entries.retain_fabric(fabric, skipped);
-        let backend = fs::create_dir_durable(&dir.join(POINTS_DIR))
+        let backend = create_folders(dir)
             .map_err(Into::into)
             .and_then(|()| FolderBackend::open(dir, fabric))
             .map_err(|source| FolderError::Open { dir: dir.to_owned(), source })?;

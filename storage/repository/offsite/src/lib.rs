@@ -60,7 +60,7 @@ pub use copy::{CopyProgress, CopyReport};
 pub use error::OffsiteError;
 pub use format::root::PointSource;
 pub use maintenance::MaintenanceReport;
-pub use mounts::{FolderReport, examine_folder};
+pub use mounts::{FolderReport, examine_folder, missing_mount};
 pub use points::{PointList, StoredPoint};
 pub use probe::{ProbeReport, initialize};
 pub use reader::PackReader;

@@ -39,15 +39,16 @@ pub async fn examine_folder(
     let (folder, fabric) = (config.url.to_string(), config.fabric.to_string());
     with_deadline(config, move |_| {
         let path = Path::new(&folder);
-        let nearest = path.ancestors().find(|it| it.exists()).unwrap_or(path);
+        let nearest = nearest_existing(path);
         let is_disk = !work.disks.is_empty();
         if is_disk && !is_searched(path, &work.disks) {
             let problem = "a disk has to be mounted at a folder of the target's address, or \
                            directly below one";
             return Err(OffsiteError::Settings { target: folder, problem });
         }
-        let mut own = SYSTEM_FOLDERS.iter().map(Path::new).chain([data_dir.as_path()]);
-        let is_local = own.any(|it| shares_device(it, nearest)) || is_disk && is_vacant(path);
+        let is_local = is_on_system_volume(nearest)
+            || shares_device(&data_dir, nearest)
+            || is_disk && is_vacant(path);
         let is_enrolled = identity_of(&path.join(fabric)).is_some();
         if is_local
             && !is_enrolled
@@ -61,6 +62,22 @@ pub async fn examine_folder(
         Ok(FolderReport { exists: nearest == path, is_enrolled, is_local })
     })
     .await
+}
+
+/// Why an absolute path looks like the place of a disk or share that is not mounted, by the rule of
+/// [`examine_folder`]. Blocks.
+#[must_use]
+pub fn missing_mount(path: &Path) -> Option<&'static str> {
+    let nearest = nearest_existing(path);
+    objection(path, nearest, &ProbeWork::default()).filter(|_| is_on_system_volume(nearest))
+}
+
+fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(path)
+}
+
+fn is_on_system_volume(path: &Path) -> bool {
+    SYSTEM_FOLDERS.iter().any(|folder| shares_device(Path::new(folder), path))
 }
 
 /// Why a local folder is not what the operator means. `nearest` is the part of its path that exists.

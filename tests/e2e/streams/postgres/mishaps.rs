@@ -74,7 +74,7 @@ async fn a_server_that_has_lost_its_target_in_a_crash_finds_no_log_behind_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_warns_if_its_replay_may_not_fit_and_stays_out_of_productions_folder() {
+async fn a_recovery_is_refused_if_its_replay_may_not_fit_and_stays_out_of_productions_folder() {
     let Some(database) = Database::start().await else { return };
     let site = &database.site;
     site.fails(&format!("{RECOVER} --to latest live/copies/new"), "is inside the data folder");
@@ -84,14 +84,18 @@ async fn a_recovery_warns_if_its_replay_may_not_fit_and_stays_out_of_productions
 
     database.sh(r#"sql "create table big as select repeat('x', 900)
         from generate_series(1, 40000)"; work"#);
-    for (size_mib, warns) in [(250, false), (120, true)] {
+    for (size_mib, option, is_refused) in
+        [(250, "", false), (120, "", true), (120, "--ignore-space", false)]
+    {
         // Not as root, which would pass the files to a user that this namespace lacks.
         let output = site.sh(&format!(
             "mkdir -p small; unshare --map-root-user --mount sh -ec '
                 mount -t tmpfs -o size={size_mib}m tmpfs small
-                unshare --map-user=1000 --map-group=1000 {RECOVER} --to latest small/copy' 2>&1"
+                unshare --map-user=1000 --map-group=1000 {RECOVER} --to latest {option} small/copy \
+                    || ls small' 2>&1"
         ));
-        assert_eq!(output.contains("may fill this volume"), warns, "{output}");
+        assert_eq!(output.contains("may fill this volume"), is_refused, "{output}");
+        assert_eq!(output.contains("is prepared"), !is_refused, "{output}");
     }
 }
 

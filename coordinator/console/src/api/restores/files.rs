@@ -142,12 +142,13 @@ async fn restore_onto_host(call: Call, request: FileRestoreRequest) -> ApiResult
 }
 
 async fn restore(call: &Call, request: FileRestoreRequest, host: String) -> ApiResult<JobAnswer> {
-    let FileRestoreRequest { point, vm, paths, disk, volume, folder } = request;
+    let FileRestoreRequest { point, vm, paths, disk, volume, folder, no_acls } = request;
     let request = rpc::RestoreFilesRequest {
         point_id: call.visible().point(&point, &vm)?.id.to_string(),
         files: Some(rpc::WantedFiles { paths, disk, volume }),
         host,
         folder,
+        no_acls,
         ..Default::default()
     };
     Ok((&call.operator().restore_files(request).await?).into())

@@ -5,7 +5,7 @@ import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, empty, field, may, omissions, pageTitle, pointSelect, restoreTabs, unusualChange } from "../parts.js";
+import { action, badge, empty, field, may, omissions, option, pageTitle, pointSelect, restoreTabs, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
@@ -46,12 +46,13 @@ function restoreInto(places, title, fields, /** @type {() => "/files/restore" | 
   const [{ point, disk, volume }] = places;
   const paths = places.map((place) => place.path);
   const folder = fields.at(-1).querySelector("input");
+  const noAcls = h("input", { type: "checkbox", name: "no_acls" });
   const submit = async () => {
-    const { job } = await ask("POST", call(), { point, disk: Number(disk ?? 0), volume, paths, folder: folder.value.trim() });
+    const { job } = await ask("POST", call(), { point, disk: Number(disk ?? 0), volume, paths, folder: folder.value.trim(), no_acls: noAcls.checked });
     location.hash = `#/jobs/${job.job_id}`;
   };
   const path = paths.join(", ");
-  return dialog({ title, text: hasAgent ? t("files.agentText", { path }) : t("intoVmText", { path }), content: fields, yes: t("intoVmStart"), submit });
+  return dialog({ title, text: hasAgent ? t("files.agentText", { path }) : t("intoVmText", { path }), content: [...fields, option(noAcls, t("files.noAcls"))], yes: t("intoVmStart"), submit });
 }
 
 const folderInput = (placeholder) => h("input", { name: "folder", required: true, autofocus: true, placeholder });

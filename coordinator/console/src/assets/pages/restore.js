@@ -196,6 +196,9 @@ function diskForm(/** @type {RestoreSubject} */ subject) {
   const target = h("input", { name: "attach_to", required: true, autocomplete: "off", value: lost ? "" : name });
   const host = hostSelect(subject);
   const folder = h("input", { name: "folder", autocomplete: "off", placeholder: vm?.folders?.[0] });
+  const decrypt = h("input", { type: "checkbox", name: "decrypt" });
+  // Only libvirt encrypts disks.
+  const decryptOption = hosts.some((one) => one.hypervisor === "libvirt") && option(decrypt, t("accept.decrypt"));
   const [targetField, hostField] = [field(t("vm"), target), field(t("host"), host)];
   const button = h("button", { type: "submit", class: "primary" }, t("restore.startDisk"));
   const refused = h("div", { class: "refused" });
@@ -204,7 +207,7 @@ function diskForm(/** @type {RestoreSubject} */ subject) {
   };
   // Its own VM is named by its id, because another one may have the name.
   const destination = () => (attach.checked ? { attach_to: !lost && target.value === name ? vm.vm : target.value } : { to_host: host.value });
-  const start = () => ask("POST", "/restores/disk", { point: point.value, disk: disk.value, folder: folder.value.trim(), ...destination() });
+  const start = () => ask("POST", "/restores/disk", { point: point.value, disk: disk.value, folder: folder.value.trim(), decrypt: decrypt.checked, ...destination() });
   point.oninput = listDisks;
   listDisks();
   show();
@@ -212,7 +215,7 @@ function diskForm(/** @type {RestoreSubject} */ subject) {
   return h(
     "form",
     { class: "two-sides", onsubmit: starter(button, refused, start), oninput: show },
-    h("div", { class: "panel" }, field(t("pointToUse"), point), field(t("restore.disk"), disk), h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, uses), targetField, hostField, field(t("restore.folder"), folder)),
+    h("div", { class: "panel" }, field(t("pointToUse"), point), field(t("restore.disk"), disk), h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, uses), targetField, hostField, field(t("restore.folder"), folder), decryptOption),
     h("section", { class: "card plan" }, h("h2", null, t("plan")), h("p", null, t("restore.diskNote")), refused, h("p", null, button)),
   );
 }

@@ -17,6 +17,7 @@ addTexts({
   intoVmFolder: ["Folder in the VM", "Ordner in der VM", "虚拟机中的文件夹"],
   "files.ontoMachine": ["Restore onto machine", "Auf den Rechner zurückholen", "恢复到计算机"],
   "files.machineFolder": ["Folder on the machine", "Ordner auf dem Rechner", "计算机上的文件夹"],
+  "files.noAcls": ["Give the files the rights of that folder, even if more users can then read them", "Den Dateien die Rechte dieses Ordners geben, auch wenn mehr Benutzer sie dann lesen können", "让文件继承该文件夹的权限，即使更多用户因此可以读取"],
   "files.agentText": ["{path} is copied into a new folder below this one, with owners, permissions and times. Nothing is replaced.", "{path} wird mit Besitzern, Rechten und Zeiten in einen neuen Ordner unterhalb dieses Ordners kopiert. Nichts wird ersetzt.", "{path} 将连同所有者、权限和时间复制到此文件夹下的新文件夹中，不会替换任何文件。"],
   intoVmStart: ["Copy", "Kopieren", "复制"],
   find: ["Find", "Suchen", "查找"],

@@ -82,6 +82,7 @@ addTexts({
   "planned.left out": ["left out", "ausgelassen", "已跳过"],
   "accept.again": ["Discard what was written since the last restore", "Verwerfen, was seit der letzten Wiederherstellung geschrieben wurde", "丢弃上次恢复之后写入的数据"],
   "accept.connect": ["Connect it to that network all the same", "Trotzdem mit diesem Netzwerk verbinden", "仍然连接到该网络"],
+  "accept.decrypt": ["Write encrypted disks in the clear", "Verschlüsselte Datenträger unverschlüsselt schreiben", "以明文写入加密的磁盘"],
   "accept.force": ["Accept what the plan names, and restore all the same", "Das im Plan Genannte in Kauf nehmen und trotzdem wiederherstellen", "接受计划中列出的风险并继续恢复"],
   "planned.there": ["exists", "ist vorhanden", "已存在"],
   "planned.under way": ["is being restored", "wird gerade wiederhergestellt", "正在恢复"],

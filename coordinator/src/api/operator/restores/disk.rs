@@ -103,7 +103,7 @@ fn resolve(state: &State, request: &rpc::RestoreDiskRequest) -> Result<DiskReque
 
     let id = JobId::random();
     let name = target.map_or(&point.vm_name, |vm| &vm.name).clone();
-    let restore = Restore {
+    let mut restore = Restore {
         folder: own_folder(parent, id)?,
         kind: RestoreKind::Disk(DiskRestore {
             disk_id: disk.id.clone(),
@@ -112,6 +112,7 @@ fn resolve(state: &State, request: &rpc::RestoreDiskRequest) -> Result<DiskReque
         }),
         ..Restore::copy(point.id, point.manifest, host, name)
     };
+    restore.options.decrypt = request.decrypt;
 
     let job = new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore.clone())));
     Ok(DiskRequest { job: NewJob { id, ..job }, restore, disk: disk.clone() })

@@ -63,7 +63,15 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let in_place = r.in_place;
     let restore = Restore {
         folder: if in_place { r.folder } else { own },
-        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm, in_place, relayed }),
+        kind: RestoreKind::Files(FileSelection {
+            paths,
+            disk,
+            volume,
+            into_vm,
+            in_place,
+            relayed,
+            no_acls: r.no_acls,
+        }),
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };
     Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })

@@ -193,6 +193,7 @@ mod tests {
             into_vm: true,
             in_place: false,
             relayed: false,
+            no_acls: false,
         };
         let test = TestRestore { ends: Some(JobEnd::Failed) };
         for (kind, field, value) in [

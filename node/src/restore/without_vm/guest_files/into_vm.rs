@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 
 use outrider_disk::guest::{Name, Stat};
-use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{Acl, FileOutcome, Target, TargetError};
+use outrider_files::{Content, GuestFile, VolumeSelector, Volumes, permissions};
 use outrider_hypervisor::{GuestFileCopy, Hypervisor, HypervisorError};
+use outrider_proto::rpc::FilesWork;
 
 use super::{FileRestore, staging};
 use crate::job::{JobContext, JobError};
@@ -27,6 +28,30 @@ pub(super) fn copier(context: &JobContext) -> Result<&dyn GuestFileCopy, JobErro
             "no file can be copied into the VM: its hypervisor does not support this; use `outrider files restore ... --tar - | ssh VM tar -xpC DIR`".into(),
         )
     })
+}
+
+/// Refuses files that more users could read in their new folder. The hypervisor does not show that
+/// folder's permissions, so those that it had at the recovery point count. Blocks.
+pub(super) fn check_permissions(
+    volumes: &Volumes,
+    places: &[GuestFile<'_>],
+    work: &FilesWork,
+) -> Result<(), JobError> {
+    if work.no_acls {
+        return Ok(());
+    }
+
+    let separators = work.folder.rmatch_indices(['/', '\\']);
+    let mut parents = separators.map(|(at, _)| &work.folder.as_bytes()[..=at]);
+    let folder =
+        parents.find_map(|path| volumes.locate(&VolumeSelector::default(), path, true).ok());
+
+    let why = "the hypervisor copies only names and contents. Choose a folder that is as private, \
+               or install an agent in the VM";
+    match permissions::loss(places, folder.as_ref(), why) {
+        Some(risk) => Ok(risk.unless(false)?),
+        None => Ok(()),
+    }
 }
 
 pub(super) struct GuestTarget<'a> {

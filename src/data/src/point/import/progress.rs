@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use indicatif::ProgressBar;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use serde::Serialize;
@@ -35,12 +36,13 @@ impl ImportEstimate {
              replicas; the storage nodes have {free} free",
             self.points
         );
-        if self.stored_bytes > self.free_bytes {
-            eprintln!(
-                "warning: they may not fit. The newest come first; add storage, or choose with \
-                 --vm or --point"
-            );
-        }
+    }
+
+    /// No free space at all means that no storage node has reported yet.
+    pub(super) fn shortage(&self) -> Option<Risk> {
+        let harm = "the recovery points may not fit, and full storage nodes take no backups. Add \
+                    storage, or choose with --vm or --point";
+        (1..self.stored_bytes).contains(&self.free_bytes).then(|| Risk::new(harm, "--ignore-space"))
     }
 }
 
@@ -82,5 +84,21 @@ impl ImportProgress {
     pub(super) fn end_point(&self) {
         self.ended_points.fetch_add(1, Ordering::Relaxed);
         self.bar.finish_and_clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_that_may_fill_the_storage_nodes_is_a_risk() {
+        let shortage = |free_bytes| {
+            ImportEstimate { points: 1, read_bytes: 50, stored_bytes: 100, free_bytes }.shortage()
+        };
+
+        assert!(shortage(100).is_none());
+        let refusal = shortage(99).expect("a risk").unless(false).expect_err("not accepted");
+        assert_eq!(refusal.option, "--ignore-space");
     }
 }

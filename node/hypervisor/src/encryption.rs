@@ -1,0 +1,112 @@
+//! The interface for disks that the hypervisor encrypts. A recovery point holds them as their guest
+//! sees them, so a restore has to encrypt them again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use outrider_disk::DiskError;
+use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::manifest::DiskManifest;
+
+use crate::lease::Lease;
+use crate::requirements::PointConfig;
+use crate::{DiskAccess, HypervisorError, NewDisk};
+
+/// The name of a libvirt domain's definition in a recovery point.
+pub const DOMAIN_XML: &str = "domain.xml";
+
+/// Whether the definition of a libvirt domain has an encrypted disk. This serves programs that write
+/// its disks without libvirt.
+#[must_use]
+pub fn has_encrypted_disk(domain_xml: &[u8]) -> bool {
+    // The element of a TPM has no format.
+    String::from_utf8_lossy(domain_xml).contains("<encryption format=")
+}
+
+/// Creates, opens and attaches encrypted disks.
+#[async_trait]
+pub trait DiskEncryption: Send + Sync {
+    /// How the disk in this slot of a recovery point was protected. Changes nothing.
+    async fn protection(
+        &self,
+        config: &PointConfig,
+        slot: &str,
+    ) -> Result<DiskProtection, HypervisorError>;
+
+    /// A key for the disks of a test VM, which [`crate::RestoreTarget::discard_vm`] removes with it.
+    fn temporary_key(&self, job: JobId, passphrase: Vec<u8>) -> DiskKey;
+
+    /// Gives the key to the hypervisor, unless that has it.
+    async fn install_key(&self, lease: &Lease, key: &DiskKey) -> Result<(), HypervisorError>;
+
+    /// Whether an encrypted disk at this path takes its full size, because it cannot have holes.
+    fn is_preallocated(&self, path: &Path) -> bool;
+
+    /// Like [`crate::RestoreTarget::create_disk`]. Blocks.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn create_encrypted(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        key: &DiskKey,
+    ) -> Result<Box<dyn NewDisk>, DiskError>;
+
+    /// Opens a disk of [`Self::create_encrypted`].
+    fn open_encrypted(&self, path: &Path, key: &DiskKey) -> Arc<dyn DiskAccess>;
+
+    /// Like [`crate::StandbyHost::create_overlay`], for a parent of `size` bytes. Blocks.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn create_encrypted_overlay(
+        &self,
+        stem: &Path,
+        parent: &Path,
+        size: u64,
+        key: &DiskKey,
+    ) -> Result<PathBuf, DiskError>;
+
+    /// Like [`crate::DiskAttachment::attach_disk`]. The key has to be installed.
+    async fn attach_encrypted(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        file: &Path,
+        sector_bytes: u32,
+        key: &DiskKey,
+    ) -> Result<(), HypervisorError>;
+}
+
+/// How a disk of a recovery point was stored on its host.
+#[derive(Debug)]
+pub enum DiskProtection {
+    /// In the clear.
+    Plain,
+    /// Encrypted with this key.
+    Encrypted(DiskKey),
+    /// Encrypted with a key that neither the point nor this host gives out. The text says why, and
+    /// what to do.
+    KeyUnavailable(String),
+}
+
+/// What encrypts a disk.
+#[derive(Clone, PartialEq, Eq)]
+pub struct DiskKey {
+    /// The secret itself.
+    pub passphrase: Vec<u8>,
+    /// How a VM's definition names it, in a form of the backend's choice.
+    pub reference: String,
+    /// What the hypervisor needs to learn it, likewise. `None` if it has the key.
+    pub definition: Option<String>,
+    /// The files of the recovery point that this host does not need once the key is installed.
+    pub redundant_files: Vec<String>,
+}
+
+impl std::fmt::Debug for DiskKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DiskKey").field("reference", &self.reference).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,143 @@
+//! Disks that libvirt encrypts with LUKS come back encrypted.
+
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::cli;
+
+use super::daemon::{Daemon, IMAGES};
+use super::fixture::LibvirtFabric;
+use super::in_place::{SECRET, shell};
+use super::switches::{guest_write, start};
+use crate::standby::holds;
+
+/// The guest fills its first 64 KiB with this letter.
+const PLAIN_TEXT: &str = "ZZZZZZZZZZZZZZZZZZZZZZZZZZZZZZZZ";
+
+/// Starts `web` with an encrypted disk of each of these formats, and backs it up.
+async fn back_up_domain(site: &LibvirtFabric, formats: &[&str], is_secret_private: bool) {
+    let private = if is_secret_private { "yes" } else { "no" };
+    let define_secret = format!(
+        "echo \"<secret private='{private}'><uuid>{SECRET}</uuid></secret>\" >new.xml
+         virsh secret-define new.xml; virsh secret-set-value {SECRET} $(printf sesame | base64)"
+    );
+    shell(site, &define_secret);
+
+    let mut devices = String::new();
+    for (format, letter) in formats.iter().zip('a'..) {
+        let options = match *format {
+            "raw" => "-f luks -o key-secret=k,iter-time=10",
+            _ => "-f qcow2 -o encrypt.format=luks,encrypt.key-secret=k,encrypt.iter-time=10",
+        };
+        // qemu-img may fail to time its key derivation.
+        let create = format!(
+            "for _ in 1 2 3 4 5; do
+                 qemu-img create --object secret,id=k,data=sesame {options} web.{format} 4M && break
+             done"
+        );
+        shell(site, &create);
+
+        devices += &format!(
+            "<disk type='file'><driver type='{format}'/><source file='{IMAGES}/web.{format}'/>\
+             <encryption format='luks'><secret type='passphrase' uuid='{SECRET}'/></encryption>\
+             <target dev='vd{letter}'/></disk>"
+        );
+    }
+
+    start(site, "web", &[], &devices).await;
+    for disk in 0..formats.len() {
+        guest_write(&site.hosts[0], disk, "-z 0 4M");
+        guest_write(&site.hosts[0], disk, "-P 90 0 64k");
+    }
+    site.operator().backed_up("web", BackupKind::Full).await;
+}
+
+/// The files of the host that hold the guest's data, or the passphrase, in the clear.
+fn exposing_files(site: &LibvirtFabric) -> String {
+    shell(site, &format!("grep -rlF -e {PLAIN_TEXT} -e sesame . || true"))
+}
+
+/// Checks that the passphrase opens a disk, and that this holds the guest's data and then zeros.
+fn assert_content(host: &Daemon, vm: &str, target: &str, byte: u8) {
+    let file = host.disk(vm, target);
+    let driver =
+        if file.ends_with("raw") { "luks,key-secret=k" } else { "qcow2,encrypt.key-secret=k" };
+    let read = format!(
+        "qemu-io -r -U --object secret,id=k,data=sesame \
+         --image-opts 'driver={driver},file.filename={file}' \
+         -c 'read -q -P {byte} 0 64k' -c 'read -q -P 0 64k 4032k'"
+    );
+    assert_eq!(host.run(&["sh", "-ec", &read]), "", "{vm} {target}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_domain_and_a_single_disk_come_back_encrypted_on_a_host_that_has_lost_the_secret() {
+    let Some(site) = LibvirtFabric::start(1, "").await else { return };
+    let host = &site.hosts[0];
+    back_up_domain(&site, &["qcow2", "raw"], false).await;
+    host.virsh(&format!("destroy web; secret-undefine {SECRET}"));
+
+    site.outrider("restore --vm web --overwrite --power-on --wait");
+    assert_eq!(host.virsh("domstate web"), "running");
+    site.outrider("disk restore --vm web --disk 1 --attach-to web --wait");
+
+    for target in ["vda", "vdb", "vdc"] {
+        assert_content(host, "web", target, 90);
+    }
+    assert_eq!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instant_recovery_fills_an_encrypted_image() {
+    let Some(site) = LibvirtFabric::start(1, "").await else { return };
+    back_up_domain(&site, &["qcow2"], false).await;
+
+    site.outrider("restore --vm web --name now --instant --wait");
+    site.hosts[0].virsh("destroy now");
+    assert_content(&site.hosts[0], "now", "vda", 90);
+    assert_eq!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_its_secret_a_disk_is_tested_with_a_key_of_its_own_and_restored_only_with_consent()
+{
+    let Some(site) = LibvirtFabric::start(1, "").await else { return };
+    let host = &site.hosts[0];
+    back_up_domain(&site, &["qcow2"], true).await;
+    let secrets = host.virsh("secret-list");
+    let exported = site.image("exported");
+
+    for command in [
+        "restore --vm web --name copy --wait".to_owned(),
+        format!("disk restore --vm web --disk 1 --to {IMAGES} --wait"),
+        format!("export --vm web --to {}", exported.display()),
+    ] {
+        let refused = cli(&site.fabric, &Vec::from_iter(command.split(' ')));
+        let said = format!("{}{}", refused.stdout, refused.stderr);
+        assert!(refused.code != Some(0) && said.contains("--decrypt accepts this"), "{refused:?}");
+    }
+    assert_eq!(exposing_files(&site), "");
+
+    site.outrider("restore --vm web --test --boot-check 60s --boot-text U --wait");
+    assert_eq!(host.virsh("secret-list"), secrets);
+
+    site.outrider("restore --vm web --name copy --decrypt --power-on --wait");
+    assert!(!host.virsh("dumpxml copy").contains("<encryption"));
+    assert_ne!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_is_encrypted_through_its_updates_its_test_and_its_failover() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    back_up_domain(&site, &["raw"], false).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+
+    let first = site.operator().backed_up("web", BackupKind::Incremental).await;
+    holds(&site.fabric, "web", &first).await;
+    site.outrider("standby test --vm web --boot-text U");
+    assert_eq!(exposing_files(&site), "");
+
+    guest_write(&site.hosts[0], 0, "-P 91 0 64k");
+    site.outrider("standby failover --vm web --planned --turn-off");
+    assert_eq!(site.hosts[1].virsh("domstate web"), "running");
+    assert_content(&site.hosts[1], "web", "vda", 91);
+}
