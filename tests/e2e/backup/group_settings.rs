@@ -193,7 +193,9 @@ fn each_option_of_a_group_is_in_the_table() {
         let options = first_words.filter_map(|rest| rest.split([' ', '[']).next());
         let options: Vec<String> = options.map(|name| format!("--{name}")).collect();
         assert!(options.len() > 8, "{help}");
-        let is_tested = |option: &str| SETTINGS.iter().any(|(tested, ..)| tested.contains(&option));
+        let flags = SETTINGS.iter().flat_map(|(flags, ..)| flags.iter());
+        let tested_options = Vec::from_iter(flags.filter_map(|flag| flag.split('=').next()));
+        let is_tested = |option: &str| tested_options.contains(&option);
         let untested = options.iter().filter(|o| !general.contains(&o.as_str()) && !is_tested(o));
         assert_eq!(untested.collect::<Vec<_>>(), Vec::<&String>::new(), "add them to SETTINGS");
     }

@@ -94,12 +94,18 @@ fn doubt_about(
     ))
 }
 
-/// A host of plain QEMU is not asked, because it does not know the VMs that are off.
+/// A host of plain QEMU is not asked, because it does not know the VMs that are off. Nor is a node
+/// without VMs that its cluster reports as down: it can have gained none since.
 fn asked_hosts<'s>(state: &'s State, host: &str) -> Vec<&'s str> {
     let realm = state.hosts.get(host).map(|host| &host.realm);
+    let has_vms = |host: &str| {
+        state.vms.values().any(|vm| vm.gone_since_ms.is_none() && vm.host.as_deref() == Some(host))
+    };
 
     let other_hosts = state.hosts.iter().filter(|(name, other)| {
-        *name != host && Some(&other.realm) == realm && other.capabilities().lists_stopped_vms
+        let is_peer = *name != host && Some(&other.realm) == realm;
+        let is_down = other.cluster_node.is_some() && !other.up;
+        is_peer && other.capabilities().lists_stopped_vms && (!is_down || has_vms(name))
     });
     other_hosts.map(|(name, _)| name.as_str()).collect()
 }
@@ -149,5 +155,23 @@ mod tests {
         assert_eq!(verdict(&[("n2", Some(false))]), (true, true));
         assert_eq!(verdict(&[("n2", Some(false)), ("n3", None)]), (true, true));
         assert_eq!(verdict(&[("n3", Some(true))]), (true, false));
+    }
+
+    #[test]
+    fn a_node_that_is_down_has_to_answer_only_if_it_has_a_vm() {
+        let mut world = World::new();
+        world.vm(1, "hv1");
+        let realm = world.state.hosts["hv1"].realm.clone();
+        for host in ["drained", "working"] {
+            world.attach(host, &realm);
+        }
+
+        for name in ["hv1", "drained"] {
+            let host = world.state.hosts.get_mut(name).expect("attached");
+            host.cluster_node = Some(name.into());
+            host.up = false;
+        }
+        let asked = asked_hosts(&world.state, "working");
+        assert!(asked.contains(&"hv1") && !asked.contains(&"drained"), "{asked:?}");
     }
 }
