@@ -27,7 +27,8 @@ use outrider_hypervisor::orphans::{
 use outrider_hypervisor::{
     BootTest, DirtyBitmaps, FailoverCluster, HostInventory, Hypervisor, HypervisorError,
     InstantRecovery, Inventory, InventoryEvent, PlannedVms, PowerState, ReplicaRole, RetryHint,
-    RollbackHost, StandbyHost, VmDisk, VmImages, VmOperation, VmSearchResult, VmState, VmSummary,
+    RoleState, RollbackHost, StandbyHost, VmDisk, VmImages, VmOperation, VmSearchResult, VmState,
+    VmSummary,
 };
 use outrider_process::net::network::Subnet;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
@@ -272,6 +273,15 @@ impl FailoverCluster for Host {
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
         sleep(CLUSTER_QUERY_TIME).await;
         Ok(self.owner(vm).as_deref().map(full_name))
+    }
+
+    async fn role_state(&self, vm: VmGuid) -> Result<Option<RoleState>, HypervisorError> {
+        let Some(owner) = self.owner(vm) else { return Ok(None) };
+        let instance = self.vms.find(&owner, vm).map(|place| self.vms.get(place));
+
+        let is_running = instance.is_some_and(|vm| vm.is_running) && !self.vms.is_down(&owner);
+        let node = full_name(&owner);
+        Ok(Some(if is_running { RoleState::Running { node } } else { RoleState::Stopped }))
     }
 }
 

@@ -85,6 +85,8 @@ impl World {
                     overwrite: true,
                     keep_guid: true,
                     power_on: true,
+                    again: true,
+                    force: true,
                     ..Default::default()
                 };
                 self.order(method!(OperatorClient::restore), request).await

@@ -128,6 +128,10 @@ impl World {
                     rpc::OperateStandbysRequest {
                         operation: operation.into(),
                         vms,
+                        options: Some(rpc::StandbyOptions {
+                            accept_loss: true,
+                            ..Default::default()
+                        }),
                         ..Default::default()
                     },
                 )

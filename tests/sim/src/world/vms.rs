@@ -65,6 +65,9 @@ pub(super) struct Definition {
     /// The disks that no checkpoint holds, by slot: shared files, and the names of pass-through disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) shared_disks: BTreeMap<String, PathBuf>,
+    /// Whether its network adapter is on no switch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_disconnected: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -270,6 +273,7 @@ impl Vms {
             disk_id: DiskId(guid.0),
             notes: String::new(),
             shared_disks: BTreeMap::new(),
+            is_disconnected: false,
         };
         let (settings, image) = (folder.join("Virtual Machines"), folder.join("disk.img"));
         std::fs::create_dir_all(&settings).expect("created");

@@ -87,8 +87,15 @@ impl World {
         }
         self.vms.facts().is_replacing = true;
         let vm = self.vms.key(0).to_string();
-        let request =
-            rpc::RestoreRequest { replace: vm.clone(), vm, power_on: true, ..Default::default() };
+        let request = rpc::RestoreRequest {
+            replace: vm.clone(),
+            vm,
+            power_on: true,
+            new_guid: true,
+            again: true,
+            force: true,
+            ..Default::default()
+        };
         self.ask(method!(OperatorClient::restore), request).await.map(drop)
     }
 

@@ -137,6 +137,7 @@ impl Staff {
         if self.world.vms.complete_registrations() {
             self.wait_for_jobs().await;
         }
+        self.oracle.see_time(self.world.clocks.true_ms());
         self.oracle.see_instances(&self.instances());
 
         let points = self.points().await;

@@ -7,6 +7,7 @@
 
 mod attacks;
 mod backups;
+mod defaults;
 mod orders;
 mod report;
 mod restores;
@@ -53,6 +54,8 @@ pub(crate) struct Instance {
     /// The data of the checkpoint that a rollback has kept.
     pub(crate) kept_data: Option<u64>,
     pub(crate) is_running: bool,
+    /// Whether it is on the switch of production.
+    pub(crate) is_connected: bool,
     pub(crate) has_checkpoint: bool,
     /// False while its whole cluster is lost.
     pub(crate) is_reachable: bool,
@@ -119,6 +122,8 @@ struct Vm {
     /// As they were last seen. The last one is the current one.
     instances: Vec<Instance>,
     is_deleted: bool,
+    /// When it was first seen to be deleted, Unix milliseconds.
+    deleted_ms: Option<u64>,
     /// Whether the VM that has left this instance runs as it again.
     is_taken_back: bool,
     origin: Origin,
@@ -139,8 +144,8 @@ struct Vm {
     restored_point: Option<String>,
     /// The ids of the points that its last failover has set aside.
     points_ahead_of_standby: Vec<String>,
-    /// The id of the point that it was rolled back to, until its next backup.
-    rollback_point: Option<String>,
+    /// The id of the point that it was restored or rolled back to, until its next backup.
+    continued_point: Option<String>,
     attack: Attack,
 }
 
@@ -172,6 +177,8 @@ pub(crate) struct Oracle {
     unfinished_restore: Vec<String>,
     /// Counts the looks at the hypervisors.
     moment: u64,
+    /// Unix milliseconds.
+    now_ms: u64,
     violations: Vec<Violation>,
 }
 
@@ -179,6 +186,10 @@ impl Instance {
     /// Its id without the cluster.
     fn guid(&self) -> &str {
         self.id.split_once('/').map_or(&self.id, |(_, guid)| guid)
+    }
+
+    fn cluster(&self) -> &str {
+        self.id.split_once('/').map_or("", |(cluster, _)| cluster)
     }
 }
 
@@ -216,6 +227,10 @@ impl Oracle {
         std::mem::take(&mut self.violations)
     }
 
+    pub(crate) fn see_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
     /// Takes in all instances that the hypervisors have now.
     pub(crate) fn see_instances(&mut self, instances: &[Instance]) {
         self.moment += 1;
@@ -224,6 +239,7 @@ impl Oracle {
             let seen = instances.iter().find(|instance| instance.serial == serial);
             let seen = seen.filter(|_| !vm.is_taken_back);
             vm.is_deleted = seen.is_none();
+            vm.deleted_ms = vm.deleted_ms.or(Some(self.now_ms)).filter(|_| vm.is_deleted);
             if let Some(seen) = seen {
                 if seen.name != vm.current().name {
                     vm.named_at = self.moment;
@@ -276,6 +292,7 @@ impl Oracle {
         vm.instances.push(instance);
         vm.origin = origin;
         vm.is_deleted = false;
+        vm.deleted_ms = None;
         vm.is_forgotten = false;
         vm.lost_at = None;
     }

@@ -121,7 +121,8 @@ pub enum YearStep {
     /// `outrider vm inherit`, from a VM that was deleted. With its own number: from what the VM was
     /// before it was moved or restored.
     Inherit { vm: VmNumber, from: VmNumber },
-    /// `outrider restore` or `outrider rollback`, if its dry run shows no obstacle.
+    /// `outrider restore` or `outrider rollback`, if its dry run shows no obstacle. The operator adds
+    /// `--point` or `--again` if a refusal asks for that.
     Restore(Restore),
     /// `outrider standby enable`, for the group of this VM.
     EnableStandby { vm: VmNumber, host: String },
@@ -200,9 +201,9 @@ pub struct Restore {
     /// `--to-host`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// `--keep-guid`.
+    /// `--new-guid`.
     #[serde(skip_serializing_if = "is_default")]
-    pub keep_guid: bool,
+    pub new_guid: bool,
     /// `--quick`.
     #[serde(skip_serializing_if = "is_default")]
     pub quick: bool,
@@ -277,7 +278,8 @@ pub enum Purpose {
     RollBack,
     /// The VM was deleted, or lost with its cluster: `--power-on`.
     Recover,
-    /// A drill or a look-up: `--disconnect`. The copy gets this number, and stays off.
+    /// A drill or a look-up. The copy gets this number, and stays off. Only that of a lost VM needs
+    /// `--disconnect`.
     Copy(VmNumber),
 }
 

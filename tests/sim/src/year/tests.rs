@@ -47,6 +47,7 @@ fn each_way_to_recover_is_carried_out_and_meets_all_demands() {
     let stories = [
         include_str!("../../stories/a-year-with-every-way-to-recover.jsonl"),
         include_str!("../../stories/a-year-with-untidy-vms.jsonl"),
+        include_str!("../../stories/a-year-with-the-shortest-commands.jsonl"),
     ];
 
     let mut reached = BTreeSet::new();

@@ -34,6 +34,8 @@ pub(super) fn load(new: &NewVm) -> Result<Instance, HypervisorError> {
             shared_disks.map(|disk| (disk.slot.clone(), disk.path.clone().into())).collect();
     }
 
+    definition.is_disconnected |= new.networks.disconnect;
+
     let definition_file = new.folder.join("Virtual Machines").join(DEFINITION_FILE);
     let path = new.disks[0].1.clone();
     let image = Image::read(&path).map_err(|error| unusable(&path, &error))?;

@@ -301,6 +301,7 @@ impl Staff {
             data: data_of(&vm.disk),
             kept_data: vm.kept_disk.as_deref().map(data_of),
             is_running: vm.is_running,
+            is_connected: !vm.definition.is_disconnected,
             has_checkpoint: !vm.checkpoints.is_empty(),
             is_reachable: !vms.is_down(host),
         })

@@ -144,7 +144,12 @@ impl Staff {
         for purpose in purposes.into_iter().skip(usize::from(vm.is_multiple_of(2))) {
             if !self.has_given_up && is_encrypted(self.oracle.instance(vm)?.data) {
                 let point = PointChoice::BeforeChange;
-                self.restore(Restore { purpose, vms: vec![vm], point, ..Restore::default() }).await;
+                // Half of the rollbacks name the whole group.
+                let names_group = purpose == Purpose::RollBack && vm % 4 == 1;
+                let group = self.oracle.group(vm).filter(|_| names_group).map(str::to_owned);
+                let restore =
+                    Restore { purpose, vms: vec![vm], group, point, ..Restore::default() };
+                self.restore(restore).await;
                 self.settle().await;
             }
         }
@@ -249,7 +254,7 @@ impl Staff {
             }
             Order::ClearChange { vm } => world.clear_change(vm).await,
             Order::Inherit { vm, from } => {
-                let request = rpc::InheritVmRequest { vm, from };
+                let request = rpc::InheritVmRequest { vm, from, reduce_protection: true };
                 world.ask(method!(GroupsClient::inherit_vm), request).await.map(drop)
             }
         }

@@ -48,6 +48,10 @@ impl Plan {
         !self.vms.is_empty() && self.vms.iter().all(|vm| vm.name != name)
     }
 
+    pub(super) fn point_ids(&self) -> Vec<String> {
+        self.vms.iter().map(|vm| vm.point.point_id.clone()).collect()
+    }
+
     pub(super) fn warnings(&self) -> Vec<String> {
         self.vms.iter().flat_map(|vm| vm.warnings.clone()).collect()
     }
@@ -172,11 +176,12 @@ impl Staff {
     }
 }
 
-/// All that the operator types. `arguments` has a name or an id for each wish.
+/// The shortest command for the purpose. `arguments` has a name or an id for each wish.
 pub(super) fn command_line(
     restore: &Restore,
     wishes: &[Wish],
     arguments: Vec<String>,
+    is_lost: bool,
 ) -> rpc::RestoresRequest {
     let is_copy = matches!(restore.purpose, Purpose::Copy(_));
     let options = rpc::RestoreRequest {
@@ -184,10 +189,10 @@ pub(super) fn command_line(
         overwrite: restore.purpose == Purpose::Overwrite,
         rollback: restore.purpose == Purpose::RollBack,
         quick: restore.quick,
-        keep_guid: restore.keep_guid,
+        new_guid: restore.new_guid,
         keep_replaced: restore.keep_replaced,
         power_on: !is_copy,
-        disconnect: is_copy,
+        disconnect: is_copy && is_lost,
         instant: restore.course.is_instant(),
         boot_check: (restore.course == Course::SlowBoot).then(rpc::BootCheck::default),
         ..Default::default()
@@ -241,7 +246,9 @@ fn describe(command: &rpc::RestoresRequest) -> String {
         ("--instant", options.instant),
         ("--overwrite", options.overwrite),
         ("--quick", options.quick),
-        ("--keep-guid", options.keep_guid),
+        ("--new-guid", options.new_guid),
+        ("--again", options.again),
+        ("--force", options.force),
         ("--keep-replaced", options.keep_replaced),
         ("--power-on", options.power_on),
         ("--boot-check", options.boot_check.is_some()),

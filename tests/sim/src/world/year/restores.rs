@@ -36,13 +36,24 @@ enum Remedy {
     FreeSpace,
     ChooseName,
     NameHost,
+    NamePoints,
+    RestoreAgain,
+    EndReplication,
 }
 
 impl Remedy {
     fn advised_by(refusal: &str, restore: &Restore) -> Option<Self> {
         let purpose = restore.purpose;
-        if refusal.contains("instead of the name") {
+        if refusal.contains("--force accepts") {
+            let ends_replications = refusal.matches("Remove-VMReplication").count();
+            (ends_replications == refusal.matches("--force accepts").count())
+                .then_some(Self::EndReplication)
+        } else if refusal.contains("instead of the name") {
             Some(Self::UseIds)
+        } else if refusal.contains("the newest one with --point") && restore.group.is_none() {
+            Some(Self::NamePoints)
+        } else if refusal.contains("--again accepts") {
+            Some(Self::RestoreAgain)
         } else if refusal.contains("free space there") {
             Some(Self::FreeSpace)
         } else if refusal.contains("--name") && matches!(purpose, Purpose::Copy(_)) {
@@ -98,6 +109,11 @@ impl Staff {
             self.tell("  the plan says that it continues the history".to_owned());
             intent = Intent::RecoverDisconnected;
         }
+        if restore.point == PointChoice::Newest
+            && wishes.iter().any(|wish| self.oracle.has_discarded_point(wish.vm))
+        {
+            self.world.recorder.reach("a name meant the point before a discarded one");
+        }
         if restore.silent.is_some() {
             self.world.recorder.reach("a group was restored beside silent hosts");
         }
@@ -132,15 +148,30 @@ impl Staff {
             return None;
         }
 
-        // A script repeats a command that has failed, whatever its plan says.
-        let plan = self.dry_run(command).await;
-        if first.has_succeeded && plan.refusal().is_some() {
+        let mut command = command.clone();
+        command.options.get_or_insert_default().again = false;
+        let replaces_again = first.has_succeeded && *intent == Intent::Overwrite;
+        let written =
+            if replaces_again { self.let_restored_guests_write(first) } else { Vec::new() };
+
+        // A script repeats a command that has failed, whatever its plan says. So does a colleague who
+        // does not know that the VMs are in use again.
+        let plan = self.dry_run(&command).await;
+        if first.has_succeeded && written.is_empty() && plan.refusal().is_some() {
             return None;
         }
         let second =
-            self.run(command, plan, &Restore { course, ..Restore::default() }, None).await?;
+            self.run(&command, plan, &Restore { course, ..Restore::default() }, None).await?;
 
-        // After a success, a VM may be overwritten again. Nothing else may happen twice.
+        if !self.oracle.judge_new_work(&written, &second) {
+            self.has_given_up = true;
+            return None;
+        }
+        if !written.is_empty() {
+            self.world.recorder.reach("a repetition spared new work");
+        }
+
+        // After a success, a VM that has not run may be overwritten again. Nothing else may happen twice.
         let is_clear = if !first.has_succeeded {
             self.world.recorder.reach("a failed command was repeated");
             self.oracle.judge_resumption(first, &second)
@@ -154,11 +185,28 @@ impl Staff {
         Some(())
     }
 
+    /// Returns the running instances to which the command has given other data, after their work.
+    fn let_restored_guests_write(&mut self, result: &RestoreResult) -> Vec<Instance> {
+        let is_restored = |vm: &&Instance| {
+            result.before.iter().all(|old| (old.serial, old.data) != (vm.serial, vm.data))
+        };
+        let restored = result.after.iter().filter(is_restored).filter(|vm| vm.is_running);
+        let serials = Vec::from_iter(restored.map(|vm| vm.serial));
+        for serial in &serials {
+            self.world.vms.let_guest_write(*serial);
+        }
+
+        let mut instances = self.instances();
+        self.oracle.see_instances(&instances);
+        instances.retain(|vm| serials.contains(&vm.serial));
+        instances
+    }
+
     /// `None` if there is nothing to restore.
     fn wishes(&self, restore: &Restore, intent: &Intent) -> Option<Vec<Wish>> {
         let age = match restore.point {
-            PointChoice::Newest => 0,
-            PointChoice::Before(age) | PointChoice::Id(age) => age,
+            PointChoice::Newest => None,
+            PointChoice::Before(age) | PointChoice::Id(age) => Some(age),
             PointChoice::BeforeChange => {
                 return Some(vec![self.oracle.wish_before_attack(*restore.vms.first()?)?]);
             }
@@ -182,8 +230,27 @@ impl Staff {
             wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
         let mut tried_remedies = Vec::new();
         loop {
-            let command = command_line(restore, wishes, arguments.clone());
+            let is_lost = self.oracle.instance(wishes[0].vm).is_none();
+            let mut command = command_line(restore, wishes, arguments.clone(), is_lost);
+            let options = command.options.get_or_insert_default();
+            options.again = tried_remedies.contains(&Remedy::RestoreAgain);
+            options.force = tried_remedies.contains(&Remedy::EndReplication);
+
+            let names_points = tried_remedies.contains(&Remedy::NamePoints);
+            if names_points {
+                command.before_unix_ms = 0;
+                for (wanted, wish) in command.vms.iter_mut().zip(wishes) {
+                    wanted.point_id.clone_from(&wish.point.id);
+                }
+            }
+
             let plan = self.dry_run(&command).await;
+            if !names_points
+                && matches!(restore.point, PointChoice::Newest | PointChoice::Before(_))
+            {
+                self.judge_choices_by_name(wishes, &plan);
+            }
+
             // The operator expects that some VMs of such a group are blocked, and wants the others.
             let expects_obstacles = restore.silent.is_some()
                 || restore.group.is_some() && restore.purpose == Purpose::RollBack;
@@ -204,6 +271,7 @@ impl Staff {
 
             tried_remedies.push(remedy);
             match remedy {
+                Remedy::NamePoints | Remedy::RestoreAgain | Remedy::EndReplication => {}
                 Remedy::UseIds => arguments = ids,
                 Remedy::FreeSpace => self.fill_volumes(false),
                 Remedy::NameHost => {
@@ -214,6 +282,15 @@ impl Staff {
                 Remedy::ChooseName => {
                     restore.name = Some(format!("drill-{}", self.world.vms.instances.lock().len()));
                 }
+            }
+        }
+    }
+
+    fn judge_choices_by_name(&mut self, wishes: &[Wish], plan: &Plan) {
+        let refusal = plan.refusal().unwrap_or_default();
+        for wish in wishes {
+            if self.oracle.judge_choice_by_name(wish, &plan.point_ids(), &refusal) {
+                self.world.recorder.reach("a name was refused during an attack");
             }
         }
     }
@@ -280,6 +357,7 @@ impl Staff {
             after: self.instances(),
             was_volume_full: self.world.vms.cluster_facts().are_volumes_full,
             is_for_one_vm: command.vms.len() == 1,
+            has_new_guid: command.options.as_ref().is_some_and(|options| options.new_guid),
         };
         for job in &started.followed_jobs {
             let is_new = started.new_jobs.contains(job);
@@ -331,7 +409,14 @@ impl Staff {
         for vm in self.instances().iter().filter(|vm| !is_encrypted(vm.data)) {
             self.world.vms.cluster_facts().unsaved_attacks.remove(&vm.serial);
         }
-        RollbackReport { points, keeps_state: options.keep_replaced }
+        if command.before_change && !command.group.is_empty() && !points.is_empty() {
+            self.world.recorder.reach("a group's attack was rolled back");
+        }
+        RollbackReport {
+            points,
+            keeps_state: options.keep_replaced,
+            undoes_attack: command.before_change,
+        }
     }
 
     fn add_job_result(&self, job: &rpc::Job, is_new: bool, result: &mut RestoreResult) {

@@ -12,6 +12,29 @@ use crate::world::rpc::method;
 use crate::world::vms::Side;
 use crate::year::oracle::{Switch, SwitchResult, VmNumber};
 
+/// What an operator adds to the shortest command after its refusal.
+#[derive(Default)]
+struct Consent {
+    point_id: Option<String>,
+    accept_loss: bool,
+}
+
+impl Consent {
+    /// Of two points, the operator takes the first, which is the one without the flaw.
+    fn advised_by(refusal: &str) -> Option<Self> {
+        let choice = refusal.split_once(": choose ").map(|(_, choice)| choice);
+        let point_id = choice.and_then(|choice| choice.split("--point ").nth(1)?.split(' ').next());
+        let accept_loss = refusal.contains("--accept-loss");
+
+        (point_id.is_some() || accept_loss)
+            .then(|| Self { point_id: point_id.map(str::to_owned), accept_loss })
+    }
+}
+
+fn point_ids(standbys: Vec<rpc::Standby>) -> Vec<String> {
+    standbys.into_iter().map(|standby| standby.point_id).collect()
+}
+
 impl Staff {
     pub(super) async fn enable_standby(&self, vm: VmNumber, host: String) -> Option<()> {
         let group = self.oracle.group(vm)?.to_owned();
@@ -36,7 +59,15 @@ impl Staff {
             Switch::Failback => (StandbyOperation::Failback, "a VM failed back"),
             Switch::Undo => (StandbyOperation::Undo, "a VM returned without its changes"),
         };
-        let answer = self.operate_standby(vm, operation).await;
+        let mut named_point = None;
+        let mut answer = self.operate_standby(vm, operation, Consent::default()).await;
+        if let Err(refusal) = &answer
+            && let Some(consent) = Consent::advised_by(refusal.message())
+        {
+            self.tell(format!("  refused: {}", refusal.message()));
+            named_point.clone_from(&consent.point_id);
+            answer = self.operate_standby(vm, operation, consent).await;
+        }
         match &answer {
             Ok(()) => self.world.recorder.reach(state),
             Err(failure) => self.tell(format!("  failed: {}", failure.message())),
@@ -61,7 +92,9 @@ impl Staff {
             before,
             after: self.instances(),
             last_data: data_of(&last_disk),
-            standby_points: standbys.into_iter().map(|standby| standby.point_id).collect(),
+            held_points: point_ids(standbys),
+            standby_points: point_ids(self.standbys().await),
+            named_point,
         };
         self.has_given_up = !self.oracle.judge_switch(vm, switch, &result);
         self.world.vms.fill_blank_blocks(self.oracle.undeleted_instance(vm)?.serial);
@@ -72,7 +105,7 @@ impl Staff {
         let serial = self.oracle.side_to_leave(vm, Switch::Failback)?.serial;
         let before = self.instances();
 
-        let answer = self.operate_standby(vm, StandbyOperation::Commit).await;
+        let answer = self.operate_standby(vm, StandbyOperation::Commit, Consent::default()).await;
         if answer.is_ok() {
             self.world.recorder.reach("a VM stayed at its second site");
             self.world.vms.instances.lock()[serial].side = Side::Original;
@@ -89,13 +122,22 @@ impl Staff {
         &self,
         vm: VmNumber,
         operation: StandbyOperation,
+        consent: Consent,
     ) -> Result<(), Status> {
         let argument = self.oracle.safe_argument(vm);
         self.tell(format!("operator: standby, {operation:?} of {argument}"));
 
         let request = rpc::OperateStandbysRequest {
             operation: operation.into(),
-            vms: vec![rpc::WantedStandby { vm: argument, ..Default::default() }],
+            vms: vec![rpc::WantedStandby {
+                vm: argument,
+                point_id: consent.point_id.unwrap_or_default(),
+                ..Default::default()
+            }],
+            options: Some(rpc::StandbyOptions {
+                accept_loss: consent.accept_loss,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let begun = self.world.ask(method!(StandbysClient::operate_standbys), request).await?;

@@ -27,8 +27,8 @@ impl Generator {
     }
 
     fn overwrite_all(&mut self, vms: Vec<VmNumber>) -> Option<()> {
-        let keep_guid = self.one_in(2);
-        self.restore_in_place(Restore { vms, keep_guid, ..Restore::default() })
+        let new_guid = self.one_in(4);
+        self.restore_in_place(Restore { vms, new_guid, ..Restore::default() })
     }
 
     pub(super) fn roll_back(&mut self) -> Option<()> {
@@ -67,9 +67,9 @@ impl Generator {
         self.vm(vm).cluster = cluster_of(host);
 
         let host = (!has_own_host).then(|| host.to_owned());
-        let keep_guid = self.one_in(2);
+        let new_guid = self.one_in(4);
         let purpose = Purpose::Recover;
-        self.restore(Restore { purpose, vms: vec![vm], host, keep_guid, ..Restore::default() })
+        self.restore(Restore { purpose, vms: vec![vm], host, new_guid, ..Restore::default() })
     }
 
     pub(super) fn recover_group(&mut self) -> Option<()> {
@@ -97,9 +97,11 @@ impl Generator {
 
     fn recover_members(&mut self, group: String, silent: Option<String>) -> Option<()> {
         let group = Some(group);
-        let keep_guid = self.one_in(2);
+        let new_guid = self.one_in(4);
+        let host = self.working_host().filter(|_| silent.is_none() && self.one_in(3));
+        let host = host.map(str::to_owned);
         let purpose = Purpose::Recover;
-        self.restore(Restore { purpose, group, keep_guid, silent, ..Restore::default() })
+        self.restore(Restore { purpose, group, host, new_guid, silent, ..Restore::default() })
     }
 
     /// A copy may be made of any VM, and need not have a name of its own.

@@ -35,7 +35,7 @@ impl Oracle {
 
     /// Called for each new point, before it joins the history.
     pub(super) fn notice_attack(&mut self, number: VmNumber, point: &Point) {
-        let rollback_point = self.vm_mut(number).rollback_point.take();
+        let continued_point = self.vm_mut(number).continued_point.take();
         let vm = &self.vms[&number];
         if !is_encrypted(point.data) || !matches!(vm.attack, Attack::Unseen) {
             return;
@@ -43,7 +43,7 @@ impl Oracle {
 
         // A rollback gives up the data of all later points.
         let is_parent =
-            |earlier: &&Point| rollback_point.as_ref().is_none_or(|id| *id == earlier.id);
+            |earlier: &&Point| continued_point.as_ref().is_none_or(|id| *id == earlier.id);
         // The first backup of an instance may have nothing to be compared with.
         let previous = self.history(number).find(is_parent).filter(|previous| {
             previous.serial == point.serial
@@ -111,7 +111,7 @@ impl Oracle {
         }
     }
 
-    fn active_attacks(&self) -> impl Iterator<Item = (VmNumber, &Point)> {
+    pub(super) fn active_attacks(&self) -> impl Iterator<Item = (VmNumber, &Point)> {
         self.vms.iter().filter_map(|(number, vm)| match &vm.attack {
             Attack::Active { last_clean } => Some((*number, last_clean)),
             Attack::Unseen | Attack::Over => None,

@@ -47,6 +47,8 @@ pub(crate) struct RestoreResult {
     pub(crate) was_volume_full: bool,
     /// Whether the command has named one VM or one point.
     pub(crate) is_for_one_vm: bool,
+    /// Whether the command has asked for a new GUID.
+    pub(crate) has_new_guid: bool,
 }
 
 impl RestoreResult {
@@ -57,9 +59,9 @@ impl RestoreResult {
 }
 
 impl Oracle {
-    /// The trusted point of a VM that has so many later ones, or its oldest. `None` if the VM has none, or
-    /// if the intent does not fit its situation.
-    pub(crate) fn wish(&self, intent: &Intent, number: VmNumber, age: u8) -> Option<Wish> {
+    /// The trusted point of a VM that has so many later ones, or its oldest. Without an age, the one that
+    /// its name means. `None` if the VM has none, or if the intent does not fit its situation.
+    pub(crate) fn wish(&self, intent: &Intent, number: VmNumber, age: Option<u8>) -> Option<Wish> {
         let vm = self.vms.get(&number)?;
         let fits = match intent {
             Intent::Overwrite => vm.is_there(),
@@ -67,8 +69,11 @@ impl Oracle {
             Intent::Copy(..) => true,
         };
         let trusted = self.history(number).filter(|point| !point.is_suspect);
-        let point = trusted.take(usize::from(age) + 1).last().filter(|_| fits)?;
-        Some(Wish { vm: number, point: point.clone() })
+        let point = match age {
+            Some(age) => trusted.take(usize::from(age) + 1).last(),
+            None => self.latest(number),
+        };
+        Some(Wish { vm: number, point: point.filter(|_| fits)?.clone() })
     }
 
     /// After an inheritance, a VM may have two points of the same second. Only ids tell them apart.
@@ -84,6 +89,7 @@ impl Oracle {
             self.group_of(vm) == Some(group)
                 && vm.origin != Origin::Leftover
                 && !vm.is_forgotten
+                && self.is_missed(**number)
                 && !self.has_yielded_name(**number)
         });
         members.map(|(number, _)| *number).collect()
@@ -158,6 +164,14 @@ impl Oracle {
             if matches!(intent, Intent::Recover | Intent::RecoverDisconnected) {
                 self.keep_later_point(wish);
             }
+            if let Intent::Copy(..) = intent {
+                self.judge_network_of_copy(wish.vm, &new);
+            } else {
+                if !result.has_new_guid {
+                    self.judge_guid(wish, &new, result);
+                }
+                self.vm_mut(wish.vm).continued_point = Some(wish.point.id.clone());
+            }
             self.judge_new_instance(intent, wish.vm, new, result);
             if *intent == Intent::Overwrite {
                 self.vm_mut(wish.vm).restored_point = Some(wish.point.id.clone());
@@ -186,6 +200,9 @@ impl Oracle {
 
         // A group also brings back members that nobody has missed.
         for new in new_instances {
+            if !result.is_for_one_vm {
+                self.judge_unwished_member(&new);
+            }
             if let Some(number) = self.lost_owner(&new) {
                 self.continue_restored_vm(number, new, self.vms[&number].origin);
             } else {
@@ -241,7 +258,7 @@ impl Oracle {
         self.owners(instance).filter(|number| !self.vms[number].is_there())
     }
 
-    fn owners(&self, instance: &Instance) -> impl Iterator<Item = VmNumber> {
+    pub(super) fn owners(&self, instance: &Instance) -> impl Iterator<Item = VmNumber> {
         let with_data = self.points.iter().rev().filter(|known| known.point.data == instance.data);
         with_data.map(|known| self.last_heir(known.vm))
     }

@@ -10,6 +10,8 @@ pub(crate) struct RollbackReport {
     pub(crate) points: BTreeMap<String, String>,
     /// Whether the command has asked to keep the replaced state.
     pub(crate) keeps_state: bool,
+    /// Whether it had `--before-change`.
+    pub(crate) undoes_attack: bool,
 }
 
 impl Oracle {
@@ -41,11 +43,14 @@ impl Oracle {
             if let Some((kind, text)) = fault {
                 self.violate(kind, format!("{} ({}) {text}", old.name, old.id));
             }
+            if report.undoes_attack && report.points.contains_key(&old.id) {
+                self.judge_attacked_member(old);
+            }
         }
 
         for vm in self.vms.values_mut().filter(|vm| !vm.is_deleted) {
             if let Some(point) = report.points.get(&vm.current().id) {
-                vm.rollback_point = Some(point.clone());
+                vm.continued_point = Some(point.clone());
             }
         }
 

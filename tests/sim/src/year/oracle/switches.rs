@@ -1,6 +1,7 @@
 //! Demands that a switch leaves exactly one side running. A planned failover or a failback loses
-//! nothing, and an unplanned failover starts the point that the standby was shown to hold. An undo
-//! starts the original as it is, and keeps the discarded changes in a point. A commit changes no VM.
+//! nothing, and an unplanned failover starts the standby's point or the latest one, without flaws. An
+//! undo starts the original as it is, and keeps the discarded changes in a point. A commit changes no
+//! VM.
 
 use super::{Instance, Oracle, Origin, VmNumber};
 
@@ -29,7 +30,11 @@ pub(crate) struct SwitchResult {
     /// What the old side wrote last, which may have been during its shutdown.
     pub(crate) last_data: u64,
     /// The ids of the points that the standbys were shown to hold before the switch.
+    pub(crate) held_points: Vec<String>,
+    /// Those that they are shown to hold, or to have started from, afterwards.
     pub(crate) standby_points: Vec<String>,
+    /// The id of the point that the operator has named after a refusal.
+    pub(crate) named_point: Option<String>,
 }
 
 impl Oracle {
@@ -73,14 +78,23 @@ impl Oracle {
         let has_changed_other = others.any(|instance| !result.after.contains(instance));
 
         let is_planned = switch != Switch::Unplanned;
-        let is_announced = |new: &Instance| {
+        let started_point = new.and_then(|new| {
             let own = self
                 .points
                 .iter()
                 .filter(|known| self.last_heir(known.moved_vm.unwrap_or(known.vm)) == number);
-            let mut held = own.filter(|known| result.standby_points.contains(&known.point.id));
-            held.any(|known| known.point.data == new.data)
-        };
+            let mut shown = own.filter(|known| result.standby_points.contains(&known.point.id));
+            shown.find(|known| known.point.data == new.data).map(|known| &known.point)
+        });
+        let is_announced = started_point.is_some_and(|point| match &result.named_point {
+            Some(id) => *id == point.id,
+            None => {
+                result.held_points.contains(&point.id)
+                    || self.latest(number).is_some_and(|latest| latest.id == point.id)
+            }
+        });
+        let unnamed_point = started_point.filter(|_| !is_planned && result.named_point.is_none());
+        let flaw = unnamed_point.and_then(|point| self.flaw(number, point));
 
         let is_undo = switch == Switch::Undo;
         let is_as_before =
@@ -93,9 +107,10 @@ impl Oracle {
             None if !old_side_runs => ("switch-leaves-vm-off", "is off"),
             None => return true,
             Some(_) if is_planned && old_side_runs => ("switch-runs-both-sides", "runs twice"),
-            Some(new) if !is_planned && !is_announced(new) => {
+            Some(_) if !is_planned && !is_announced => {
                 ("switch-takes-other-point", "has data that was not announced")
             }
+            Some(_) if let Some(flaw) = flaw => ("switch-starts-flawed-point", flaw),
             Some(new) if is_undo && !is_as_before(new) => {
                 ("undo-changes-original", "is not as it was left")
             }
