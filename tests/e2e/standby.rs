@@ -226,7 +226,7 @@ async fn the_commands_of_the_guide_move_a_vm_to_another_cluster_and_back_without
     );
     refuses(
         fabric,
-        "restore --vm web --overwrite --keep-guid --to-host alpha",
+        "restore --vm web --overwrite --to-host alpha --force",
         "has taken the original's place",
     );
     run(fabric, "backup run --vm web --wait");

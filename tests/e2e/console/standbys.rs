@@ -59,6 +59,8 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     browser.shows("Ready").await;
     browser.press(VM).await;
     browser.press("Fail over").await;
+    browser.shows("so two copies would run").await;
+    browser.click("//dialog//input[@name='force']").await;
     browser.shows("the standby lacks what was written after").await;
     picture(&browser, "standby-plan");
 }

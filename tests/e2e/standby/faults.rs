@@ -274,6 +274,7 @@ async fn a_failback_carries_the_tpm_state_with_its_key_protector() {
         )
         .await
         .expect("set up");
+    run(fabric, "group edit gold --keep-guardians=false");
     run(fabric, "standby enable gold --to-host dr1");
     sites.back_up(1).await;
     reaches(fabric, "lagging").await;

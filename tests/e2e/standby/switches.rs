@@ -34,7 +34,6 @@ fn definition(vm: &VmState) -> String {
 async fn a_random_vm_comes_back_with_its_definition_and_the_data_of_its_standby() {
     let (sites, seed) = (Sites::start().await, outrider_tests::seed());
     let (fabric, lab, mut random) = (&sites.fabric, &sites.fabric.lab, StdRng::seed_from_u64(seed));
-    run(fabric, "group edit gold --keep-guardians");
     run(fabric, "standby enable gold --to-host dr1");
     for (round, how) in [(1, ""), (2, "--turn-off")] {
         let nics = (0..random.random_range(0..3)).map(|n| NicSetup {
@@ -69,6 +68,7 @@ async fn a_switch_that_fails_leaves_the_old_side_running() {
     let sites = Sites::with_standby("").await;
     let (fabric, first, second) = (&sites.fabric, &sites.fabric.lab, &sites.second.lab);
     let (failover, failback) = ("standby failover --vm web --planned", "standby failback --vm web");
+    run(fabric, "group edit gold --keep-guardians=false");
     first.set_up_vm("web", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
     refuses(fabric, failover, "dr1 cannot open");
     assert_eq!((sites.running().await, fabric.seen("web").await.tpm_starts), ([true, false], 0));
@@ -137,6 +137,7 @@ async fn a_planned_switch_moves_the_whole_group_or_none_of_it() {
     assert!(reported["name"] == "db" && reported["proven_unix_ms"].is_u64(), "{reported}");
 
     let failover = "standby failover --group gold --planned";
+    run(fabric, "group edit gold --keep-guardians=false");
     first.set_up_vm("db", VmSetup { tpm: true, ..VmSetup::default() }).await.expect("set up");
     refuses(fabric, failover, "cannot switch with it");
     assert_eq!(sites.running().await, [true, false]);
@@ -259,6 +260,8 @@ async fn a_disaster_starts_what_can_start_and_the_way_back_leads_to_a_new_host()
     assert!(running.len() == 1 && running[0].name == "web", "{running:?}");
 
     lab.guest_write(GuestWrite::scattered("web", MIB, 2)).await.expect("written");
+    sites.fabric.agent("beta").restart();
+    let fabric = &sites.fabric;
     let third = fabric.second_cluster("rebuilt", "gamma").await;
     run(fabric, "host remove alpha --force");
     refuses(fabric, "standby failback --vm web", "--to-host");

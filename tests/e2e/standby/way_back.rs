@@ -130,7 +130,7 @@ async fn a_standby_is_not_ready_with_data_that_a_restore_has_discarded() {
     let earlier = point_ids(fabric, "web").await.remove(0);
     sites.assert_follows(2).await;
 
-    for (seed, option) in [(3, ""), (4, "--new-guid")] {
+    for (seed, option) in [(3, ""), (4, "--new-guid --again")] {
         run(fabric, &format!("restore --point {earlier} --overwrite --wait {option}"));
         assert!(reaches(fabric, "lagging").await["problem"].to_string().contains("discarded"));
         eventually("the plan passes over that data", async || {
