@@ -70,7 +70,8 @@ pub struct RestoreRequest {
     pub connect: bool,
     /// Replace a VM that has run since it was restored, and discard what it has written.
     pub again: bool,
-    /// Restore although the VM would exist twice, lose later data, or leave its group.
+    /// Restore although the VM would exist twice, or lose its group, its replication, a device or
+    /// later data. The refusal says which.
     pub force: bool,
     /// Write encrypted disks in the clear.
     pub decrypt: bool,

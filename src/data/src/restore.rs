@@ -83,7 +83,8 @@ pub(super) struct Args {
     /// Replace a VM that has run since it was restored, and discard what it has written
     #[arg(long)]
     again: bool,
-    /// Restore although the VM would exist twice, lose later data, or leave its group
+    /// Restore although the VM would exist twice, or lose its group, its replication, a device or
+    /// later data. The refusal says which
     #[arg(long)]
     force: bool,
     /// Write encrypted disks in the clear

@@ -212,7 +212,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     let json = outcome.json();
     assert_eq!((&json["clean"], &json["vms_without_base"]), (&true.into(), &1.into()), "{json}");
-    assert_eq!(files(&root), Vec::<PathBuf>::new());
+    assert_eq!(files(&root), [root.join(CONFIG).with_added_extension("old")]);
     assert!(!root.join(STATE).exists());
     let seen = fabric.seen("one").await;
     assert_eq!((seen.checkpoints.len(), seen.reference_points.len()), (0, 0), "{seen:?}");

@@ -136,3 +136,25 @@ fn every_event_of_a_host_is_documented() {
         assert!(page.contains(&line), "docs/operations/hosts.md lacks {line}");
     }
 }
+
+/// A warning that is printed by hand may be about a risk, and would not stop the command.
+#[test]
+fn only_the_function_for_notes_prints_a_warning_to_standard_error() {
+    let mut folders =
+        Vec::from(["src", "coordinator", "node", "storage", "proto"].map(|it| root().join(it)));
+    let mut printers = Vec::new();
+
+    while let Some(folder) = folders.pop() {
+        for entry in folder.read_dir().expect("a folder of sources") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let source = std::fs::read_to_string(&path).expect("a source file");
+                let code = String::from_iter(source.split_whitespace());
+                printers.extend(code.contains("eprintln!(\"warning").then_some(path));
+            }
+        }
+    }
+    assert_eq!(printers, [root().join("proto/terminal/src/output.rs")]);
+}

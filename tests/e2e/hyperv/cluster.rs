@@ -37,7 +37,7 @@ async fn vms_are_followed_between_nodes_with_other_names_than_their_hosts() {
     let point = fabric.operator.backed_up("db", BackupKind::Full).await;
     fabric.lab.delete_vm("db").await.expect("deleted");
     eventually("the plan warns that the role is lost", async || {
-        let plan = cli(&fabric, &["restore", "--vm", "db", "--to-host", "beta", "--dry-run"]);
+        let plan = cli(&fabric, &["restore", "--vm", "db", "--new-guid", "--dry-run"]);
         let plan = format!("{plan:?}");
         if plan.contains("gets no cluster role") { Ok(()) } else { Err(plan) }
     })
