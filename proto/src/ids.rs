@@ -70,37 +70,59 @@ macro_rules! uuid_id {
 
 uuid_id!(
     /// A fabric: one set of coordinators, storage nodes and agents under one CA.
-    FabricId, "fabric id");
+    FabricId,
+    "fabric id"
+);
 uuid_id!(
     /// One unit of work, leased to one host at a time.
-    JobId, "job id");
+    JobId,
+    "job id"
+);
 uuid_id!(
     /// A recovery point. The id is chosen when the job is created, so that a commit is idempotent.
-    PointId, "recovery point id");
+    PointId,
+    "recovery point id"
+);
 uuid_id!(
     /// A protection group.
-    GroupId, "protection group id");
+    GroupId,
+    "protection group id"
+);
 uuid_id!(
     /// An off-site target.
-    TargetId, "target id");
+    TargetId,
+    "target id"
+);
 uuid_id!(
     /// A dedup domain: a set of groups that share keys and therefore chunks.
-    DomainId, "dedup domain id");
+    DomainId,
+    "dedup domain id"
+);
 uuid_id!(
     /// One client session with one storage node. Sequence numbers are local to it.
-    SessionId, "session id");
+    SessionId,
+    "session id"
+);
 uuid_id!(
     /// The hypervisor's GUID of a VM. Survives migration.
-    VmGuid, "VM GUID");
+    VmGuid,
+    "VM GUID"
+);
 uuid_id!(
     /// The hypervisor's GUID of a checkpoint.
-    CheckpointId, "checkpoint GUID");
+    CheckpointId,
+    "checkpoint GUID"
+);
 uuid_id!(
     /// A recorded promise to remove a checkpoint from a host.
-    CleanupTaskId, "cleanup task id");
+    CleanupTaskId,
+    "cleanup task id"
+);
 uuid_id!(
     /// VirtualDiskId (SCSI page 83) of a disk: the same for all files of a chain.
-    DiskId, "disk id");
+    DiskId,
+    "disk id"
+);
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -127,28 +149,36 @@ macro_rules! number {
 
 number!(
     /// Increases by one whenever a VM moves to another host.
-    PlacementEpoch(u64));
+    PlacementEpoch(u64)
+);
 number!(
     /// Increases whenever a job is leased, and fences the job's journal and commit. Unique per job.
-    LeaseEpoch(u64));
+    LeaseEpoch(u64)
+);
 number!(
     /// Increases whenever the replicas of any PG change.
-    LayoutEpoch(u64));
+    LayoutEpoch(u64)
+);
 number!(
     /// Increases whenever a storage node's process starts.
-    NodeIncarnation(u64));
+    NodeIncarnation(u64)
+);
 number!(
     /// Increases whenever a VM's disks may have changed without being recorded by change tracking.
-    VmIncarnation(u64));
+    VmIncarnation(u64)
+);
 number!(
     /// Identifies the data key of a domain that sealed a record.
-    KeyEpoch(u32));
+    KeyEpoch(u32)
+);
 number!(
     /// Index of a placement group.
-    PgId(u16));
+    PgId(u16)
+);
 number!(
     /// Numbers the puts that a session sends between two barriers.
-    Window(u32));
+    Window(u32)
+);
 
 /// Identity of a chunk or page: BLAKE3 of the plaintext, keyed with the dedup domain's id key.
 ///

@@ -182,7 +182,8 @@ async fn a_group_runs_the_configured_commands_and_keeps_only_complete_output() {
         assert!(!job.data_safe && job.reason.contains(why), "{job:?}");
         assert_eq!(operator.points(name).await, []);
     }
-    site.sh("echo x | outrider backup stream --name sent --stdin; outrider group create all --vm good --vm sent --every 1s");
+    site.sh("echo x | outrider backup stream --name sent --stdin");
+    site.sh("outrider group create all --vm good --vm sent --every 1s");
     eventually("the schedule has run twice", async || match operator.points("good").await.len() {
         2.. => Ok(()),
         points => Err(format!("{points} points")),

@@ -140,7 +140,8 @@ impl<'de> Deserialize<'de> for WrittenRate {
             Some(0) => Ok(Self::Zero),
             Some(bytes) if bytes >= MIN_RATE => Ok(Self::Plain(Rate::BytesPerSecond(bytes))),
             Some(_) => Err(Error::custom(format!(
-                "{text} is too low for a backup to end: write for example \"20 MiB\" (at least \"64 KiB\"), or \"pause\""
+                "{text} is too low for a backup to end: write for example \"20 MiB\" (at least \
+                 \"64 KiB\"), or \"pause\""
             ))),
             None => Err(Error::custom(format!(
                 "{text} is not a limit: write for example \"20 MiB/s\", \"100 Mbit/s\", \

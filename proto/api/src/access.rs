@@ -45,7 +45,8 @@ calls! {
     change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin,
         grpc(&["People.ChangeUser"]), example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
     /// remove a user with its sessions and tokens
-    remove_user: DELETE "/users/{user}" (RemoveAccessRequest) -> AccessWithdrawal, Admin, grpc(&["People.RemoveUser"]);
+    remove_user: DELETE "/users/{user}" (RemoveAccessRequest) -> AccessWithdrawal, Admin,
+        grpc(&["People.RemoveUser"]);
     /// API tokens
     list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
     /// create an API token; only this answer shows it

@@ -40,8 +40,8 @@ calls! {
     points: GET "/targets/{target}/points" (OffsitePointQuery) -> OffsitePointList, Viewer,
         unscoped, grpc(&["Targets.ListCopies"]);
     /// remove copies once their locks have ended
-    delete_points: POST "/targets/{target}/points/delete" (DeleteCopiesRequest) -> OffsitePointList, Admin,
-        grpc(&["Targets.DeleteCopies"]);
+    delete_points: POST "/targets/{target}/points/delete" (DeleteCopiesRequest) -> OffsitePointList,
+        Admin, grpc(&["Targets.DeleteCopies"]);
     /// bring a recovery point back into the fabric
     retrieve: POST "/targets/{target}/retrieve" (RetrieveRequest) -> RetrievalPlan, RestoreOperator,
         unscoped, grpc(&["Targets.RetrievePoint"]), example(r#"{"vm": "web01"}"#);

@@ -35,7 +35,10 @@ pub enum SetupError {
     #[error("{} exists; nothing was written", .0.display())]
     IdentityExists(PathBuf),
     /// A new recovery kit would replace a file, which may be the only copy of a key.
-    #[error("{} exists, and may hold keys that the new recovery kit lacks; name another file", .0.display())]
+    #[error(
+        "{} exists, and may hold keys that the new recovery kit lacks; name another file",
+        .0.display()
+    )]
     KitExists(PathBuf),
     /// The fabric's folder has no identities, and none was named.
     #[error("there are no identities to renew; nothing was written")]

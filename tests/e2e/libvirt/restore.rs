@@ -190,7 +190,8 @@ async fn autostart_passes_to_a_replacement_and_not_to_a_copy_with_the_same_uuid(
     vm.virsh("autostart web");
     let point = vm.back_up().await.point_id;
 
-    fabric.outrider(&format!("restore --wait --point {point} --keep-guid --connect --to-host kvm2"));
+    fabric
+        .outrider(&format!("restore --wait --point {point} --keep-guid --connect --to-host kvm2"));
     assert_eq!(fabric.hosts[1].virsh("list --all --autostart --name"), "");
     fabric.hosts[1].virsh("undefine web");
 

@@ -17,7 +17,8 @@ const COMMANDS: &[&str] = &[
     "group create g# --vm vm# --every ?0d|--keep-daily ?|--match x?*|--max-copy-age ?d\
      |--skip-page-files|--lock-for ?d|--own-keys",
     "group edit g# --only-for vm# --no-quiesce|--accept-incomplete",
-    "standby enable g# --replace --to-host beta|--switch a?=b?|--volume *=/v?|--max-lag ?h|--test-every ?d",
+    "standby enable g# --replace --to-host beta|--switch a?=b?|--volume *=/v?|--max-lag ?h|\
+     --test-every ?d",
     "target add --allow-local t# FOLDER/#|--verify-every ?d|--node s1",
     "target policy add p# --group g# --to t# --keep-weekly ?|--keep-daily ?",
     "host limit alpha --jobs ?|--backups ?GiB|--restores ?GiB",

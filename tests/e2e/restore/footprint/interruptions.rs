@@ -26,7 +26,12 @@ async fn a_cancellation_at_any_step_leaves_a_usable_vm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancellation_at_any_step_leaves_a_usable_vm_under_either_guid() {
-    interrupt_each_step(Incident::Cancellation, DiskSource::VhdSet { size: DISK_BYTES }, "--new-guid").await;
+    interrupt_each_step(
+        Incident::Cancellation,
+        DiskSource::VhdSet { size: DISK_BYTES },
+        "--new-guid",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +41,8 @@ async fn a_failure_at_any_step_leaves_a_usable_vm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failure_at_any_step_leaves_a_usable_vm_under_either_guid() {
-    interrupt_each_step(Incident::Failure, DiskSource::VhdSet { size: DISK_BYTES }, "--new-guid").await;
+    interrupt_each_step(Incident::Failure, DiskSource::VhdSet { size: DISK_BYTES }, "--new-guid")
+        .await;
 }
 
 /// The steps are those of an undisturbed restore, so a new step is covered without a change here.

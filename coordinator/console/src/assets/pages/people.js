@@ -32,7 +32,7 @@ function form(title, fields, submit) {
 }
 
 /** Removes a user or a token. What it has created ends with it, unless the person takes that over. */
-async function remove(path, title, text) {
+async function remove(/** @type {`/users/${string}` | `/tokens/${string}`} */ path, title, text) {
   const keep = h("input", { type: "checkbox", name: "keep_tokens" });
   const submit = () => ask("DELETE", path, { keep_tokens: keep.checked });
   const ended = await confirm({ title, text, content: option(keep, t("people.keepTokens")), yes: t("remove"), submit });
