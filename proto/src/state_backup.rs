@@ -84,8 +84,8 @@ impl StateBackupName {
         let (kind, rest) = key.split_first()?;
         let mut numbers = [0; 4];
         let (numbers_in, rest) = rest.split_at_checked(32)?;
-        for (number, bytes) in numbers.iter_mut().zip(numbers_in.chunks_exact(8)) {
-            *number = u64::from_be_bytes(bytes.try_into().ok()?);
+        for (number, bytes) in numbers.iter_mut().zip(numbers_in.as_chunks::<8>().0) {
+            *number = u64::from_be_bytes(*bytes);
         }
         let piece = match (*kind, rest) {
             (kind, []) if kind == HEAD_PREFIX[0] => StateBackupPiece::Head,

@@ -173,7 +173,7 @@ impl Reconciler {
         let (operator, _) = self.session.as_ref().expect("a round opens the session first");
         let scale_to = match set.annotation(SCALE_TO).map(str::parse::<usize>) {
             None => None,
-            Some(Ok(target)) if target > 0 => Some(target).filter(|_| target < set.replicas()),
+            Some(Ok(target)) if target > 0 => (target < set.replicas()).then_some(target),
             Some(_) => {
                 return Ok(outcome(
                     set,

@@ -583,6 +583,7 @@ impl Member {
     }
 
     /// Stands for election immediately.
+    #[expect(clippy::result_large_err, reason = "openraft defines this error")]
     pub(super) async fn take_over(&self) -> Result<(), openraft::error::Fatal<u64>> {
         if *self.takes_part().borrow() && !self.candidacy().has_withdrawn {
             tracing::info!("the leader hands over to this member");

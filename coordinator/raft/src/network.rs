@@ -170,6 +170,7 @@ enum RaftCall {
 }
 
 impl PeerConnection {
+    #[expect(clippy::result_large_err, reason = "openraft defines this error")]
     async fn call<Q, A, E>(
         &self,
         call: RaftCall,

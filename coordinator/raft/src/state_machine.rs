@@ -31,6 +31,7 @@ impl StateMachine {
     }
 
     /// Runs work on the snapshots on a thread where blocking is allowed.
+    #[expect(clippy::result_large_err, reason = "openraft defines this error")]
     async fn blocking<T: Send + 'static, E: std::error::Error + Send + 'static>(
         &self,
         work: impl FnOnce(&Snapshots) -> Result<T, E> + Send + 'static,

@@ -57,7 +57,7 @@ pub enum RecoveryError {
         fabric: String,
         /// The last connection error.
         #[source]
-        last: Option<TransportError>,
+        last: Option<Box<TransportError>>,
     },
     /// The storage nodes that answered hold no usable state backup.
     #[error(
@@ -80,7 +80,7 @@ pub enum RecoveryError {
         when: String,
         /// The failure of the connection.
         #[source]
-        source: TransportError,
+        source: Box<TransportError>,
     },
     /// The keys in the state backup cannot be used.
     #[error("the keys in the state backup cannot be used")]
@@ -193,7 +193,7 @@ impl Search<'_> {
             return Err(RecoveryError::NoNode {
                 addresses: addresses.join(", "),
                 fabric: fabric.to_string(),
-                last: nodes.failures.pop(),
+                last: nodes.failures.pop().map(Box::new),
             });
         }
         // The kit may list only some of the nodes, and another one may hold a newer backup, which
@@ -428,8 +428,10 @@ async fn histories(
             let state = match nodes.read(sealer, name, head).await {
                 Ok(state) => state,
                 Err(why) => {
-                    let interrupted =
-                        |source| RecoveryError::Interrupted { when: moment(name), source };
+                    let interrupted = |source| RecoveryError::Interrupted {
+                        when: moment(name),
+                        source: Box::new(source),
+                    };
                     remarks.push(pass_over(name, why).map_err(interrupted)?);
                     continue;
                 }

@@ -62,7 +62,7 @@ fn pack(report: &ProtectionReport) -> MonthlyReport {
 
 /// The oldest month that lacks its report, or whose report was made early by a clock that was ahead.
 fn due(state: &State, now_ms: u64) -> Option<u32> {
-    let current = Some(month_of(now_ms)).filter(|_| state.members.level >= levels::REPORTS)?;
+    let current = (state.members.level >= levels::REPORTS).then(|| month_of(now_ms))?;
     let known_ms = state
         .vms
         .values()

@@ -64,7 +64,7 @@ impl ByteSource for Fragmented {
             return self.file.read_exact_at(offset, buf);
         }
         self.table_bytes.fetch_add(buf.len() as u64, Ordering::Relaxed);
-        for (index, entry) in ((offset - self.table.0) / 8..).zip(buf.chunks_exact_mut(8)) {
+        for (index, entry) in ((offset - self.table.0) / 8..).zip(buf.as_chunks_mut::<8>().0) {
             entry.copy_from_slice(&self.entry(index).to_le_bytes());
         }
         Ok(())

@@ -157,7 +157,7 @@ async fn connection(mut stream: TcpStream, shared: Arc<TargetState>) -> io::Resu
         let session = session::run(stream, address, &shared.target, agreed, std::future::pending());
         return tokio::time::timeout(LOGIN_TIMEOUT, session).await?;
     }
-    let key = Some(port).filter(|_| !shared.target.exclusive);
+    let key = (!shared.target.exclusive).then_some(port);
     let mut own = SessionSlot::default();
     shared.sessions.send_modify(|sessions| {
         let slot = sessions.entry(key.clone()).or_default();

@@ -141,7 +141,7 @@ fn fingerprints_len(plain: &[u8]) -> Option<usize> {
 /// Turns the content of a base into that of the patched chunk. `None` if the patch does not fit.
 pub fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<()> {
     let (bits, mut blocks) = patch.split_at_checked((chunk.len() / BLOCK_LEN).div_ceil(8))?;
-    for (at, block) in chunk.chunks_exact_mut(BLOCK_LEN).enumerate() {
+    for (at, block) in chunk.as_chunks_mut::<BLOCK_LEN>().0.iter_mut().enumerate() {
         if bits[at / 8] & (1 << (at % 8)) != 0 {
             block.copy_from_slice(blocks.split_off(..BLOCK_LEN)?);
         }

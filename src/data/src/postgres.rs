@@ -24,7 +24,6 @@ const STOP_RECOVERY: u8 = 255;
 
 /// The exit code of a failed `restore_command`, which runs in its server's data folder. A recovery must
 /// not end early, and a replica must not stop.
-#[must_use]
 pub fn fetch_failure() -> ExitCode {
     if is_standby(Path::new(".")) { ExitCode::FAILURE } else { STOP_RECOVERY.into() }
 }

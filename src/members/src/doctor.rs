@@ -71,7 +71,7 @@ pub(super) async fn try_volumes(file: &Path, progress: impl Fn(&str)) -> Result<
             Verdict::Good => progress(&format!("{what} {detail}")),
             Verdict::Differs => output::note(format_args!("{what} {detail}")),
             Verdict::Stops => {
-                output::note(format_args!("backups of this machine will fail: {detail}"))
+                output::note(format_args!("backups of this machine will fail: {detail}"));
             }
         }
     }

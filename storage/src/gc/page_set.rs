@@ -124,7 +124,7 @@ impl SortedRun {
                 let left = usize::try_from(count.saturating_sub(from)).unwrap_or(usize::MAX);
                 let mut bytes = vec![0; left.min(READ_BATCH) * ENTRY_LEN];
                 file.read_exact_at(&mut bytes, from * ENTRY_LEN as u64)?;
-                let entry = |bytes: &[u8]| {
+                let entry = |bytes: &[u8; ENTRY_LEN]| {
                     let (mut id, mut tree, mut owner) = ([0; 32], [0; 4], [0; 2]);
                     id.copy_from_slice(&bytes[..32]);
                     tree.copy_from_slice(&bytes[32..36]);
@@ -133,7 +133,7 @@ impl SortedRun {
                     let owner = RecordOwner(u16::from_le_bytes(owner), claim);
                     PageEntry { id: ChunkId(id), tree: u32::from_le_bytes(tree), owner }
                 };
-                Ok(bytes.chunks_exact(ENTRY_LEN).map(entry).collect())
+                Ok(bytes.as_chunks::<ENTRY_LEN>().0.iter().map(entry).collect())
             }
         }
     }

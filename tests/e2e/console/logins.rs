@@ -26,7 +26,8 @@ pub(crate) fn code(secret: &str, later: u64) -> String {
     let values = secret.chars().map(|letter| BASE32.find(letter).expect("Base32"));
     let bits: String = values.map(|value| format!("{value:05b}")).collect();
     let byte = |bits: &[u8]| u8::from_str_radix(std::str::from_utf8(bits).expect("text"), 2);
-    let key: Vec<u8> = bits.as_bytes().chunks_exact(8).map(|b| byte(b).expect("bits")).collect();
+    let key: Vec<u8> =
+        bits.as_bytes().as_chunks::<8>().0.iter().map(|b| byte(b).expect("bits")).collect();
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a time").as_secs();
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, &key);
     let tag = hmac::sign(&key, &(now / 30 + later).to_be_bytes());

@@ -190,9 +190,9 @@ async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     fabric.coordinators[0].replace(Program::native()).await;
     fabric.coordinators[0].ready().await;
-    for place in 0..2 {
-        fabric.storage[place].replace(Program::native()).await;
-        fabric.storage[place].ready().await;
+    for node in &mut fabric.storage[..2] {
+        node.replace(Program::native()).await;
+        node.ready().await;
     }
     fabric.plan.earlier = false;
     let new = fabric.add_storage().await;

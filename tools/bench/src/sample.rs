@@ -94,9 +94,9 @@ pub(super) fn synthesize(folder: &Path, size: u64) -> Result<PathBuf, CommandErr
 /// Fills a buffer with the content that belongs to a number: half noise, half text.
 pub(super) fn fill(at: u64, buf: &mut [u8]) {
     let mut state = at.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    for (number, block) in buf.chunks_exact_mut(4096).enumerate() {
+    for (number, block) in buf.as_chunks_mut::<4096>().0.iter_mut().enumerate() {
         let (noise, text) = block.split_at_mut(2048);
-        for word in noise.chunks_exact_mut(8) {
+        for word in noise.as_chunks_mut::<8>().0 {
             // xorshift64: it is fast, and these numbers need not be unpredictable.
             state ^= state << 13;
             state ^= state >> 7;

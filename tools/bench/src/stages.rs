@@ -95,7 +95,7 @@ pub(super) fn encrypt(
 ) -> Duration {
     let mut noise = vec![0; CHUNK];
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
-    for word in noise.chunks_exact_mut(8) {
+    for word in noise.as_chunks_mut::<8>().0 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;

@@ -46,7 +46,7 @@ pub(crate) fn place(seed: u64, sequence: u64, slots: &[u32]) -> Place {
 pub(crate) fn block(seed: u64, sequence: u64, index: u32) -> [u8; BLOCK] {
     let mut mix = seeded(seed, sequence, 2 + u64::from(index));
     let mut bytes = [0; BLOCK];
-    for chunk in bytes.chunks_exact_mut(8) {
+    for chunk in bytes.as_chunks_mut::<8>().0 {
         chunk.copy_from_slice(&mix.next().to_le_bytes());
     }
     bytes[..8].copy_from_slice(&sequence.to_le_bytes());

@@ -39,7 +39,7 @@ impl Name {
     #[must_use]
     pub fn from_utf16le(bytes: &[u8]) -> Self {
         let units: Vec<u16> =
-            bytes.chunks_exact(2).map(|b| u16::from_le_bytes([b[0], b[1]])).collect();
+            bytes.as_chunks::<2>().0.iter().map(|b| u16::from_le_bytes(*b)).collect();
         Self::from_utf16(&units)
     }
 

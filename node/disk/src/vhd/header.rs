@@ -70,7 +70,7 @@ impl DynamicHeader {
             return Err(FormatError::corrupt(NAME, detail));
         }
         let name = fields.array::<NAME_LEN>(NAME_AT);
-        let units = name.chunks_exact(2).map(|c| u16::from_be_bytes([c[0], c[1]]));
+        let units = name.as_chunks::<2>().0.iter().map(|c| u16::from_be_bytes(*c));
         let units: Vec<u16> = units.take_while(|unit| *unit != 0).collect();
         Ok(Self {
             table_offset: fields.u64(16),

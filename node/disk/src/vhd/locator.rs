@@ -64,7 +64,7 @@ pub struct ParentPaths {
 impl ParentPaths {
     /// Stores the path of a locator.
     pub(crate) fn set(&mut self, code: [u8; 4], text: &[u8]) {
-        let units = text.chunks_exact(2).map(|c| u16::from_le_bytes([c[0], c[1]]));
+        let units = text.as_chunks::<2>().0.iter().map(|c| u16::from_le_bytes(*c));
         let units: Vec<u16> = units.take_while(|unit| *unit != 0).collect();
         let text = Some(String::from_utf16_lossy(&units)).filter(|text| !text.is_empty());
         match &code {

@@ -106,7 +106,6 @@ impl Table {
         let count = count.min(self.blocks.saturating_sub(first)) as usize;
         let mut bytes = vec![0; count * 4];
         image.read(NAME, self.entry_offset(first), &mut bytes)?;
-        let decode = |c: &[u8]| u32::from_be_bytes(c.try_into().expect("chunks of four bytes"));
-        Ok(bytes.chunks_exact(4).map(decode).collect())
+        Ok(bytes.as_chunks::<4>().0.iter().copied().map(u32::from_be_bytes).collect())
     }
 }

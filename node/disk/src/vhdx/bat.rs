@@ -203,7 +203,6 @@ impl Bat {
         let count = PAGE.min(self.entries - first) as usize;
         let mut bytes = vec![0; count * 8];
         image.read(NAME, self.entry_offset(first), &mut bytes)?;
-        let decode = |c: &[u8]| u64::from_le_bytes(c.try_into().expect("chunks of eight bytes"));
-        Ok(bytes.chunks_exact(8).map(decode).collect())
+        Ok(bytes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes).collect())
     }
 }

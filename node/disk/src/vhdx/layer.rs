@@ -125,7 +125,7 @@ impl VhdxLayer {
         let (mut block, mut until_bitmap, mut index) = (0, self.geometry.ratio, 0);
         while block < blocks {
             let read = self.bat.scan(&self.image, index, &mut buf)?;
-            for bytes in read.chunks_exact(8) {
+            for bytes in read.as_chunks::<8>().0 {
                 index += 1;
                 if until_bitmap == 0 {
                     until_bitmap = self.geometry.ratio;
@@ -133,7 +133,7 @@ impl VhdxLayer {
                 }
                 until_bitmap -= 1;
                 if block < blocks {
-                    found(block, u64::from_le_bytes(bytes.try_into().expect("eight bytes")))?;
+                    found(block, u64::from_le_bytes(*bytes))?;
                 }
                 block += 1;
             }

@@ -127,7 +127,7 @@ fn text(bytes: &[u8], offset: u32, length: u16) -> Result<String, FormatError> {
     if !length.is_multiple_of(2) {
         return Err(FormatError::corrupt(NAME, "has a text of an odd number of bytes"));
     }
-    let units: Vec<u16> = raw.chunks_exact(2).map(|c| u16::from_le_bytes([c[0], c[1]])).collect();
+    let units: Vec<u16> = raw.as_chunks::<2>().0.iter().map(|c| u16::from_le_bytes(*c)).collect();
     String::from_utf16(&units)
         .map_err(|_| FormatError::corrupt(NAME, "has a text that is not UTF-16"))
 }

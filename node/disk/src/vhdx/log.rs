@@ -155,7 +155,7 @@ fn parse_updates(
 ) -> Option<Vec<(u64, u64, Patch)>> {
     let fields = Fields::new(entry, NAME, HEADER_LEN).ok()?;
     let unit = LOG_SECTOR as u64;
-    let mut data_sectors = entry[header_sectors * LOG_SECTOR..].chunks_exact(LOG_SECTOR);
+    let mut data_sectors = entry[header_sectors * LOG_SECTOR..].as_chunks::<LOG_SECTOR>().0.iter();
     let mut updates = Vec::with_capacity(descriptors);
     for at in (0..descriptors).map(|i| HEADER_LEN + i * DESCRIPTOR_LEN) {
         let (offset, number) = (fields.u64(at + 16), fields.u64(at + 24));

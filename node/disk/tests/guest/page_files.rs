@@ -203,7 +203,7 @@ fn restart_page(client: u16) -> Vec<u8> {
     page[48..56].copy_from_slice(&77_u64.to_le_bytes());
     page[48 + 12..48 + 14].copy_from_slice(&client.to_le_bytes());
     page[30..32].copy_from_slice(&1_u16.to_le_bytes());
-    for sector in page.chunks_exact_mut(512) {
+    for sector in page.as_chunks_mut::<512>().0 {
         sector[510..].copy_from_slice(&1_u16.to_le_bytes());
     }
     page

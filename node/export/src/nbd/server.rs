@@ -180,7 +180,7 @@ fn chosen(data: &[u8]) -> Option<(&[u8], Vec<u16>)> {
     let (len, rest) = data.split_first_chunk::<4>()?;
     let (name, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
     let (_, rest) = rest.split_first_chunk::<2>()?;
-    let wanted = rest.chunks_exact(2).map(|two| u16::from_be_bytes([two[0], two[1]]));
+    let wanted = rest.as_chunks::<2>().0.iter().map(|two| u16::from_be_bytes(*two));
     Some((name, wanted.collect()))
 }
 

@@ -49,7 +49,7 @@ impl Screenshot {
     /// firmware.
     fn shows_something(&self) -> bool {
         let first = &self.pixels[..3];
-        let blank = self.pixels.chunks_exact(3).all(|pixel| pixel == first);
+        let blank = self.pixels.as_chunks::<3>().0.iter().all(|pixel| pixel == first);
         !blank && !TEXT_MODES.contains(&(self.width, self.height))
     }
 
@@ -57,7 +57,7 @@ impl Screenshot {
         if (self.width, self.height) != (other.width, other.height) {
             return false;
         }
-        let pairs = self.pixels.chunks_exact(3).zip(other.pixels.chunks_exact(3));
+        let pairs = self.pixels.as_chunks::<3>().0.iter().zip(other.pixels.as_chunks::<3>().0);
         let differing = pairs.filter(|(a, b)| a != b).count();
         differing * 1000 <= MAX_CHANGED_PER_MILLE * (self.pixels.len() / 3)
     }

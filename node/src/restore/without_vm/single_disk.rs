@@ -180,7 +180,7 @@ async fn write_and_attach(
     let sector = wanted.disk.logical_sector;
     match encrypted {
         Some((encryption, key)) => {
-            encryption.attach_encrypted(lease, vm, file, sector, key).await?
+            encryption.attach_encrypted(lease, vm, file, sector, key).await?;
         }
         None => attachment.attach_disk(lease, vm, file, Some(sector)).await?,
     }

@@ -48,7 +48,9 @@ pub fn is_hole(_file: &File, _offset: u64, _len: usize) -> bool {
 /// SplitMix64, which gives another word for each input.
 fn noise(number: u64) -> [u8; SECTOR_BYTES] {
     let mut sector = [0_u8; SECTOR_BYTES];
-    for (bytes, input) in sector.chunks_exact_mut(8).zip(number * SECTOR_BYTES as u64..) {
+    for (bytes, input) in
+        sector.as_chunks_mut::<8>().0.iter_mut().zip(number * SECTOR_BYTES as u64..)
+    {
         let mut word = input.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

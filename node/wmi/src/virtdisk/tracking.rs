@@ -28,7 +28,9 @@ pub fn parse(answer: &[u8], used: usize) -> Option<Tracking> {
     let units: Vec<u16> = answer
         .get(8..)
         .unwrap_or_default()
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| u16::from_le_bytes([pair[0], pair[1]]))
         .take(MAX_ID)
         .take_while(|unit| *unit != 0)

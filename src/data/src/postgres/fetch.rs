@@ -108,7 +108,7 @@ async fn read(args: &Fetch, file: std::fs::File) -> Result<Option<String>, Comma
     // Only all points of a copy show the branch of a base backup. They are listed once for a
     // recovery, and the result is kept in its `pg_wal`.
     let route = path.with_file_name(format!("outrider-{label:016x}.json"));
-    let route = Some(route).filter(|_| label != 0 && database.offline.is_copy());
+    let route = (label != 0 && database.offline.is_copy()).then_some(route);
     let known = route.as_ref().and_then(|route| {
         let parts: Vec<LogPart> = serde_json::from_slice(&std::fs::read(route).ok()?).ok()?;
         let part = parts.iter().find(|part| part.files().any(|name| name == args.file))?;

@@ -98,7 +98,7 @@ impl ByteSource for Source {
             return self.file.read_exact_at(offset, buf);
         }
         let first = (offset - self.table.offset) / 8;
-        for (index, entry) in (first..).zip(buf.chunks_exact_mut(8)) {
+        for (index, entry) in (first..).zip(buf.as_chunks_mut::<8>().0) {
             entry.copy_from_slice(&self.entry(index).to_le_bytes());
         }
         Ok(())

@@ -66,7 +66,7 @@ impl Session {
     pub(crate) fn luns(&mut self) -> io::Result<Vec<(u8, String, u64)>> {
         let list = self.command(0, &[0xa0, 0, 0, 0, 0, 0, 0, 0, 8, 8], &[])?;
         let mut luns = Vec::new();
-        for lun in list.chunks_exact(8).skip(1).map(|entry| entry[1]) {
+        for lun in list.as_chunks::<8>().0.iter().skip(1).map(|entry| entry[1]) {
             let page = self.command(lun, &[0x12, 1, 0x80, 0, 255], &[])?;
             let serial = String::from_utf8_lossy(page.get(4..).unwrap_or_default()).into_owned();
             let (sectors, sector) = self.capacity(lun)?;

@@ -57,7 +57,7 @@ pub(crate) fn fill(seed: u64, offset: u64, buf: &mut [u8]) {
         let number = at / BLOCK;
         let mut rng = SeededRng::new(seed ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
         let (noise, text) = block.split_at_mut(BLOCK as usize / 2);
-        for word in noise.chunks_exact_mut(8) {
+        for word in noise.as_chunks_mut::<8>().0 {
             word.copy_from_slice(&rng.next().to_le_bytes());
         }
         let line = format!("guest {seed:016x} wrote block {number:012x}\n");

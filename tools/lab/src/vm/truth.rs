@@ -128,10 +128,10 @@ pub(crate) fn compare_with(
     if size != disk.info().size {
         return Ok(sizes(size, &disk));
     }
-    let mut expected = hashes.chunks_exact(blake3::OUT_LEN);
+    let mut expected = hashes.as_chunks::<{ blake3::OUT_LEN }>().0.iter();
     let mut result = Comparison::Identical;
     for_pieces(&disk, |offset, hash| {
-        let same = expected.next() == Some(hash.as_bytes().as_slice());
+        let same = expected.next() == Some(hash.as_bytes());
         if !same {
             result = Comparison::DiffersAt { offset };
         }

@@ -355,7 +355,7 @@ async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
     };
     let actor = Actor { name: name.clone(), from: call.from.clone(), ..Actor::default() };
     let arrive = UserChange::ProviderLogin { name: name.clone(), subject, role };
-    acting(actor, users::follow_provider(&call.console.leader, &name, arrive)).await?;
+    acting(actor, Box::pin(users::follow_provider(&call.console.leader, &name, arrive))).await?;
     Ok(name)
 }
 

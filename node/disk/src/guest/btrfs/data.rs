@@ -58,8 +58,11 @@ impl DataReader<'_> {
         let reach = (self.trees.node_bytes / CHECKSUM_BYTES * self.sector_bytes) as u64;
         let addresses = start.saturating_sub(reach)..=start.saturating_add(len as u64);
         self.trees.items_within(tree, CHECKSUM_ITEMS, addresses, &mut |address, item| {
-            let found =
-                item.chunks_exact(CHECKSUM_BYTES).skip(to_sectors(start.saturating_sub(address)));
+            let found = item
+                .as_chunks::<CHECKSUM_BYTES>()
+                .0
+                .iter()
+                .skip(to_sectors(start.saturating_sub(address)));
             let slots = checksums.iter_mut().skip(to_sectors(address.saturating_sub(start)));
             for (slot, checksum) in slots.zip(found) {
                 *slot = Some(u32_at(checksum, 0));

@@ -78,12 +78,12 @@ fn is_whole(set: &[u8]) -> bool {
 }
 
 fn parse(set: &[u8]) -> Option<EntrySet> {
-    let mut entries = set.chunks_exact(ENTRY as usize);
+    let mut entries = set.as_chunks::<{ ENTRY as usize }>().0.iter();
     let file = entries.next()?;
-    let stream = entries.next().filter(|e| u8_at(e, 0) == STREAM)?;
+    let stream = entries.next().filter(|e| u8_at(*e, 0) == STREAM)?;
     let len = usize::from(u8_at(stream, 3));
     let units: Vec<u8> = entries
-        .take_while(|e| u8_at(e, 0) == NAME)
+        .take_while(|e| u8_at(*e, 0) == NAME)
         .flat_map(|e| e.get(2..).unwrap_or_default().iter().copied())
         .take(len * 2)
         .collect();

@@ -46,7 +46,7 @@ impl Ext {
         }
         let entries = slice(node, 12, count * 12)
             .ok_or_else(|| bad("a node of its tree of extents is cut off"))?;
-        for entry in entries.chunks_exact(12) {
+        for entry in entries.as_chunks::<12>().0 {
             let logical = u64::from(u32_at(entry, 0));
             if depth == 0 {
                 let len = u16_at(entry, 4);
@@ -144,7 +144,7 @@ impl Ext {
             return Ok(());
         }
         let list = self.block(block.into())?;
-        for entry in list.chunks_exact(4) {
+        for entry in list.as_chunks::<4>().0 {
             if *logical >= blocks {
                 break;
             }

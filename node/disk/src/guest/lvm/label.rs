@@ -26,17 +26,17 @@ fn checksum(bytes: &[u8]) -> u32 {
 /// Returns the volume's id and the description of its group.
 pub(super) fn read(volume: &Window) -> Result<(String, String), GuestError> {
     let head = volume.bytes(0, 4 * SECTOR as usize)?;
-    let label = head.chunks_exact(SECTOR as usize).find(|sector| {
-        sector.starts_with(b"LABELONE") && checksum(&sector[20..]) == u32_at(sector, 16)
+    let label = head.as_chunks::<{ SECTOR as usize }>().0.iter().find(|sector| {
+        sector.starts_with(b"LABELONE") && checksum(&sector[20..]) == u32_at(*sector, 16)
     });
     let label = label.ok_or_else(|| bad("the checksum of its label is wrong"))?;
     let header = label.get(u32_at(label, 20) as usize..).unwrap_or_default();
     let id = slice(header, 0, 32).map(|id| String::from_utf8_lossy(id).into_owned());
     let id = id.ok_or_else(|| bad("its label is cut off"))?;
     // Two lists of (offset, length), each terminated by zeros: data areas, then metadata areas.
-    let mut areas = header.get(40..).unwrap_or_default().chunks_exact(16);
-    areas.by_ref().find(|area| u64_at(area, 0) == 0);
-    for area in areas.take_while(|area| u64_at(area, 0) != 0) {
+    let mut areas = header.get(40..).unwrap_or_default().as_chunks::<16>().0.iter();
+    areas.by_ref().find(|area| u64_at(*area, 0) == 0);
+    for area in areas.take_while(|area| u64_at(*area, 0) != 0) {
         if let Some(text) = description(volume, u64_at(area, 0), u64_at(area, 8))? {
             return Ok((id, text));
         }

@@ -164,7 +164,7 @@ impl Action {
             }
             op::SET_SIZES => {
                 // Allocated, initialized, size, and what a compressed or sparse one really takes.
-                let mut sizes = data.chunks_exact(8).zip([40, 56, 48, 64]);
+                let mut sizes = data.as_chunks::<8>().0.iter().zip([40, 56, 48, 64]);
                 sizes.try_for_each(|(size, field)| put(record, at + field, size))
             }
             op::ADD_TO_ROOT => splice_root(record, at, inner, 0, entry(data, 0)?),

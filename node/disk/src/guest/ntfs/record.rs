@@ -152,7 +152,7 @@ pub(super) fn fix_up(bytes: &mut [u8]) -> Result<(), BadRecord> {
     if count != bytes.len() / SECTOR + 1 {
         return Err(BadRecord::FixupCount { count, sectors: bytes.len() / SECTOR });
     }
-    for (i, sector) in bytes.chunks_exact_mut(SECTOR).enumerate() {
+    for (i, sector) in bytes.as_chunks_mut::<SECTOR>().0.iter_mut().enumerate() {
         if sector[SECTOR - 2..] != sequence[..2] {
             return Err(BadRecord::Torn);
         }
@@ -177,7 +177,9 @@ pub(super) fn protect(bytes: &mut [u8]) -> Option<()> {
 fn parse_attribute(bytes: &[u8]) -> Result<Attribute, BadRecord> {
     let name = slice(bytes, u16_at(bytes, 10).into(), usize::from(u8_at(bytes, 9)) * 2)
         .ok_or(BadRecord::Outside("name is"))?
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|b| u16::from_le_bytes([b[0], b[1]]))
         .collect();
     let body = if u8_at(bytes, 8) == 0 {

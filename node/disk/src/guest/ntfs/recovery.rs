@@ -60,7 +60,7 @@ impl Change {
             undo_next: record.undo_next,
             redo: action(0, 4, NO_REDO)?,
             undo: action(2, 8, NO_UNDO)?,
-            clusters: clusters.chunks_exact(8).map(|number| u64_at(number, 0)).collect(),
+            clusters: clusters.as_chunks::<8>().0.iter().map(|number| u64_at(number, 0)).collect(),
             offset: u64::from(u16_at(data, 20)) * 512,
         })
     }
@@ -124,7 +124,7 @@ impl History {
         let mut redone = Vec::new();
         for change in self.changes.iter().rev() {
             if change.redo.op == op::DELETE_DIRTY_CLUSTERS {
-                for range in change.redo.bytes.chunks_exact(16) {
+                for range in change.redo.bytes.as_chunks::<16>().0 {
                     let first = u64_at(range, 0);
                     add(&mut freed, first..first.saturating_add(u64_at(range, 8)));
                 }
@@ -209,7 +209,7 @@ fn unwritten(table: &[u8], version: u32) -> HashMap<u64, u64> {
     let mut oldest: HashMap<u64, u64> = HashMap::new();
     for (_, entry) in entries(table) {
         let lsn = u64_at(entry, at);
-        let clusters = entry.get(at + 8..).unwrap_or_default().chunks_exact(8);
+        let clusters = entry.get(at + 8..).unwrap_or_default().as_chunks::<8>().0.iter();
         for cluster in clusters.take(u32_at(entry, 12) as usize).map(|c| u64_at(c, 0)) {
             oldest.entry(cluster).and_modify(|known| *known = lsn.min(*known)).or_insert(lsn);
         }

@@ -68,7 +68,7 @@ impl Xfs {
     ) -> Result<(), GuestError> {
         let pointers = pointers.and_then(|p| slice(p, 0, count * 8));
         for pointer in
-            pointers.ok_or_else(|| bad("a node of their tree is cut off"))?.chunks_exact(8)
+            pointers.ok_or_else(|| bad("a node of their tree is cut off"))?.as_chunks::<8>().0
         {
             self.node(inode, be64(pointer, 0), level, out)?;
         }
@@ -106,7 +106,7 @@ impl Xfs {
     /// Decodes extents: one bit "unwritten", 54 bits of offset, 52 bits of the first block, 21 bits
     /// of the number of blocks.
     fn records(&self, records: &[u8], out: &mut Vec<Run>) -> Result<(), GuestError> {
-        for record in records.chunks_exact(RECORD) {
+        for record in records.as_chunks::<RECORD>().0 {
             let (high, low) = (be64(record, 0), be64(record, 8));
             let (offset, count) = (high << 1 >> 10, low & 0x1f_ffff);
             let first = (high & 0x1ff) << 43 | low >> 21;

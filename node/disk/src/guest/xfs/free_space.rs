@@ -48,7 +48,7 @@ impl Xfs {
                 next = be32(&node, HEADER + (node.len() - HEADER) / 12 * 8);
                 continue;
             }
-            for extent in node[HEADER..].chunks_exact(8).take(be16(&node, 6).into()) {
+            for extent in node[HEADER..].as_chunks::<8>().0.iter().take(be16(&node, 6).into()) {
                 let (first, count) = (u64::from(be32(extent, 0)), u64::from(be32(extent, 4)));
                 if first < end {
                     return Err(bad());

@@ -142,7 +142,7 @@ impl Log {
         if !has_its_checksum(&head, &body[..len]) {
             return Ok(None);
         }
-        for (n, block) in body.chunks_exact_mut(BLOCK).enumerate() {
+        for (n, block) in body.as_chunks_mut::<BLOCK>().0.iter_mut().enumerate() {
             if u64::from(be32(block, 0)) != (position + (headers + n) as u64) / self.blocks {
                 return Ok(None);
             }
@@ -174,7 +174,8 @@ impl Log {
 /// Records of `mkfs.xfs` and of old kernels have no checksum.
 fn has_its_checksum(head: &[u8], body: &[u8]) -> bool {
     let stored = u32_at(head, 32);
-    let further = head.chunks_exact(BLOCK).take(body.len().div_ceil(PER_HEADER * BLOCK)).skip(1);
+    let further =
+        head.as_chunks::<BLOCK>().0.iter().take(body.len().div_ceil(PER_HEADER * BLOCK)).skip(1);
     let sum = |header_len: usize| {
         let first = [&head[..32], &[0; 4], &head[36..header_len]];
         let parts = first.into_iter().chain(further.clone().map(|block| &block[..260]));

@@ -124,7 +124,7 @@ impl Replay {
             let bitmap = slice(format, 20, (u32_at(format, 16) as usize).saturating_mul(4));
             let bitmap = bitmap.ok_or_else(|| bad("the bitmap of a buffer is cut off"))?;
             let changed = (0..bitmap.len() * 8).filter(|bit| bitmap[bit / 8] >> (bit % 8) & 1 != 0);
-            let chunks = data.iter().flat_map(|region| region.chunks_exact(CHUNK));
+            let chunks = data.iter().flat_map(|region| region.as_chunks::<CHUNK>().0);
             for (bit, chunk) in changed.zip(chunks) {
                 self.chunks.insert(place + (bit * CHUNK) as u64, array(chunk, 0));
             }

@@ -135,7 +135,7 @@ impl Response {
     }
 
     fn error_field(&self, name: &str) -> Option<String> {
-        let body = Some(&self.body).filter(|_| self.status >= 300)?;
+        let body = (self.status >= 300).then_some(&self.body)?;
         xml::parse(body, "Error", |error| xml::text(error, name).map(str::to_owned))
     }
 

@@ -103,7 +103,7 @@ impl Oracle {
         let former = if heir == from {
             giver.instances.iter().rfind(|former| former.id != current.id)?
         } else {
-            Some(giver.current()).filter(|_| giver.is_deleted && giver.heir.is_none())?
+            (giver.is_deleted && giver.heir.is_none()).then(|| giver.current())?
         };
 
         let is_there = self.vms.values().any(|vm| vm.is_there() && vm.current().id == former.id);
