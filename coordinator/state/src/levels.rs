@@ -372,6 +372,7 @@ pub fn level_of(change: &Change) -> u32 {
             | TargetChange::ConfirmStop { .. } => RECONCILED_COPIES,
             _ => OFFSITE,
         },
+        Change::Import(change) if change.carries_alarm() => SAFE_DEFAULTS,
         Change::Import(change) if change.has_verdict() => COPY_VERDICTS,
         Change::Import(change)
             if matches!(**change, ImportChange::Commit { former_copy: Some(_), .. }) =>

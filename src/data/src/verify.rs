@@ -41,7 +41,7 @@ pub(super) struct Points {
     #[command(flatten)]
     which: PointArgs,
     /// The latest points of all VMs that have one
-    #[arg(long, group = "which")]
+    #[arg(long, group = "which", conflicts_with_all = ["point", "vm", "group"])]
     all: bool,
     #[command(flatten)]
     connection: Connection,

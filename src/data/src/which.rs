@@ -14,9 +14,9 @@ use super::without_coordinators::OfflineAccess;
 use crate::warnings::announce;
 
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(required = true, multiple = true)]
 pub(super) struct PointSelector {
-    /// A recovery point
+    /// A recovery point. With --vm, it must be one of that VM
     #[arg(long)]
     pub(super) point: Option<String>,
     /// The newest recovery point of a VM (name or id)
@@ -69,7 +69,9 @@ impl PointSelector {
         };
         let access = operator.grant_access(request).await?;
 
-        if let Some((vm, chosen)) = self.vm.as_ref().zip(access.point.as_ref()) {
+        if let Some((vm, chosen)) = self.vm.as_ref().zip(access.point.as_ref())
+            && self.point.is_none()
+        {
             note_later_point(&operator.points(vm).await?, chosen);
         }
         announce(access.point.as_ref());
@@ -90,32 +92,36 @@ pub(super) async fn newest_point(operator: &Operator, vm: &str) -> Result<String
 
 fn note_later_point(history: &[rpc::Point], chosen: &rpc::Point) {
     if let Some(last) = history.last().filter(|last| last.point_id != chosen.point_id) {
-        eprintln!(
-            "note: the later recovery point {} is damaged, suspect or discarded; --point reads it \
-             all the same",
-            last.point_id
-        );
+        let flaw = if !last.damage.is_empty() {
+            "is damaged"
+        } else if !last.suspicion.is_empty() {
+            "is suspect"
+        } else {
+            "was discarded by a restore or a rollback"
+        };
+        let id = &last.point_id;
+        eprintln!("note: the later recovery point {id} {flaw}; --point reads it all the same");
     }
 }
 
-// A command adds further ways to choose with `group = "which"`.
+// A command adds further ways to choose with `group = "which"`, and makes them conflict with these.
 #[derive(Debug, Args)]
-#[group(id = "which", required = true, multiple = false)]
+#[group(id = "which", required = true, multiple = true)]
 pub(super) struct PointArgs {
-    /// A recovery point; may be given several times
+    /// A recovery point; may be given several times. With one --vm, it must be one of that VM
     #[arg(long)]
     pub(super) point: Vec<String>,
     /// The latest point of a VM (name or id); may be given several times
     #[arg(long)]
     pub(super) vm: Vec<String>,
     /// The latest points of all VMs of a protection group
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["point", "vm"])]
     pub(super) group: Option<String>,
 }
 
 impl PointArgs {
     pub(super) fn is_several(&self) -> bool {
-        self.point.len() + self.vm.len() > 1 || self.group.is_some()
+        self.point.len().max(self.vm.len()) > 1 || self.group.is_some()
     }
 
     /// The first point and the first VM. What was not given is empty.
@@ -128,27 +134,49 @@ impl PointArgs {
     pub(super) fn request(&self) -> rpc::RestoresRequest {
         let vm = |vm: &String| rpc::WantedVm { vm: vm.clone(), ..Default::default() };
         let point = |id: &String| rpc::WantedVm { point_id: id.clone(), ..Default::default() };
+        let vms = match (&self.vm[..], &self.point[..]) {
+            ([name], ids @ [_, ..]) => {
+                ids.iter().map(|id| rpc::WantedVm { vm: name.clone(), ..point(id) }).collect()
+            }
+            (names, ids) => names.iter().map(vm).chain(ids.iter().map(point)).collect(),
+        };
+
         rpc::RestoresRequest {
             group: self.group.clone().unwrap_or_default(),
-            vms: self.vm.iter().map(vm).chain(self.point.iter().map(point)).collect(),
+            vms,
             ..rpc::RestoresRequest::default()
         }
     }
 
-    /// The ids of the points that a restore would use, and the names of the VMs that have none.
+    /// The ids of the points that a restore may use, and the names of the VMs that have none. After
+    /// an unusual change, those are the last one before it and the newest one.
     pub(super) async fn resolve(
         &self,
         operator: &Operator,
     ) -> Result<(Vec<String>, Vec<String>), CommandError> {
-        let (mut ids, mut without) = (self.point.clone(), Vec::new());
-        if ids.is_empty() {
-            for restore in operator.plan_restores(self.request()).await?.restores {
-                match restore.point {
-                    Some(point) => ids.push(point.point_id),
-                    None => without.push(restore.vm_name),
-                }
-            }
+        let request = self.request();
+        if request.group.is_empty() && self.vm.is_empty() {
+            return Ok((self.point.clone(), Vec::new()));
         }
+
+        let safe_request = rpc::RestoresRequest { before_change: true, ..request.clone() };
+        let safe_rows = operator.plan_restores(safe_request).await?.restores;
+        let mut ids = Vec::new();
+        let mut without = Vec::new();
+
+        for row in operator.plan_restores(request).await?.restores {
+            let Some(newest) = row.point else {
+                without.push(row.vm_name);
+                continue;
+            };
+
+            let safe_row = safe_rows.iter().find(|safe_row| safe_row.vm == row.vm);
+            let safe_id = safe_row.and_then(|row| Some(row.point.as_ref()?.point_id.clone()));
+            let needs_newest = safe_id.is_none() || !newest.change_warning.is_empty();
+            ids.extend(safe_id);
+            ids.extend(needs_newest.then_some(newest.point_id));
+        }
+        ids.dedup();
         Ok((ids, without))
     }
 }

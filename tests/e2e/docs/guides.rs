@@ -64,10 +64,13 @@ async fn the_guides_protect_verify_and_restore_a_vm() {
     done(&fabric, &["group", "pause", "nightly"]);
     reader.follow(&fabric, "guides/groups.md", "Schedules");
 
+    // Each procedure gets a point of its own, or it would be a repetition.
+    let mut point = point;
     for heading in ["Many VMs", "Replace a broken VM"] {
         fabric.write("web", MIB / 2, 2).await;
         reader.follow(&fabric, "guides/restore.md", heading);
         fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
+        point = fabric.operator.backed_up("web", BackupKind::Incremental).await;
     }
     fabric.write("web", MIB / 2, 4).await;
     reader.follow(&fabric, "guides/rollback.md", "Roll a VM back");

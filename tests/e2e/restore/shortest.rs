@@ -81,4 +81,60 @@ async fn after_an_attack_no_command_takes_encrypted_data_or_harms_a_healthy_vm()
     fabric.assert_disks_are(&recovered, &clean).await;
     assert_eq!((recovered.id, recovered.nics[0].1.as_deref()), (original.id, Some("LAN")));
     assert!(recovered.group.is_some(), "{recovered:?}");
+
+    // The alarm is still raised, but no longer about this VM's data.
+    fabric.operator.backed_up("erp", BackupKind::Incremental).await;
+    let late = run(&fabric, "rollback --vm erp --before-change --wait");
+    assert!(late.code == Some(1) && late.stdout.contains("no unusual change"), "{late:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_and_a_new_fabric_know_which_points_are_encrypted_or_discarded() {
+    let one_host = || Plan { hosts: vec!["alpha".into()], ..Plan::default() };
+    let mut old = Fabric::start(one_host()).await;
+    let kit = old.recovery_kit().await;
+    let [nas, disk, exported] = ["nas", "disk", "exported"].map(|name| old.dir().join(name));
+    std::fs::create_dir(&nas).expect("a folder");
+    old.vm("erp", "alpha", 40 * MIB).await;
+    old.vm("db", "alpha", 8 * MIB).await;
+    succeed(&old, "group create all --every 0s --vm erp --vm db");
+    succeed(&old, &format!("target add nas {} --allow-local", text(&nas)));
+    succeed(&old, "target policy add all --group all --to nas --keep-last 9");
+
+    old.write("erp", 20 * MIB, 1).await;
+    let clean = old.operator.backed_up("erp", BackupKind::Full).await;
+    encrypt(&old, "erp", 20 * MIB).await;
+    let encrypted = old.operator.backed_up("erp", BackupKind::Incremental).await;
+    let kept = old.operator.backed_up("db", BackupKind::Full).await;
+    old.write("db", MIB, 2).await;
+    old.operator.backed_up("db", BackupKind::Incremental).await;
+    old.alarm("unusual-change").await;
+    succeed(&old, "target copy nas --wait");
+    succeed(&old, &format!("rollback --vm db --point {} --wait", kept.point_id));
+    succeed(&old, &format!("point copy --group all --to {} --allow-local", text(&disk)));
+
+    let both = [&clean.point_id, &encrypted.point_id];
+    assert_eq!(offered_points(&run(&old, "target retrieve nas --vm erp")), both);
+    for copy in [&disk, &nas] {
+        let from = format!("--from {} --kit {} --to {}", text(copy), text(&kit), text(&exported));
+        assert_eq!(offered_points(&run(&old, &format!("export --vm erp {from}"))), both);
+
+        eventually("the copy passes over the discarded point", async || {
+            let export = run(&old, &format!("export --vm db {from}"));
+            std::fs::remove_dir_all(&exported).expect("it was written");
+            let is_kept_point =
+                export.stderr.contains(&format!("using recovery point {}", kept.point_id));
+            is_kept_point.then_some(()).ok_or(format!("{export:?}"))
+        })
+        .await;
+    }
+
+    let new = Fabric::start(one_host()).await;
+    succeed(&new, &format!("point import --from {} --kit {}", text(&nas), text(&kit)));
+    let imported = new.operator.points("erp").await;
+    let refusal = run(&new, "restore --vm erp --wait");
+    assert_eq!(offered_points(&refusal), [&imported[0].point_id, &imported[1].point_id]);
+
+    let plan = done(&new, &["restore", "--vm", "erp", "--before-change", "--dry-run"]);
+    assert_eq!(plan["plan"]["restores"][0]["point"]["taken_unix_ms"], clean.taken_unix_ms);
 }

@@ -78,7 +78,8 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_it_is_clea
     let change = fabric.operator.vm("erp").await.expect("known").unusual_change;
     assert_eq!(change.expect("not cleared").held_point_id, clean.point_id);
 
-    done(&fabric, &["vm", "clear-change", "erp"]);
+    refused(&fabric, &["vm", "clear-change", "erp"], "--expected");
+    done(&fabric, &["vm", "clear-change", "erp", "--expected"]);
     assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
     assert!(done(&fabric, &["audit"]).to_string().contains("clear unusual change"));
     wait_for_points(&fabric, &kept[2..]).await;
@@ -99,7 +100,7 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
     }
     run("mke2fs", &["-q", "-t", "ext4", "-b", "4096", "-d", text(&root), text(&image), "64M"]);
     let mut bytes = std::fs::read(image).expect("just made");
-    let [download, ledger] = [b'd', b'l'].map(|byte| -> RangeSet {
+    let [download, ledger] = b"dl".map(|byte| -> RangeSet {
         let blocks = (0..).zip(bytes.chunks(4096)).filter(|(_, block)| *block == [byte; 4096]);
         blocks.map(|(number, _)| ByteRange::new(number * 4096, 4096)).collect()
     });

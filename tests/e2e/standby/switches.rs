@@ -199,14 +199,15 @@ async fn a_vm_that_has_started_returns_if_the_next_one_of_its_group_cannot_start
     assert_eq!(sites.running().await, [false, true]);
 
     // Both originals have the data of the failback by now.
-    let plan = run(fabric, "standby undo --group gold --dry-run").to_string();
+    let undo = ["standby", "undo", "--group", "gold", "--dry-run"];
+    let plan = cli(fabric, &undo).stdout;
     assert_eq!(plan.matches("to get the original's earlier data").count(), 2, "{plan}");
 
     let (_, advice) = plan.split_once("restore recovery point ").expect("it names one");
     let point = advice.split(' ').next().expect("an id");
     let copy =
         run(fabric, &format!("restore --point {point} --name earlier --dry-run")).to_string();
-    assert!(copy.contains("take it off the network of the running VM"), "{copy}");
+    assert!(copy.contains("The copy is disconnected"), "{copy}");
 }
 
 /// Runs a switch in which `web` starts and writes on the new site, and the next VM does not start.
@@ -324,7 +325,8 @@ async fn a_standby_stays_before_an_unusual_change_until_that_is_cleared() {
     run(fabric, "standby update --vm web");
     refuses(fabric, "standby failover --vm web --planned", "clear-change");
     fabric.assert_disks_are(&sites.standby().await, &clean).await;
-    run(fabric, "vm clear-change web");
+    refuses(fabric, "vm clear-change web", "--expected");
+    run(fabric, "vm clear-change web --expected");
     holds(fabric, "web", &encrypted).await;
 }
 

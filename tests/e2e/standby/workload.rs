@@ -53,9 +53,10 @@ async fn a_vm_is_one_row_when_it_is_replaced_failed_over_failed_back_and_importe
     assert_one_web(fabric, &id, 1).await;
 
     // The second time, the point is of an earlier instance.
-    run(fabric, "restore --vm web --overwrite --power-on --wait");
-    refuses(fabric, "restore --vm web --overwrite --keep-guid --name twin", "exists on host alpha");
-    run(fabric, "restore --vm web --overwrite --keep-guid --power-on --wait");
+    run(fabric, "restore --vm web --overwrite --new-guid --power-on --wait");
+    let renamed = "restore --vm web --overwrite --again --keep-guid --name twin";
+    refuses(fabric, renamed, "exists on host alpha");
+    run(fabric, "restore --vm web --overwrite --again --power-on --wait");
     sites.assert_follows(2).await;
     let replaced = assert_one_web(fabric, &id, 2).await;
     assert_ne!(replaced, id);
@@ -160,6 +161,6 @@ async fn a_plan_knows_what_the_current_instance_holds_and_where_it_is() {
     }
     for option in ["--overwrite", "--power-on"] {
         let plan = run(&fabric, &format!("restore --vm web {option} --to-host beta --dry-run"));
-        assert!(plan.to_string().contains("replaces nothing"), "{plan}");
+        assert!(plan.to_string().contains("is on host alpha"), "{plan}");
     }
 }

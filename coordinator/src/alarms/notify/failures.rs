@@ -118,6 +118,10 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
         s.leave_checkpoint();
         s.w.apply(Change::VmAbsent { vm: s.vm.clone() });
     }),
+    ("only its host has the keys of a virtual TPM", GuardiansUnsaved, |s| {
+        let report = GuardianReport { has_tpm: true, ..GuardianReport::default() };
+        s.w.state.guardians.vms.insert(s.vm.clone(), report);
+    }),
 ];
 
 /// Failures that leave the VM with a recent, undamaged recovery point.
@@ -149,10 +153,6 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR; }),
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
     ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
-    ("only its host has the keys of a virtual TPM", GuardiansUnsaved, |s| {
-        let report = GuardianReport { has_tpm: true, ..GuardianReport::default() };
-        s.w.state.guardians.vms.insert(s.vm.clone(), report);
-    }),
     ("a guest encrypts its files", UnusualChange, |s| {
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
         s.w.state.changes.unusual.insert(s.point, change);

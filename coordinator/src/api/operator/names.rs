@@ -516,6 +516,10 @@ fn is_of_other_vm(state: &State, point: &Point, vm: &str) -> bool {
     }
     let Ok(named_vm) = vm_with_points(state, vm) else { return false };
 
+    if point.vm == named_vm.wal_archive() {
+        return false;
+    }
+
     let workload = state.workload_id(&named_vm);
     let owners = [&point.vm, state.workloads.current(point.origin())];
     owners.into_iter().all(|owner| state.workload_id(owner) != workload)

@@ -19,6 +19,9 @@ use crate::retention::{Hold, moment};
 use crate::workloads::Lineage;
 use crate::{State, levels};
 
+/// A reader of a target has no other way to learn of a restore.
+const DISCARDED: &str = "a restore or a rollback has discarded its data";
+
 /// What was found or decided about a point after it was made.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -27,6 +30,9 @@ pub struct PointVerdict {
     pub suspicion: String,
     /// Whether a test restore that passes ends the suspicion.
     pub restore_clears: bool,
+    /// Whether the suspicion is only an alarm about unusual change, which may have been false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_encrypted: bool,
     /// Who holds it, and why. Empty: it is not held.
     pub hold: String,
     /// Whether that hold is an operator's lock.
@@ -166,6 +172,7 @@ impl State {
         let kept = kept.unwrap_or_default();
         let lineages = self.missing_lineages(repository);
         let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
+        let discarded_points = self.rolled_back_points();
         let with_warning = repository.copies.iter().filter(|(_, copy)| copy.has_change_warning);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
             true => (repository
@@ -179,6 +186,7 @@ impl State {
             .chain(with_warning.map(|(id, _)| id))
             .chain(with_failing_check.map(|point| &point.id))
             .chain(self.test_restores.values().map(|test| &test.point))
+            .chain(&discarded_points)
             .collect(),
             false => repository.copies.keys().collect(),
         };
@@ -190,6 +198,12 @@ impl State {
                 "held because it may be the last clean copy".clone_into(&mut verdict.hold);
             }
             let noted = repository.notes.get(id).cloned().unwrap_or_default();
+            // The copy of the VM's next backup may follow much later.
+            let is_discarded = discarded_points.contains(id)
+                || noted.verdict.suspicion == DISCARDED && self.is_left_behind(copy);
+            if is_discarded && verdict.suspicion.is_empty() {
+                DISCARDED.clone_into(&mut verdict.suspicion);
+            }
             verdict.is_change_settled = copy.has_change_warning && self.is_change_settled(id, copy);
             if self.members.level >= levels::TARGET_EVIDENCE {
                 verdict.locked_until_ms = self.operator_lock(id).map(|lock| lock.until_ms);
@@ -206,6 +220,19 @@ impl State {
             (noted.verdict != verdict).then_some((*id, NotedVerdict { revision, verdict }))
         };
         ids.into_iter().filter_map(missing).collect()
+    }
+
+    /// Whether the data that the VM has now does not descend from this copy.
+    pub fn is_left_behind(&self, copy: &OffsiteCopy) -> bool {
+        let disks = self.ancestry_of_disks(self.workloads.current(&copy.vm));
+        let both = disks.zip(copy.ancestry.as_deref());
+
+        both.and_then(|(disks, copied)| disks.descends_from(copied)) == Some(false)
+    }
+
+    /// Whether a copy follows an unusual change or a check that is still open.
+    pub fn may_copy_be_encrypted(&self, id: &PointId, copy: &OffsiteCopy) -> bool {
+        !self.is_change_settled(id, copy)
     }
 
     fn is_change_settled(&self, id: &PointId, copy: &OffsiteCopy) -> bool {
@@ -350,8 +377,9 @@ impl State {
     pub(crate) fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
         let weight = |it: &PointVerdict| it.is_suspect().then_some(!it.restore_clears);
         if weight(&verdict) > weight(&self.verdict(&id)) {
-            let PointVerdict { suspicion, restore_clears, .. } = verdict;
-            let verdict = PointVerdict { suspicion, restore_clears, ..PointVerdict::default() };
+            let PointVerdict { suspicion, restore_clears, may_be_encrypted, .. } = verdict;
+            let verdict =
+                PointVerdict { suspicion, restore_clears, may_be_encrypted, ..Default::default() };
             self.offsite.suspects.insert(id, verdict);
         }
     }

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use outrider_proto::ids::{JobId, PointId, VmKey};
@@ -139,6 +140,15 @@ impl State {
         })
     }
 
+    /// The points of all instances for which [`Self::is_rolled_back`] holds.
+    pub(crate) fn rolled_back_points(&self) -> BTreeSet<PointId> {
+        let written = self.disk_sources.iter().filter(|(_, source)| source.is_written);
+        let points = written
+            .flat_map(|(vm, _)| self.points.of(vm).filter(|point| self.is_rolled_back(vm, point)));
+
+        points.map(|point| point.id).collect()
+    }
+
     /// When a restore wrote the disks of an instance, if no backup has followed.
     pub(super) fn written_ms(&self, vm: &VmKey) -> Option<u64> {
         self.disk_sources.get(vm).filter(|source| source.is_written).map(|source| source.since_ms)
@@ -204,7 +214,7 @@ impl State {
     /// Notes whose disks a restore or a failback has written.
     pub(crate) fn note_written_disks(&mut self, id: JobId, report: &AttemptReport, now: u64) {
         let Some(job) = self.jobs.get(id) else { return };
-        let own_vm = Some(&job.vm).filter(|_| report.data_safe);
+        let own_vm = report.data_safe.then_some(&job.vm);
         let is_assumed = job.rollback().is_some_and(Restore::is_quick_rollback);
         let (vm, point) = match &job.work {
             Work::Restore(restore) if restore.is_rollback() => {
@@ -241,8 +251,10 @@ impl State {
         };
         let source = DiskSource::new(point, true, now);
 
-        // A recovery must not lose that the VM has left its encrypted data behind.
-        if self.unusual_change_of(&point.vm).is_some() {
+        // A recovery must not lose that the VM has left its later data behind.
+        if self.members.level >= levels::SAFE_DEFAULTS
+            || self.unusual_change_of(&point.vm).is_some()
+        {
             self.workloads.revision += 1;
         }
         self.disk_sources.insert(vm.clone(), source);

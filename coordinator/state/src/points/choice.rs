@@ -42,7 +42,7 @@ pub enum DoubtReason {
     OpenCheck,
     /// The suspicion. No point without one is intact.
     Suspect(String),
-    /// The slot of a disk that an earlier point has.
+    /// What has become of a disk that an earlier point has.
     MissingDisk(String),
 }
 
@@ -75,6 +75,14 @@ impl State {
         }
         let point = *order::preferred(&candidates, flaws)?;
 
+        // The fabric that had the alarm is gone, so nobody has said whether it was false.
+        let last = *candidates.last()?;
+        if self.carried_suspicion(&last.id).is_some_and(|verdict| verdict.may_be_encrypted) {
+            let clean = Some(point).filter(|point| self.suspicion(point).is_none());
+            let doubt = Some(PointDoubt::new(DoubtReason::UnusualChange, last, clean));
+            return Some(PointChoice { point: last, doubt, passed_over: None });
+        }
+
         let flaw = if is_discarded(newest) {
             "has data that a restore or a rollback has discarded"
         } else {
@@ -87,7 +95,18 @@ impl State {
         Some(PointChoice { point, doubt: self.doubt_about(point, &candidates), passed_over })
     }
 
-    /// The point to test, verify or copy. That does no harm, so nothing is in doubt.
+    /// When the last point before the unusual change was taken that the VM's disks have, or else the
+    /// point that its name means. `None` for a VM that was repaired.
+    pub fn last_clean_ms(&self, vm: &VmKey, before_ms: u64) -> Option<u64> {
+        if let Some((held, _)) = self.change_on_disks(vm).filter(|(held, _)| held.vm == *vm) {
+            return Some(self.last_intact(held).taken_ms);
+        }
+
+        let doubt = self.choose_point(vm, before_ms)?.doubt?;
+        Some(doubt.earlier.filter(|_| doubt.reason == DoubtReason::UnusualChange)?.taken_ms)
+    }
+
+    /// The point to test or verify. That does no harm, so nothing is in doubt.
     pub fn newest_sound_point(&self, vm: &VmKey, before_ms: u64) -> Option<PointChoice<'_>> {
         let point = self.latest_before(vm, before_ms)?;
         let newest = self.history_before(vm, before_ms).pop().filter(|last| last.id != point.id);
@@ -109,29 +128,43 @@ impl State {
         } else if let Some(suspicion) = self.suspicion(point) {
             (DoubtReason::Suspect(suspicion), None)
         } else {
-            let (slot, earlier) = self.lost_disk(point, earlier_points)?;
-            (DoubtReason::MissingDisk(slot), Some(earlier))
+            let (fate, earlier) = self.lost_disk(point, earlier_points)?;
+            (DoubtReason::MissingDisk(fate), Some(earlier))
         };
 
         Some(PointDoubt::new(reason, point, earlier))
     }
 
-    /// A disk that the point lacks, and the last point that has it.
+    /// What has become of a disk that the point lacks, and the last point that has it. An operator
+    /// accepts a disk that cannot be read in the VM's group, and one that was detached by releasing
+    /// that point.
     fn lost_disk<'s>(
         &self,
         point: &Point,
         earlier_points: &[&'s Point],
     ) -> Option<(String, &'s Point)> {
-        if self.policy_of(&point.vm).is_some_and(|policy| policy.accept_incomplete) {
+        let omitted_disks = point.missing_disks();
+        let is_accepted = self.policy_of(&point.vm).is_some_and(|policy| policy.accept_incomplete);
+        if is_accepted && !omitted_disks.is_empty() {
             return None;
         }
 
-        let has_disk = |earlier: &Point, slot: &str| {
-            earlier.disks.iter().any(|disk| disk.slot == slot) && !earlier.has_damaged_volume(slot)
-        };
-        point.missing_disks().into_iter().find_map(|disk| {
-            let earlier = earlier_points.iter().rfind(|earlier| has_disk(earlier, &disk.slot))?;
-            Some((disk.slot, *earlier))
+        earlier_points.iter().rev().find_map(|earlier| {
+            let has_disk = |slot: &str| {
+                earlier.disks.iter().any(|disk| disk.slot == slot)
+                    && !earlier.has_damaged_volume(slot)
+            };
+
+            let fate = match omitted_disks.iter().find(|disk| has_disk(&disk.slot)) {
+                Some(disk) => {
+                    format!(
+                        "the disk at {} could not be backed up",
+                        windows_names::slot(&disk.slot)
+                    )
+                }
+                None => self.held_disks_missing(earlier, point)?,
+            };
+            Some((fate, *earlier))
         })
     }
 }
@@ -181,9 +214,7 @@ impl fmt::Display for PointDoubt {
                 "before the change",
             ),
             DoubtReason::Suspect(suspicion) => (format!("is suspect ({suspicion})"), "before it"),
-            DoubtReason::MissingDisk(slot) => {
-                (format!("lacks the disk at {}", windows_names::slot(slot)), "with that disk")
-            }
+            DoubtReason::MissingDisk(fate) => (format!("lacks data, as {fate}"), "with that data"),
         };
 
         write!(f, "the newest recovery point of {:?} {flaw}: choose ", self.vm_name)?;

@@ -68,6 +68,10 @@ impl ImportChange {
             || matches!(self, Self::Suspect { .. })
     }
 
+    pub(crate) fn carries_alarm(&self) -> bool {
+        matches!(self, Self::Commit { verdict, .. } if verdict.may_be_encrypted)
+    }
+
     /// Action and object for the audit log.
     pub fn describe(&self) -> (&'static str, String) {
         match self {

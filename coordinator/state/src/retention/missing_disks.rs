@@ -55,6 +55,11 @@ impl State {
         })
     }
 
+    /// What has become of the disks for which `earlier` is still held, if `later` lacks them.
+    pub(crate) fn held_disks_missing(&self, earlier: &Point, later: &Point) -> Option<String> {
+        self.is_held_for_disks(earlier.id).then(|| describe_missing(self, earlier, later))?
+    }
+
     fn hold_for_disks(&mut self, id: PointId, what: &str, at_ms: u64) {
         let why = format!("{what} afterwards; `outrider point release` ends the hold");
         self.retention.holds.entry(id).or_insert(Hold {

@@ -167,7 +167,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                 }
                 if !source.change_warning.is_empty() {
                     let id = &imported.point_id;
-                    output::note(format!("recovery point {id}: {}", source.change_warning));
+                    output::note(format!(
+                        "recovery point {id} may hold encrypted files: it was copied during an \
+                         alarm about unusual change, or before its check had ended"
+                    ));
                 }
                 if let Some(verdict) = source.verdict.as_ref().filter(|it| !it.hold.is_empty()) {
                     let (id, hold) = (&imported.point_id, output::plain(&verdict.hold));

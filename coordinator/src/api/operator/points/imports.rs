@@ -26,6 +26,9 @@ use crate::api::refused;
 use crate::points::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::recovery::points::{RootKeys, from_records};
 
+const COPIED_DURING_ALARM: &str =
+    "it was copied during an alarm about unusual change, and may hold encrypted files";
+
 impl OperatorService {
     /// Makes the workload of a point known, so that the point joins its history.
     async fn import_workload(&self, point: &rpc::Point, vm: &VmKey) -> Result<(), Status> {
@@ -109,7 +112,11 @@ impl OperatorService {
             Err(lacking) => return Ok(receipts_lacking(&lacking)),
         };
         let verdict = self.read(State::carries_verdicts).then(|| source.verdict.clone());
-        let verdict = verdict.unwrap_or_default();
+        let mut verdict = verdict.unwrap_or_default();
+        if source.follows_change && verdict.suspicion.is_empty() {
+            COPIED_DURING_ALARM.clone_into(&mut verdict.suspicion);
+            verdict.may_be_encrypted = true;
+        }
         let (source, point) = (source.id, Box::new(point));
         let is_recorded = self.read(|state| state.members.level >= levels::FORMER_COPIES);
         let former_copy = r.source_lock_unix_ms.filter(|_| is_recorded).map(|until| match until {
@@ -224,6 +231,8 @@ pub(in crate::api::operator) struct ImportSource {
     kind: rpc::BackupKind,
     /// Beyond what the state knows.
     verdict: PointVerdict,
+    /// Whether its source says that it may be encrypted.
+    follows_change: bool,
 }
 
 impl ImportSource {
@@ -234,6 +243,7 @@ impl ImportSource {
             vm: copy.vm.clone(),
             taken_ms: copy.taken_ms,
             verdict: PointVerdict::default(),
+            follows_change: false,
             kind,
         }
     }
@@ -250,6 +260,7 @@ impl ImportSource {
             taken_ms: point.taken_unix_ms,
             kind: point.kind(),
             verdict: point.into(),
+            follows_change: !point.change_warning.is_empty(),
         })
     }
 

@@ -118,7 +118,8 @@ impl PointIndex {
         let found = match id {
             "" => names::point(&self.state, id, vm).and_then(|point| self.unless_changed(point)),
             // A folder holds few points, so any unique beginning will do.
-            id => names::begun_with("recovery point", id, 1, self.points.keys().copied()),
+            id => names::begun_with("recovery point", id, 1, self.points.keys().copied())
+                .map(|id| id.filter(|id| names::point(&self.state, &id.to_string(), vm).is_ok())),
         };
         match found {
             Ok(id) => Ok(id.and_then(|id| self.points.get(&id))),
@@ -244,7 +245,7 @@ mod tests {
             w.state.comparisons.marked.insert(mark, finding.clone());
             let (state, name) = (&w.state, vm.to_string());
             let named = names::point(state, "", &name).map(|point| point.id).ok();
-            assert_eq!(named, Some(sound).filter(|_| mark == marked), "a suspect one needs its id");
+            assert_eq!(named, (mark == marked).then_some(sound), "a suspect one needs its id");
             assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
             let listed = crate::api::operator::list_points(state, &name).expect("a VM");
             assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());

@@ -50,16 +50,16 @@ pub(in crate::api) fn find(
     doubt: Option<&str>,
     now_ms: u64,
 ) -> Result<FetchAnswer, Status> {
-    if !r.vm.is_empty() {
+    let reads_log = !r.wal_file.is_empty() || !r.log_query.is_empty();
+    if !r.vm.is_empty() && (reads_log || r.point_id.is_empty()) {
         let vm = names::vm_to_restore(state, &r.vm).map_err(named)?;
 
-        let wants_latest = r.point_id.is_empty() && r.wal_file.is_empty() && r.log_query.is_empty();
-        if wants_latest && state.points.of(&vm).next().is_none() {
+        if !reads_log && state.points.of(&vm).next().is_none() {
             return Err(named(names::no_points(state, &r.vm)));
         }
         return choose(state, &vm, r, doubt, now_ms);
     }
-    let point = names::point(state, &r.point_id, "").map_err(named)?;
+    let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
     let r = rpc::ReadAccessRequest { point_id: point.id.to_string(), ..r.clone() };
     choose(state, &point.vm, &r, doubt, now_ms)
 }

@@ -76,7 +76,7 @@ impl RestoreCall {
                 resolve_many(state, live, request, PointUse::Inspection)
             }
             Self::Many(request) => resolve_many(state, live, request, PointUse::Restore { now_ms }),
-            Self::Lookup(request) if request.before_unix_ms > 0 => {
+            Self::Lookup(request) if request.before_unix_ms > 0 || request.before_change => {
                 resolve_many(state, live, request, PointUse::Reading)
             }
             Self::Lookup(request) => resolve_many(state, live, request, PointUse::Inspection),

@@ -38,7 +38,7 @@ pub(super) enum PointUse {
     },
     /// Their files are read.
     Reading,
-    /// They are tested, verified or copied, which does no harm with a doubtful point.
+    /// They are tested or verified, which does no harm with a doubtful point.
     Inspection,
 }
 
@@ -140,12 +140,6 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
     });
 }
 
-/// The moment after the last point that precedes the VM's unusual change.
-fn change_time(state: &State, vm: &VmKey) -> Option<u64> {
-    let (held, _) = state.unusual_change_of(vm)?;
-    Some(state.last_intact(held).taken_ms.saturating_add(1))
-}
-
 fn select_point<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
@@ -165,8 +159,15 @@ fn select_point<'s>(
     if selected.wanted.point_id.is_empty() {
         match names::vm_to_restore(state, &selected.wanted.vm) {
             Ok(vm) => {
-                let change_ms = change_time(state, &vm).filter(|_| request.before_change);
-                let limit_ms = requested_time(request).min(change_ms.unwrap_or(u64::MAX));
+                let mut limit_ms = requested_time(request);
+                if request.before_change
+                    && let Some(clean_ms) = state.last_clean_ms(&vm, limit_ms)
+                {
+                    limit_ms = limit_ms.min(clean_ms.saturating_add(1));
+                } else if request.before_change {
+                    let remark = "its data has no unusual change, so no later point is left out";
+                    selected.remarks.push(remark.to_owned());
+                }
 
                 match choose(state, &vm, limit_ms, point_use) {
                     Some(choice) => {
@@ -189,12 +190,6 @@ fn select_point<'s>(
     if let Ok(point) = selected.point {
         selected.vm_name.clone_from(&point.vm_name);
         selected.remarks.extend(listed_vm.and_then(|vm| off_remark(state, vm)));
-
-        let has_change = selected.vm.as_ref().is_some_and(|vm| change_time(state, vm).is_some());
-        if request.before_change && selected.wanted.point_id.is_empty() && !has_change {
-            let remark = "no unusual change of it is known, so no later point is left out for one";
-            selected.remarks.push(remark.to_owned());
-        }
     }
     if let Some(vm) = listed_vm {
         selected.vm_name.clone_from(&vm.name);

@@ -37,14 +37,14 @@ pub(super) fn reason(
             })
         }
         None => is_unaffected(state, request, selected, key).then(|| {
-            "no unusual change of it is known, so it is left as it is: --before TIME, or the \
-             request without --before-change, replaces it"
+            "its data has no unusual change, so it is left as it is; to replace it all the same, \
+             add --before TIME"
                 .to_owned()
         }),
     }
 }
 
-/// Whether `--before-change` would replace a VM that has no such change.
+/// Whether `--before-change` would replace a VM that has no such change, or no longer has it.
 fn is_unaffected(
     state: &State,
     request: &rpc::RestoresRequest,
@@ -53,8 +53,16 @@ fn is_unaffected(
 ) -> bool {
     let replaces = request.options.as_ref().is_some_and(|it| it.overwrite || it.rollback);
     let names_no_point = request.before_unix_ms == 0 && selected.wanted.point_id.is_empty();
-    let may_have_change =
-        state.unusual_change_of(vm).is_some() || state.unassessed_point(vm).is_some();
+    if !(request.before_change && replaces && names_no_point) {
+        return false;
+    }
 
-    request.before_change && replaces && names_no_point && !may_have_change
+    // It may have been restored by this very request, whose repetition has to check that.
+    let is_at_held_point = || {
+        let held = state.unusual_change_of(vm).map(|(held, _)| state.last_intact(held).id);
+        held.is_some() && held == selected.point.as_ref().ok().map(|point| point.id)
+    };
+    state.last_clean_ms(vm, u64::MAX).is_none()
+        && state.unassessed_point(vm).is_none()
+        && !is_at_held_point()
 }

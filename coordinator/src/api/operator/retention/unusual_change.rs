@@ -1,6 +1,7 @@
 //! Lets an operator clear an unusual change of a VM, or do without its unfinished check.
 
 use outrider_proto::ids::VmKey;
+use outrider_proto::risk::Risk;
 use outrider_proto::rpc;
 use outrider_state::points::unusual_change::Clearance;
 use outrider_state::{Change, Command, State};
@@ -23,6 +24,16 @@ impl OperatorService {
         if released.is_empty() {
             return Box::pin(self.accept_unassessed(state, vm, expected, dry_run)).await;
         }
+
+        let is_in_use =
+            state.change_on_disks(&vm).is_some_and(|(held, _)| released.contains(&held.id));
+        if is_in_use && marked.is_empty() && !dry_run {
+            let harm = "the VM still has the changed data, so its last clean point would be \
+                        released, and restores would take the changed ones: restore it first, \
+                        with --before-change";
+            Risk::new(harm, "--expected").unless(expected)?;
+        }
+
         let marked_point_ids = marked.iter().map(ToString::to_string).collect();
         let still_held_point_id = still_held.map(|id| id.to_string()).unwrap_or_default();
 

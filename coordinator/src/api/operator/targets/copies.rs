@@ -9,6 +9,7 @@ use outrider_proto::status::status;
 use outrider_proto::target::Usage;
 use outrider_proto::{error_code, rpc};
 use outrider_state::offsite::{OffsiteCopy, OffsiteRefusal, Target, TargetChange};
+use outrider_state::points::choice::{DatedPoint, DoubtReason, PointDoubt};
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Refusal, State};
 use tonic::Status;
@@ -75,7 +76,7 @@ impl OperatorService {
         let listed = list(&state, &target, if r.point_id.is_empty() { &r.vm } else { "" });
         let (point, copy) = match (r.point_id.as_str(), r.vm.as_str()) {
             ("", "") => return Err(invalid("name a recovery point or a VM")),
-            ("", vm) => find(&target, &latest(&target, &listed, vm)?.point_id)?,
+            ("", vm) => find(&target, &latest(&state, &target, &listed, vm)?.point_id)?,
             (text, _) => find(&target, text)?,
         };
         if !copy.is_identified() {
@@ -229,7 +230,9 @@ fn find<'t>(target: &'t Target, text: &str) -> Result<(PointId, &'t OffsiteCopy)
 }
 
 /// The newest of one VM's points that is intact and trusted; else intact; else any.
+/// Follows the rule of [`State::choose_point`], for copies whose points may be gone.
 fn latest<'p>(
+    state: &State,
     target: &Target,
     points: &'p [rpc::OffsitePoint],
     vm: &str,
@@ -245,9 +248,28 @@ fn latest<'p>(
             ids: vms.into_iter().collect(),
         }));
     }
-    let latest = points.iter().max_by_key(|p| {
-        (p.state != "damaged", p.suspicion.is_empty(), copy_of(p).is_some_and(|copy| copy.good))
-    });
+
+    let rank = |point: &&rpc::OffsitePoint| {
+        let copy = copy_of(point);
+        let is_continued = copy.is_none_or(|copy| !state.is_left_behind(copy));
+        let is_good = copy.is_some_and(|copy| copy.good);
+        (point.state != "damaged", point.suspicion.is_empty(), is_continued, is_good)
+    };
+    let dated = |point: &rpc::OffsitePoint| {
+        Some(DatedPoint { id: point.point_id.parse().ok()?, taken_ms: copy_of(point)?.taken_ms })
+    };
+    let is_changed = |point: &rpc::OffsitePoint| {
+        let copy = dated(point).zip(copy_of(point));
+        copy.is_some_and(|(dated, copy)| state.may_copy_be_encrypted(&dated.id, copy))
+    };
+
+    let latest = points.iter().max_by_key(rank);
+    if let Some(newest) = latest.filter(|point| is_changed(point)).and_then(dated) {
+        let clean = points.iter().filter(|point| !is_changed(point)).max_by_key(rank);
+        let reason = DoubtReason::UnusualChange;
+        let earlier = clean.and_then(dated);
+        return Err(named(PointDoubt { vm_name: vm.to_owned(), reason, newest, earlier }.into()));
+    }
     latest.ok_or_else(|| {
         let message = format!("the target has no recovery point of VM {vm:?}; list its points with `outrider target points`");
         status(&error_code::TARGET_REFUSED, message)

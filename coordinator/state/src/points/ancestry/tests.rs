@@ -366,4 +366,10 @@ fn a_name_means_no_point_that_lacks_a_disk_of_an_earlier_one() {
 
     let partial = back_up_without(&mut sites, &["pass-through", "data"]);
     assert_eq!(choice(&sites, u64::MAX), Err([complete, partial]));
+
+    // Its VM no longer has any disk.
+    let detached = sites.back_up();
+    assert_eq!(choice(&sites, u64::MAX), Err([partial, detached]));
+    sites.world.state.retention.holds.clear();
+    assert_eq!(choice(&sites, u64::MAX), Ok(detached));
 }

@@ -54,8 +54,16 @@ impl World {
     }
 
     pub(in crate::world) async fn clear_change(&self, vm: String) -> Result<(), Status> {
-        let request = rpc::ClearUnusualChangeRequest { vm, ..Default::default() };
-        self.order(method!(RetentionClient::clear_unusual_change), request).await
+        let clear = async |expected| {
+            let request =
+                rpc::ClearUnusualChangeRequest { vm: vm.clone(), expected, dry_run: false };
+            self.order(method!(RetentionClient::clear_unusual_change), request).await
+        };
+
+        match clear(false).await {
+            Err(refusal) if refusal.message().contains("--expected") => clear(true).await,
+            result => result,
+        }
     }
 
     async fn group(&self, name: &str) -> Result<Option<rpc::Group>, Status> {
