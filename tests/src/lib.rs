@@ -74,3 +74,6 @@ pub fn seed() -> u64 {
     println!("OUTRIDER_SEED={seed}");
     seed
 }
+
+// Cargo.toml names these only to turn their features on.
+use {outrider_node as _, outrider_state as _, proptest as _};
