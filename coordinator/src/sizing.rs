@@ -84,6 +84,7 @@ impl MadeUp {
                 moved_back_ms: None,
                 started_ms: None,
                 kept_group: None,
+                superseded: Vec::new(),
                 traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);

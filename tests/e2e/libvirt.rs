@@ -13,6 +13,7 @@ mod kills;
 mod migration;
 mod orphans;
 mod restore;
+mod returned_original;
 mod rollback;
 mod shortest;
 mod standby;

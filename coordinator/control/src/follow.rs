@@ -11,6 +11,7 @@ pub(crate) mod controller;
 mod hosts;
 pub(crate) mod messages;
 mod placement;
+mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,9 +93,10 @@ impl PlacementTracker {
     /// Records an event and returns the changes that follow from it.
     pub fn apply(&mut self, event: FollowEvent, state: &State) -> Vec<Change> {
         let is_review = matches!(event, FollowEvent::Review);
+        let deletions = superseded::deletions(&event, state);
         let events = self.clones.filter(event, state, &self.unreachable);
         let changes = events.into_iter().flat_map(|event| self.apply_filtered(event, state));
-        let mut changes = Vec::from_iter(changes);
+        let mut changes = Vec::from_iter(changes.chain(deletions));
 
         if is_review {
             changes.extend(self.freed_duplicates(state));

@@ -176,6 +176,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
                 cluster_group: facts.cluster_group,
                 images,
                 is_pushed: false,
+                superseded_by: None,
             },
             held_back: blocker.cause,
             held_back_remedy: blocker.remedy,

@@ -193,7 +193,7 @@ impl State {
         if let Some(stream) = key.base_backups() {
             return self.group_of(&stream);
         }
-        let vm = self.vms.get(key)?;
+        let vm = self.vms.get(key).filter(|vm| !vm.is_superseded())?;
         if let Some(group) = self.kept_group(vm).filter(|_| !self.is_listed(key)) {
             return Some(group);
         }

@@ -14,4 +14,5 @@ pub mod moves;
 pub mod power;
 mod relocation;
 pub mod stuck;
+pub mod superseded;
 pub mod vms;

@@ -36,6 +36,7 @@ pub use work::{JobKind, Work};
 
 use crate::access::users::is_zero;
 use crate::facts::RunStats;
+use crate::inventory::superseded::SupersededInstance;
 use crate::pruning::{MIN_KEPT_ATTEMPTS, PruneSummary};
 
 /// All jobs.
@@ -107,6 +108,9 @@ pub struct Job {
     /// The VM that the restore replaces, once that has left the restore's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub followed_vm: Option<VmKey>,
+    /// The instance that a recovery leaves on another host of the VM's realm.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub supersedes: Option<SupersededInstance>,
     /// The VM of an instant recovery, from before its start. Unlike `restored_vm`, it may yet be
     /// discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]

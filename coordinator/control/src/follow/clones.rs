@@ -4,19 +4,24 @@
 //!
 //! The decision depends on the replicated state, and not on who was there first, so it is the same
 //! for every leader and every order of events.
+//!
+//! The original of a recovered VM gets an id of its own in the same way (rule F22).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::ids::{JobId, VmGuid, VmKey};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::images::{ImageFile, VmImages};
+use outrider_state::inventory::superseded::SupersededInstance;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
+use super::superseded::{self, as_superseded};
 use crate::events::{FollowEvent, VmInstance};
 
-/// The realized instances with images, as their agents reported them to this leader.
+/// The realized instances that have images or no cluster role, as their agents reported them to
+/// this leader.
 #[derive(Debug, Default)]
 pub(super) struct CloneFilter {
     /// By reported key and host.
@@ -30,8 +35,10 @@ pub(super) struct CloneFilter {
 #[derive(Debug)]
 struct ImageReport {
     instance: VmInstance,
-    /// The key under which it is shown, if it is a clone.
+    /// The key under which it is shown, if it is a clone or superseded.
     stand_in: Option<VmKey>,
+    /// The recovery of its VM during which the host reported it.
+    job: Option<JobId>,
     /// The original's images, as this host knows them.
     announced: Vec<String>,
 }
@@ -101,6 +108,13 @@ impl CloneFilter {
             })
     }
 
+    /// Whether the host's last report is of a superseded instance, even if no review has found that.
+    pub(super) fn is_superseded(&self, key: &VmKey, host: &str, state: &State) -> bool {
+        let report = self.reports.get(key).and_then(|by_host| by_host.get(host));
+
+        report.is_some_and(|report| self.superseded(host, &report.instance, state).is_some())
+    }
+
     pub(super) fn announce_originals(
         &mut self,
         state: &State,
@@ -133,15 +147,48 @@ impl CloneFilter {
         silent: &BTreeSet<String>,
         events: &mut Vec<FollowEvent>,
     ) {
-        let reports = self.reports.get(key).into_iter().flatten();
-        let outdated =
-            reports.filter(|(host, report)| all || self.is_outdated(host, report, state, silent));
+        let has_lost_original = self.drop_lost_originals(key, state, events);
+        let reports = || self.reports.get(key).into_iter().flatten();
+
+        // The state may show the facts of the original, which hid those of the recovered VM.
+        let is_superseded = |(host, report): (&String, &ImageReport)| {
+            report.stand_in.is_none() && self.superseded(host, &report.instance, state).is_some()
+        };
+        let was_hidden = has_lost_original || reports().any(is_superseded);
+        let holder = state.vms.get(key).and_then(|vm| vm.host.as_ref()).filter(|_| was_hidden);
+
+        let outdated = reports().filter(|(host, report)| {
+            all && !report.instance.facts.traits.images.is_empty()
+                || holder == Some(*host)
+                || self.is_outdated(host, report, state, silent)
+        });
         let outdated: Vec<_> =
             outdated.map(|(host, r)| (host.clone(), r.instance.clone())).collect();
         for (host, instance) in outdated {
             let instance = self.classify(&host, instance, state, silent, events);
             events.push(FollowEvent::Seen { host, instance });
         }
+    }
+
+    /// What a lost host reported before the recovery proves nothing. It reports again if it returns.
+    fn drop_lost_originals(
+        &mut self,
+        key: &VmKey,
+        state: &State,
+        events: &mut Vec<FollowEvent>,
+    ) -> bool {
+        let lost = self.reports.get(key).into_iter().flatten().filter(|(host, report)| {
+            let former = self.superseded(host, &report.instance, state);
+            let recovery = former.filter(|former| former.host == **host).and_then(|it| it.job);
+            report.stand_in.is_none() && recovery.is_some() && report.job != recovery
+        });
+        let hosts = Vec::from_iter(lost.map(|(host, _)| host.clone()));
+
+        for host in &hosts {
+            self.remove(key, host, events);
+            events.push(FollowEvent::Gone { host: host.clone(), vm: key.clone() });
+        }
+        !hosts.is_empty()
     }
 
     fn is_outdated(
@@ -151,8 +198,43 @@ impl CloneFilter {
         state: &State,
         silent: &BTreeSet<String>,
     ) -> bool {
-        self.original_of(host, &report.instance, state, silent).is_some()
-            != report.stand_in.is_some()
+        let shown = self.under_own_id(host, &report.instance, state, silent);
+
+        shown.map(|shown| shown.facts.vm) != report.stand_in
+    }
+
+    /// The instance as it is shown, unless it is the VM itself.
+    fn under_own_id(
+        &self,
+        host: &str,
+        instance: &VmInstance,
+        state: &State,
+        silent: &BTreeSet<String>,
+    ) -> Option<VmInstance> {
+        if self.superseded(host, instance, state).is_some() {
+            return Some(as_superseded(host, instance));
+        }
+        if instance.facts.traits.images.is_empty() {
+            return None;
+        }
+        self.original_of(host, instance, state, silent).map(|vm| as_clone(host, instance, vm))
+    }
+
+    fn superseded<'s>(
+        &self,
+        host: &str,
+        instance: &VmInstance,
+        state: &'s State,
+    ) -> Option<&'s SupersededInstance> {
+        let former = superseded::record_of(host, instance, state);
+
+        former.filter(|_| !self.has_migrated_to(host, instance))
+    }
+
+    fn has_migrated_to(&self, host: &str, instance: &VmInstance) -> bool {
+        let departure = self.departures.get(&instance.facts.vm);
+
+        instance.hints.arrived && departure.is_some_and(|clones| !clones.contains(host))
     }
 
     /// Records an instance, and returns it as the other rules see it.
@@ -166,17 +248,18 @@ impl CloneFilter {
     ) -> VmInstance {
         let key = instance.facts.vm.clone();
         self.note_departure(host, &instance, state);
-        if !instance.realized || instance.facts.traits.images.is_empty() {
+        let is_placed_by_cluster =
+            instance.facts.clustered && instance.facts.traits.images.is_empty();
+        if !instance.realized || is_placed_by_cluster {
             self.remove(&key, host, events);
             return instance;
         }
-        let clone = self
-            .original_of(host, &instance, state, silent)
-            .map(|vm| as_clone(host, &instance, vm));
+        let clone = self.under_own_id(host, &instance, state, silent);
         let stand_in = clone.as_ref().map(|clone| clone.facts.vm.clone());
         let report = ImageReport {
             instance: instance.clone(),
             stand_in: stand_in.clone(),
+            job: state.recovery_of(&key).map(|job| job.id),
             announced: Vec::new(),
         };
         let before = self.reports.entry(key.clone()).or_default().insert(host.to_owned(), report);
@@ -219,22 +302,23 @@ impl CloneFilter {
         let on_same_host = known.host == host;
         let has_same_path = |image: &ImageFile| known.top.iter().any(|own| own.path == image.path);
         if overlap(&now.top, &known.top)
+            || superseded::awaits_images_from(host, key, state)
             || is_same_process(host, now, known)
             || on_same_host && now.top.iter().any(has_same_path)
         {
             return None;
         }
         let has_its_name = instance.facts.name == vm.name;
-        let departure = self.departures.get(key);
-        if has_its_name
-            && instance.hints.arrived
-            && departure.is_some_and(|clones| !clones.contains(host))
-        {
+        if has_its_name && self.has_migrated_to(host, instance) {
             return None;
         }
         // The remaining explanations hold only for a VM that does not run elsewhere.
         let runs_elsewhere = self.reports.get(key).into_iter().flatten().any(|(other, report)| {
-            other != host && report.stand_in.is_none() && !silent.contains(other)
+            other != host
+                && report.stand_in.is_none()
+                && !report.instance.facts.traits.images.is_empty()
+                && !silent.contains(other)
+                && self.superseded(other, &report.instance, state).is_none()
         });
         // On another host, an overlay is a linked clone, unless the VM's host has failed.
         let snapshot_or_commit = (on_same_host || vm.gone_since_ms.is_none())
@@ -262,7 +346,7 @@ impl CloneFilter {
     }
 }
 
-fn overlap(these: &[ImageFile], those: &[ImageFile]) -> bool {
+pub(super) fn overlap(these: &[ImageFile], those: &[ImageFile]) -> bool {
     these.iter().any(|image| those.iter().any(|other| image.is(other)))
 }
 

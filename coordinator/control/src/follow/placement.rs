@@ -64,7 +64,9 @@ impl PlacementTracker {
             return;
         }
         let known = state.vms.get(key);
-        let claims = self.claims(key).filter(|(host, _)| !is_copy(known, host));
+        let claims = self.claims(key).filter(|(host, _)| {
+            !is_copy(known, host) && !self.clones.is_superseded(key, host, state)
+        });
         let Some((newest, report)) = claims.max_by_key(|(host, report)| (report.since, *host))
         else {
             return;

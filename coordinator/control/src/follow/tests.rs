@@ -12,6 +12,7 @@ mod relocation;
 mod replicas;
 mod standalone;
 mod succession;
+mod superseded;
 
 /// A world whose VMs are followed as by a leader.
 struct Lead {

@@ -296,6 +296,9 @@ impl<'s> ProtectionEvaluator<'s> {
         if let Some(since_ms) = vm.gone_since_ms {
             return self.absent(subject, since_ms);
         }
+        if let Some(found) = self.superseded(subject) {
+            return found;
+        }
         if let Some(BackupBlocker { cause, remedy }) = vm.backup_blocker() {
             return Finding::new(
                 Condition::Failing,

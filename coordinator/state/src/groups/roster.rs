@@ -64,6 +64,9 @@ impl<'s> MembershipIndex<'s> {
         if let Some(stream) = key.base_backups() {
             return self.group_of(&stream, self.state.vms.get(&stream)?);
         }
+        if vm.is_superseded() {
+            return None;
+        }
         if let Some(group) = self.named.get(key) {
             return Some(*group);
         }

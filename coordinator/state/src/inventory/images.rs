@@ -55,15 +55,16 @@ impl ImageFile {
 }
 
 impl State {
-    /// Whether `clone` is shown as a clone of `original`.
+    /// Whether `clone` is shown as a clone of `original`, or as an instance that it has superseded.
     pub fn is_clone_of(&self, clone: &VmKey, original: &VmKey) -> bool {
-        let of = self.vms.get(clone).and_then(|vm| vm.traits.images.clone_of);
+        let traits = self.vms.get(clone).map(|vm| &vm.traits);
+        let of = traits.and_then(|traits| traits.superseded_by.or(traits.images.clone_of));
         of.is_some_and(|guid| *original == VmKey { guid, ..clone.clone() })
     }
 
     /// Makes the images of a clone those of the VM, at an operator's request. Follow then finds the
     /// VM where the clone runs.
-    pub(crate) fn accept_clone(&mut self, clone: &VmKey, original: &VmKey) -> Outcome {
+    pub(crate) fn accept_clone(&mut self, clone: &VmKey, original: &VmKey, now: u64) -> Outcome {
         // A job that waits for its next attempt would leave its checkpoint at the original.
         let has_checkpoint = |job: &Job| {
             self.members.level >= levels::CLONE_CHECKPOINTS
@@ -73,6 +74,8 @@ impl State {
         if let Some(job) = active.filter(|job| job.lease().is_some() || has_checkpoint(job)) {
             return Refusal::Busy { vm: original.clone(), job: job.id }.into();
         }
+        self.reinstate_superseded(clone, original, now);
+
         let images = self.vms.get(clone).map(|vm| vm.traits.images.clone()).unwrap_or_default();
         let Some(vm) = self.vms.get_mut(original) else {
             return Refusal::UnknownVm(original.clone()).into();

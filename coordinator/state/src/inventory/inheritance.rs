@@ -24,7 +24,7 @@ impl State {
         now: u64,
     ) -> Outcome {
         if self.is_clone_of(heir, from) {
-            return self.accept_clone(heir, from);
+            return self.accept_clone(heir, from, now);
         }
         if let Some(refusal) = self.cannot_inherit(heir, from, || self.keeps_its_history(from)) {
             return refusal.into();

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::images::VmImages;
 use super::moves::VmMove;
 use super::power::PowerState;
+use super::superseded::SupersededInstance;
 use crate::facts::DiskInfo;
 use crate::groups::change::PauseRecord;
 use crate::groups::kept::KeptGroup;
@@ -74,6 +75,9 @@ pub struct Vm {
     /// Set while a restore may change what the patterns of its group match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_group: Option<KeptGroup>,
+    /// The instances with its key that recoveries have left on other hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<SupersededInstance>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
@@ -96,6 +100,9 @@ pub struct VmTraits {
     /// A stream that programs send to its agent. No schedule or operator can start its backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_pushed: bool,
+    /// Of an original that is shown beside its recovered VM: the GUID that both really have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<VmGuid>,
 }
 
 impl VmTraits {
@@ -290,6 +297,7 @@ impl State {
             moved_back_ms: None,
             started_ms: None,
             kept_group: None,
+            superseded: Vec::new(),
         });
         if s.state.is_running() && vm.state != s.state && self.members.level >= levels::VM_STARTS {
             vm.started_ms = Some(now);
@@ -359,6 +367,7 @@ impl State {
         };
         if !runs {
             vm.clones.remove(&host);
+            vm.forget_superseded_on(&host);
         } else if vm.host.as_ref().is_some_and(|holder| *holder != host) {
             vm.clones.insert(host);
         }

@@ -75,6 +75,7 @@ impl State {
         // Members of older releases do not number jobs.
         let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
         let newest = self.points.of(&new.vm).map(|point| point.taken_ms).max();
+        let supersedes = self.instance_to_supersede(&new);
         self.jobs.insert(Job {
             id,
             number,
@@ -101,6 +102,7 @@ impl State {
             is_incomplete: false,
             in_place: false,
             followed_vm: None,
+            supersedes,
             registered_vm: None,
             hooks: Vec::new(),
             scheduled: new.scheduled,

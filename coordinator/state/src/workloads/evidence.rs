@@ -177,7 +177,7 @@ impl State {
             if !(restore.options.overwrite && job.in_place) {
                 self.hold_abandoned_point(new, restore.point, now);
             }
-            return;
+            return self.complete_recovery(job, now);
         }
 
         let Some(point) = self.points.get(&restore.point) else { return };

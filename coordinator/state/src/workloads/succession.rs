@@ -54,6 +54,7 @@ impl State {
                 let mut new = Vm { host, gone_since_ms: Some(now), ..old.clone() };
                 (new.traits.images, new.clones, new.relocated_to) = Default::default();
                 new.kept_group = None;
+                new.superseded.clear();
                 new
             });
             new.first_seen_ms = new.first_seen_ms.min(old.first_seen_ms);

@@ -59,6 +59,55 @@ impl ProtectionEvaluator<'_> {
         Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupMissing))
     }
 
+    /// The original of a VM that was recovered with its GUID on another host of its realm.
+    pub(super) fn superseded(&self, subject: &Subject<'_>) -> Option<Finding> {
+        let Subject { key, vm, .. } = *subject;
+        let current = VmKey { guid: vm.traits.superseded_by?, ..key.clone() };
+        let host = vm.host.as_deref().unwrap_or_default();
+
+        let instances = self.instances();
+        let is_running = instances.is_running(key);
+        let recovered = instances.get(&current).filter(|it| it.status != InstanceStatus::Lost);
+        let is_deleted = self.state.vms.get(&current).is_none_or(|vm| !self.state.is_off(vm));
+
+        if recovered.is_none() && is_deleted {
+            let why = format!(
+                "is not backed up: it is the original on host {host} of the recovered VM \
+                 {current}, which no host has now"
+            );
+            let next = format!(
+                "restore that VM, which has the later data, and delete this one; to go on with \
+                 this one instead, run `outrider vm inherit {} --from {}`",
+                quote(key),
+                quote(&current)
+            );
+            let condition = if is_running { Condition::Failing } else { Condition::Copy };
+            let finding = Finding::new(condition, why, next);
+            return Some(finding.alarm_if(is_running, AlarmCode::BackupMissing));
+        }
+
+        let place = instances.get(&current)?.place();
+        if !is_running {
+            let why = format!(
+                "is the original on host {host}, and is not backed up: the recovered VM {place} \
+                 has taken its place"
+            );
+            let next = format!("delete it on host {host}, so that it cannot start again");
+            return Some(Finding::new(Condition::Copy, why, next));
+        }
+
+        let too = if instances.is_running(&current) { " and runs, too" } else { "" };
+        let why = format!(
+            "runs again on host {host}, although the recovered VM {place} ({current}) has taken \
+             its place{too}; only that one is backed up"
+        );
+        let next = format!(
+            "turn off the one on host {host}, which lacks what was written since the recovery; \
+             save what you need of its data, and delete it"
+        );
+        Some(Finding::new(Condition::Copy, why, next).alarm(AlarmCode::SplitBrain))
+    }
+
     /// A former instance that runs while the current one does. Standbys have their own alarm.
     pub(super) fn beside_successor(
         &self,
