@@ -1,6 +1,7 @@
 //! The interface for disks that the hypervisor encrypts. A recovery point holds them as their guest
 //! sees them, so a restore has to encrypt them again.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,6 +25,9 @@ pub fn has_encrypted_disk(domain_xml: &[u8]) -> bool {
     String::from_utf8_lossy(domain_xml).contains("<encryption format=")
 }
 
+/// Makes a secret passphrase that is always the same for one name.
+pub type DerivePassphrase<'a> = &'a (dyn Fn(&str) -> Vec<u8> + Sync);
+
 /// Creates, opens and attaches encrypted disks.
 #[async_trait]
 pub trait DiskEncryption: Send + Sync {
@@ -33,6 +37,19 @@ pub trait DiskEncryption: Send + Sync {
         config: &PointConfig,
         slot: &str,
     ) -> Result<DiskProtection, HypervisorError>;
+
+    /// The key that takes the place of one that is [unavailable](DiskProtection::KeyUnavailable).
+    /// If the hypervisor does not have it yet, `derive` makes its passphrase from its name. Changes
+    /// nothing.
+    async fn substitute_key(
+        &self,
+        config: &PointConfig,
+        slot: &str,
+        derive: Option<DerivePassphrase<'_>>,
+    ) -> Result<DiskKey, HypervisorError>;
+
+    /// Whether each disk of an existing VM is encrypted, by slot.
+    async fn encrypted_slots(&self, vm: VmGuid) -> Result<BTreeMap<String, bool>, HypervisorError>;
 
     /// A key for the disks of a test VM, which [`crate::RestoreTarget::discard_vm`] removes with it.
     fn temporary_key(&self, job: JobId, passphrase: Vec<u8>) -> DiskKey;
@@ -87,9 +104,8 @@ pub enum DiskProtection {
     Plain,
     /// Encrypted with this key.
     Encrypted(DiskKey),
-    /// Encrypted with a key that neither the point nor this host gives out. The text says why, and
-    /// what to do.
-    KeyUnavailable(String),
+    /// Encrypted with a key that neither the point nor this host gives out.
+    KeyUnavailable,
 }
 
 /// What encrypts a disk.
@@ -103,6 +119,8 @@ pub struct DiskKey {
     pub definition: Option<String>,
     /// The files of the recovery point that this host does not need once the key is installed.
     pub redundant_files: Vec<String>,
+    /// If it is a [substitute](DiskEncryption::substitute_key): what operators are told of it.
+    pub substitution: Option<String>,
 }
 
 impl std::fmt::Debug for DiskKey {

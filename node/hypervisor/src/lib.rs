@@ -54,7 +54,9 @@ pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
 pub use busy_wait::BusyWait;
 pub use cluster::{FailoverCluster, RoleState, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
-pub use encryption::{DOMAIN_XML, DiskEncryption, DiskKey, DiskProtection, has_encrypted_disk};
+pub use encryption::{
+    DOMAIN_XML, DerivePassphrase, DiskEncryption, DiskKey, DiskProtection, has_encrypted_disk,
+};
 pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::FrozenSource;
 pub use guardians::GuardianStore;

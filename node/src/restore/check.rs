@@ -40,7 +40,7 @@ use super::space::volumes::HostVolumes;
 use super::space::{SpaceGuard, SpaceNeed};
 use super::write::config::config_path;
 use super::write::{kept_disks, takeover};
-use super::{RestoreContext, blocking};
+use super::{RestoreContext, blocking, encryption};
 use crate::job::JobError;
 
 const WAYS_OUT_IN_PLACE: &str = "the old disks stay until the restored VM exists, so both have to \
@@ -89,6 +89,7 @@ pub(super) async fn run(
     // An attempt that finds the old VM stopped has to go on, whatever the host lacks.
     let mut new = inputs.new_vm(&target, inputs.config().await?);
     new.disk_keys = inputs.disk_keys(&new.config, context.lease.job()).await?;
+    warnings.extend(encryption::notes(&new.disk_keys));
     let vm_to_stop = target.replaces.filter(|_| !target.has_stopped_old_vm());
     if let Some(old_vm) = vm_to_stop {
         new.shared_disks = Some(hypervisor.shared_disks(old_vm, &new).await?);
@@ -144,6 +145,7 @@ async fn check_replacement(
     let effects = inputs.hypervisor.restore_effects(new).await?;
     inputs.check_startable(&effects.missing, true)?;
     inputs.accept(inputs.belongings(old_vm, new).await?.risk())?;
+    inputs.check_encryption_stays(old_vm, &new.disk_keys).await?;
 
     // If the replacement fails, the old VM is defined again from a copy of these files.
     if let Some(planned_vms) = inputs.hypervisor.planned_vms() {

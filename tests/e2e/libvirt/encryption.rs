@@ -4,7 +4,7 @@ use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::cli;
 
 use super::daemon::{Daemon, IMAGES};
-use super::fixture::LibvirtFabric;
+use super::fixture::{HOSTS, LibvirtFabric};
 use super::in_place::{SECRET, shell};
 use super::switches::{guest_write, start};
 use crate::standby::holds;
@@ -70,13 +70,34 @@ fn exposing_files(site: &LibvirtFabric) -> String {
     shell(site, &format!("grep -rlF -e {PLAIN_TEXT} -e sesame . || true"))
 }
 
+fn assert_needs_decrypt(site: &LibvirtFabric, command: &str) {
+    let refused = cli(&site.fabric, &Vec::from_iter(command.split(' ')));
+    let said = format!("{}{}", refused.stdout, refused.stderr);
+
+    assert!(refused.code != Some(0) && said.contains("--decrypt accepts this"), "{refused:?}");
+}
+
 /// Checks that the passphrase opens a disk, and that this holds the guest's data and then zeros.
 fn assert_content(host: &Daemon, vm: &str, target: &str, byte: u8) {
+    assert_content_with(host, vm, target, byte, "sesame");
+}
+
+/// The passphrase of the new secret that a restore has given to a domain's disks.
+fn new_passphrase(host: &Daemon, vm: &str) -> String {
+    let xml = host.virsh(&format!("dumpxml {vm}"));
+    let (_, rest) = xml.split_once("type='passphrase' uuid='").expect("an encrypted disk");
+    let (uuid, _) = rest.split_once('\'').expect("a UUID");
+    assert_ne!(uuid, SECRET);
+
+    host.virsh(&format!("secret-get-value --plain {uuid}"))
+}
+
+fn assert_content_with(host: &Daemon, vm: &str, target: &str, byte: u8, passphrase: &str) {
     let file = host.disk(vm, target);
     let driver =
         if file.ends_with("raw") { "luks,key-secret=k" } else { "qcow2,encrypt.key-secret=k" };
     let read = format!(
-        "qemu-io -r -U --object secret,id=k,data=sesame \
+        "qemu-io -r -U --object secret,id=k,data={passphrase} \
          --image-opts 'driver={driver},file.filename={file}' \
          -c 'read -q -P {byte} 0 64k' -c 'read -q -P 0 64k 4032k'"
     );
@@ -112,31 +133,101 @@ async fn an_instant_recovery_fills_an_encrypted_image() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_its_secret_a_disk_is_tested_with_a_key_of_its_own_and_restored_only_with_consent()
-{
+async fn with_a_private_secret_a_test_leaves_no_key_and_plain_data_needs_consent() {
     let Some(site) = LibvirtFabric::start(1, "").await else { return };
     let host = &site.hosts[0];
     back_up_domain(&site, &["qcow2"], true).await;
     let secrets = host.virsh("secret-list");
-    let exported = site.image("exported");
 
-    for command in [
-        "restore --vm web --name copy --wait".to_owned(),
-        format!("disk restore --vm web --disk 1 --to {IMAGES} --wait"),
-        format!("export --vm web --to {}", exported.display()),
-    ] {
-        let refused = cli(&site.fabric, &Vec::from_iter(command.split(' ')));
-        let said = format!("{}{}", refused.stdout, refused.stderr);
-        assert!(refused.code != Some(0) && said.contains("--decrypt accepts this"), "{refused:?}");
-    }
-    assert_eq!(exposing_files(&site), "");
-
+    assert_needs_decrypt(&site, &format!("export --vm web --to {}", site.image("ex").display()));
     site.outrider("restore --vm web --test --wait");
     assert_eq!(host.virsh("secret-list"), secrets);
+    assert_eq!(exposing_files(&site), "");
 
     site.outrider("restore --vm web --name copy --decrypt --power-on --wait");
     assert!(!host.virsh("dumpxml copy").contains("<encryption"));
     assert_ne!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_secret_gets_a_substitute_also_on_another_host_and_the_original_still_starts() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    back_up_domain(&site, &["qcow2"], true).await;
+
+    for (host, name) in site.hosts.iter().zip(HOSTS) {
+        let copy = format!("on-{name}");
+        let said = site.outrider(&format!(
+            "restore --vm web --name {copy} --to-host {name} --power-on --wait"
+        ));
+        assert!(said.contains("virsh secret-get-value"), "{said}");
+        assert_content_with(host, &copy, "vda", 90, &new_passphrase(host, &copy));
+    }
+
+    let host = &site.hosts[0];
+    host.virsh("destroy web");
+    let said = site.outrider("disk restore --vm web --disk 1 --attach-to web --wait");
+    assert!(said.contains("virsh secret-get-value"), "{said}");
+    host.virsh("start web");
+    assert_content(host, "web", "vda", 90);
+    assert_content_with(host, "web", "vdb", 90, &new_passphrase(host, "on-kvm1"));
+    assert_eq!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_keeps_the_substitute_for_a_private_secret_through_updates_and_its_failover() {
+    let Some(site) = LibvirtFabric::start(2, "").await else { return };
+    back_up_domain(&site, &["qcow2"], true).await;
+    site.outrider("group create gold --every 0s --vm web");
+    site.outrider("standby enable gold --to-host kvm2");
+    let first = site.operator().backed_up("web", BackupKind::Incremental).await;
+    holds(&site.fabric, "web", &first).await;
+
+    // This does not open the disks that the standby already has.
+    let (xml, host) = (format!("{IMAGES}/secret.xml"), &site.hosts[1]);
+    let definition = format!("<secret private='no'><uuid>{SECRET}</uuid></secret>");
+    std::fs::write(site.image(&xml), definition).expect("written");
+    host.virsh(&format!("secret-define {xml}; secret-set-value {SECRET} b3RoZXI="));
+
+    guest_write(&site.hosts[0], 0, "-P 91 0 64k");
+    let second = site.operator().backed_up("web", BackupKind::Incremental).await;
+    holds(&site.fabric, "web", &second).await;
+
+    site.hosts[0].virsh("destroy web");
+    site.known("web", 0, "off").await;
+    site.outrider("standby failover --vm web --unplanned");
+    assert_eq!(host.virsh("domstate web"), "running");
+    assert_content_with(host, "web", "vda", 91, &new_passphrase(host, "web"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_point_from_before_the_encryption_replaces_a_domain_only_with_consent() {
+    let Some(site) = LibvirtFabric::start(1, "").await else { return };
+    let host = &site.hosts[0];
+    shell(&site, "image plain 90");
+    start(&site, "web", &["plain"], "").await;
+    site.operator().backed_up("web", BackupKind::Full).await;
+
+    let encrypt = format!(
+        "virsh destroy web; rm plain.qcow2
+         echo \"<secret private='no'><uuid>{SECRET}</uuid></secret>\" >new.xml
+         virsh secret-define new.xml; virsh secret-set-value {SECRET} $(printf sesame | base64)
+         for _ in 1 2 3 4 5; do
+             qemu-img create --object secret,id=k,data=sesame -f qcow2 \
+                 -o encrypt.format=luks,encrypt.key-secret=k,encrypt.iter-time=10 \
+                 plain.qcow2 4M && break
+         done
+         luks=\"<encryption format='luks'><secret type='passphrase' uuid='{SECRET}'/></encryption>\"
+         virsh dumpxml web | sed \"s|</disk>|$luks&|\" >new.xml; virsh define new.xml"
+    );
+    shell(&site, &encrypt);
+    host.virsh("start web");
+
+    assert_needs_decrypt(&site, "restore --vm web --overwrite --wait");
+    assert_eq!(host.virsh("domstate web"), "running");
+    assert_eq!(exposing_files(&site), "");
+
+    site.outrider("restore --vm web --overwrite --decrypt --wait");
+    assert!(!host.virsh("dumpxml web").contains("<encryption"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,7 @@
-//! Restores disks with LUKS, under the secret that their definition names.
+//! Restores disks with LUKS, under the secret that their definition names, or under a substitute
+//! if its value is out of reach.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -8,20 +10,25 @@ use outrider_disk::DiskError;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::PointConfig;
 use outrider_hypervisor::{
-    DOMAIN_XML, DiskAccess, DiskEncryption, DiskKey, DiskProtection, HypervisorError, NewDisk,
+    DOMAIN_XML, DerivePassphrase, DiskAccess, DiskEncryption, DiskKey, DiskProtection,
+    HypervisorError, NewDisk,
 };
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_qemu::image::luks;
-use roxmltree::Document;
+use roxmltree::{Document, Node};
+use uuid::Uuid;
 
 use crate::client::resources::NO_SECRET;
 use crate::definition::requirements::{SecretId, secret_id};
 use crate::definition::secrets::{name_of, secret_reference, stored_names};
-use crate::domain::Disk;
+use crate::domain::{Disk, Domain};
 use crate::error::LibvirtError;
-use crate::xml::{child, children};
+use crate::xml::{child, children, escape};
 use crate::{Host, Libvirt};
+
+/// A substitute that an administrator has made private gets a substitute itself, this often.
+const MAX_SUBSTITUTES: usize = 8;
 
 #[async_trait]
 impl DiskEncryption for Libvirt {
@@ -34,11 +41,58 @@ impl DiskEncryption for Libvirt {
 
         Ok(match disk_secret(&String::from_utf8_lossy(xml), slot)? {
             DiskSecret::Unneeded => DiskProtection::Plain,
-            DiskSecret::Unnamed => {
-                DiskProtection::KeyUnavailable("its definition names no secret".into())
-            }
+            DiskSecret::Unnamed => DiskProtection::KeyUnavailable,
             DiskSecret::Named(id) => self.host.find_key(&id, config).await?,
         })
+    }
+
+    async fn substitute_key(
+        &self,
+        config: &PointConfig,
+        slot: &str,
+        derive: Option<DerivePassphrase<'_>>,
+    ) -> Result<DiskKey, HypervisorError> {
+        let xml = String::from_utf8_lossy(config.content(DOMAIN_XML).unwrap_or_default());
+        let original = match disk_secret(&xml, slot)? {
+            DiskSecret::Named(id) => name_of(&id),
+            DiskSecret::Unneeded | DiskSecret::Unnamed => {
+                format!("of {}", Domain::parse(&xml)?.vm)
+            }
+        };
+
+        let mut uuid = substitute_uuid(&original);
+        for _ in 0..MAX_SUBSTITUTES {
+            let error = match self.host.client.secret_value(&SecretId::Uuid(uuid)).await {
+                Ok(value) => return Ok(substitute(uuid, &original, value, true)),
+                Err(error) => error,
+            };
+
+            match (error.code(), derive) {
+                (Some(NO_SECRET), Some(derive)) => {
+                    return Ok(substitute(uuid, &original, derive(&uuid.to_string()), false));
+                }
+                (Some(NO_SECRET) | None, _) => {
+                    return Err(LibvirtError::host("read a secret")(error).into());
+                }
+                (Some(_), _) => uuid = substitute_uuid(&uuid.to_string()),
+            }
+        }
+
+        Err(HypervisorError::Unsupported {
+            doing: format!("encrypt disk {slot}, because libvirt gives out no secret for it"),
+            remedy: "check that libvirt's secret driver runs, and that the agent may read secrets",
+        })
+    }
+
+    async fn encrypted_slots(&self, vm: VmGuid) -> Result<BTreeMap<String, bool>, HypervisorError> {
+        let client = &self.host.client;
+        let mut slots = encrypted_slots(&client.inactive_xml(vm).await?)?;
+
+        // Only the running domain lists its backing files, and a disk of this run.
+        for (slot, is_encrypted) in encrypted_slots(&client.xml(vm).await?)? {
+            *slots.entry(slot).or_default() |= is_encrypted;
+        }
+        Ok(slots)
     }
 
     fn temporary_key(&self, job: JobId, passphrase: Vec<u8>) -> DiskKey {
@@ -51,6 +105,7 @@ impl DiskEncryption for Libvirt {
             reference: secret_reference(&SecretId::Uuid(job.0)),
             definition: Some(definition),
             redundant_files: Vec::new(),
+            substitution: None,
         }
     }
 
@@ -125,6 +180,7 @@ impl Host {
                 reference,
                 definition,
                 redundant_files,
+                substitution: None,
             })
         };
 
@@ -138,12 +194,7 @@ impl Host {
         Ok(match stored_xml.zip(stored_value) {
             Some((xml, value)) if is_missing => key(value.to_vec(), Some(xml.into_owned()), true),
             Some((_, value)) => key(value.to_vec(), None, false),
-            None => DiskProtection::KeyUnavailable(format!(
-                "the recovery point lacks its secret {}, which is {} on the host. Define it there \
-                 with private='no', and run `virsh secret-set-value`",
-                name_of(id),
-                if is_missing { "missing" } else { "private" }
-            )),
+            None => DiskProtection::KeyUnavailable,
         })
     }
 
@@ -155,6 +206,49 @@ impl Host {
             removed => removed.map_err(LibvirtError::host("remove a secret")),
         }
     }
+}
+
+/// The same on all hosts, so that each attempt of a job and each update of a standby finds it.
+fn substitute_uuid(original: &str) -> Uuid {
+    let hash = blake3::hash(format!("outrider substitute for secret\0{original}").as_bytes());
+    let bytes = std::array::from_fn(|i| hash.as_bytes()[i]);
+
+    uuid::Builder::from_custom_bytes(bytes).into_uuid()
+}
+
+/// It is not private, so that recovery points hold it, and the operator can read its passphrase. It
+/// has no usage, which the original's secret may occupy.
+fn substitute(uuid: Uuid, original: &str, passphrase: Vec<u8>, is_defined: bool) -> DiskKey {
+    let definition = format!(
+        "<secret ephemeral='no' private='no'><uuid>{uuid}</uuid>\
+         <description>for disks that Outrider has restored, instead of secret {}</description>\
+         </secret>",
+        escape(original)
+    );
+    let substitution = format!(
+        "neither the host nor the recovery point gives out the value of secret {original}, which \
+         stays as it is, so the new secret {uuid} encrypts the disks instead; it is not private, \
+         and `virsh secret-get-value {uuid}` shows its passphrase"
+    );
+
+    DiskKey {
+        passphrase,
+        reference: secret_reference(&SecretId::Uuid(uuid)),
+        definition: (!is_defined).then_some(definition),
+        redundant_files: Vec::new(),
+        substitution: Some(substitution),
+    }
+}
+
+fn encrypted_slots(xml: &str) -> Result<BTreeMap<String, bool>, LibvirtError> {
+    let document = Document::parse(xml)?;
+    let devices = child(document.root_element(), "devices").ok_or(LibvirtError::NotADomain)?;
+
+    let slot = |node: Node<'_, '_>| {
+        let disk = Disk::parse(node).filter(|disk| !disk.shared)?;
+        Some((disk.slot, node.descendants().any(|part| part.has_tag_name("encryption"))))
+    };
+    Ok(children(devices, "disk").filter_map(slot).collect())
 }
 
 #[derive(Debug, PartialEq, Eq)]

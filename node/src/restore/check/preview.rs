@@ -104,6 +104,7 @@ pub(crate) async fn run(
 
     let mut new = inputs.new_vm(&target, inputs.config().await?);
     new.disk_keys = inputs.disk_keys(&new.config, JobId::random()).await?;
+    preview.remarks.extend(crate::restore::encryption::notes(&new.disk_keys));
     let deletions = match target.replaces {
         Some(old_vm) => {
             Some(add_replacement(inputs, &target, old_vm, &mut new, question, preview).await?)
@@ -120,6 +121,7 @@ pub(crate) async fn run(
     inputs.check_role(&new).await?;
     if let Some(old_vm) = target.replaces {
         inputs.accept(inputs.belongings(old_vm, &new).await?.risk())?;
+        inputs.check_encryption_stays(old_vm, &new.disk_keys).await?;
 
         let targets = super::clones::merge_targets(&hypervisor.vm_files(old_vm).await?);
         let used_elsewhere = BTreeMap::from_iter(question.used_files.clone());

@@ -465,8 +465,10 @@ impl Record {
         };
 
         let encrypted_disks = contents.disks.iter().filter(|disk| disk.is_encrypted);
-        let slots = encrypted_disks.map(|disk| disk.manifest.slot.clone()).collect();
-        let disk_keys = encryption::standby_keys(hypervisor.as_ref(), &config, slots).await?;
+        let slots =
+            encrypted_disks.map(|disk| (disk.manifest.slot.clone(), disk.has_substitute_key));
+        let disk_keys =
+            encryption::standby_keys(hypervisor.as_ref(), None, &config, slots.collect()).await?;
 
         let own_files = contents.disks.iter().map(|disk| (disk, folder.join(disk.file())));
         let overlaid = own_files.zip(&files).filter(|((_, own_file), file)| own_file != *file);

@@ -111,6 +111,9 @@ pub(super) struct StandbyDisk {
     pub(super) is_released: bool,
     #[serde(default)]
     pub(super) is_encrypted: bool,
+    /// Whether its key is a substitute for the one that the VM's definition names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_substitute_key: bool,
 }
 
 impl StandbyDisk {

@@ -163,6 +163,11 @@ impl OpenStandby<'_> {
         );
 
         let keys = self.install_keys(inputs).await?;
+        // Later updates find the secret, and have nothing new to say.
+        if keys.values().any(|key| key.definition.is_some()) {
+            self.notes.extend(encryption::notes(&keys));
+        }
+
         context.phase("writing disks");
         let contents = Box::pin(self.stage(
             inputs,
@@ -207,8 +212,15 @@ impl OpenStandby<'_> {
         let Some(encryption) = hypervisor.disk_encryption() else { return Ok(DiskKeys::new()) };
 
         let config = inputs.config().await?;
-        let slots = inputs.manifest.disks.iter().map(|disk| disk.slot.clone()).collect();
-        let keys = encryption::standby_keys(hypervisor.as_ref(), &config, slots).await?;
+        let has_substitute = |slot: &str| {
+            let mut disks = self.record.disks().iter();
+            disks.any(|disk| disk.manifest.slot == slot && disk.has_substitute_key)
+        };
+        let disks = inputs.manifest.disks.iter();
+        let slots = disks.map(|disk| (disk.slot.clone(), has_substitute(&disk.slot))).collect();
+
+        let reader = Some(inputs.reader);
+        let keys = encryption::standby_keys(hypervisor.as_ref(), reader, &config, slots).await?;
         for key in keys.values() {
             encryption.install_key(lease, key).await?;
         }
@@ -261,6 +273,10 @@ impl OpenStandby<'_> {
             growth_bytes: 0,
             is_released: false,
             is_encrypted: update.keys.contains_key(&disk.slot),
+            has_substitute_key: update
+                .keys
+                .get(&disk.slot)
+                .is_some_and(|key| key.substitution.is_some()),
         };
         let planned: Vec<StandbyDisk> = manifest.disks.iter().enumerate().map(planned).collect();
         self.save(|it| {
@@ -313,6 +329,7 @@ impl OpenStandby<'_> {
             // A comparison is about the disk as it is. The next update encrypts it.
             if update.action == StandbyAction::Verify {
                 disk.is_encrypted &= old.as_ref().is_none_or(|old| old.is_encrypted);
+                disk.has_substitute_key &= disk.is_encrypted;
             }
             *disk = self.stage_disk(update, disk.clone(), old).await?;
         }
@@ -331,7 +348,8 @@ impl OpenStandby<'_> {
         let is_alike = (was.disk_id == is.disk_id
             || !self.host.hypervisor.capabilities().stable_disk_ids)
             && was.logical_sector == is.logical_sector
-            && old.is_encrypted == new.is_encrypted;
+            && old.is_encrypted == new.is_encrypted
+            && old.has_substitute_key == new.has_substitute_key;
         let has_tree = update.action == StandbyAction::Update
             && self
                 .record
@@ -455,6 +473,7 @@ impl OpenStandby<'_> {
             growth_bytes: 0,
             is_released: false,
             is_encrypted: old.is_encrypted,
+            has_substitute_key: old.has_substitute_key,
         })
     }
 

@@ -101,6 +101,7 @@ async fn restore(
     } else {
         encryption::single_disk_key(hypervisor.as_ref(), &reader, &manifest, disk).await?
     };
+    warnings.extend(key.as_ref().and_then(|key| key.substitution.clone()));
 
     // An earlier attempt may have completed the disk, so each failure from here on looks for it.
     let description = LeftFiles {
