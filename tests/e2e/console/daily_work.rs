@@ -269,6 +269,7 @@ async fn after_an_unusual_change_the_held_point_is_offered_until_the_change_is_c
     picture(&browser, "unusual-change");
     browser.press("Clear the unusual change").await;
     browser.fill("confirm", "erp").await;
+    browser.click("//dialog//input[@name='expected']").await;
     browser.press("Clear the unusual change").await;
     browser.shows("is cleared").await;
     assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);

@@ -21,7 +21,8 @@ use crate::instances::{InstanceStatus, Instances, present};
 use crate::schedule::LeaderFacts;
 
 pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM's data, and has \
-    stopped updating the standby: if the data is sound, run `outrider vm clear-change`; if not, \
+    stopped updating the standby: if the data is sound, run `outrider vm clear-change VM \
+    --expected`; if not, \
     turn the VM off, and fail over with --unplanned";
 
 pub(super) const ROLLED_BACK: &str = "the VM was restored to an earlier recovery point, and the \
@@ -98,7 +99,7 @@ pub(super) fn infection(state: &State, standby: &Standby) -> Option<String> {
         format!(
             "the standby's data has changed unusually since recovery point {}: fail over to that \
              point with --unplanned --point, or run `outrider standby undo`; if the data is sound, \
-             run `outrider vm clear-change`",
+             run `outrider vm clear-change VM --expected`",
             clean.id
         )
     })

@@ -328,7 +328,10 @@ impl Subject<'_> {
                 "Outrider has detected an unusual change of the VM, and has stopped updating the \
                  standby; you can still fail over to its current recovery point"
                     .into(),
-                format!("if the VM's newest data is sound, run `outrider vm clear-change {name}`"),
+                format!(
+                    "if the VM's newest data is sound, run `outrider vm clear-change {name} \
+                     --expected`"
+                ),
             ),
             _ => return None,
         })

@@ -95,7 +95,7 @@ fn undo_harms(state: &State, key: &VmKey) -> Vec<String> {
 fn unusual_change_harm(side: &str, clean: &Point) -> String {
     format!(
         "the {side}'s data has changed unusually since recovery point {}, so the VM may start with \
-         encrypted files: if the data is sound, run `outrider vm clear-change`",
+         encrypted files: if the data is sound, run `outrider vm clear-change VM --expected`",
         clean.id
     )
 }

@@ -212,7 +212,7 @@ impl CurrentStep<'_> {
         let why = self.cx.state.assessment_failure(side)?;
         Some(Advance::Fail(format!(
             "the VM's backup cannot be checked for an unusual change: {why}; correct that, or, if \
-             the data is sound, run `outrider vm clear-change`"
+             the data is sound, run `outrider vm clear-change VM --expected`"
         )))
     }
 
