@@ -31,8 +31,7 @@ async fn recover_beside_the_original() -> Option<LibvirtFabric> {
 }
 
 /// Runs the group, and checks that the name then gives the data of the recovered VM.
-async fn assert_recovered_vm_is_backed_up(site: &LibvirtFabric, folder: &str) {
-    site.known("web", 1, "running").await;
+fn assert_recovered_vm_is_backed_up(site: &LibvirtFabric, folder: &str) {
     site.outrider("backup run --group all --wait");
 
     let folder = site.fabric.dir().join(folder);
@@ -53,7 +52,7 @@ async fn an_original_that_returns_at_once_is_a_split_brain_until_it_is_off() {
     site.agents[0].restart();
     let alarm = format!("{:?}", site.fabric.alarm("split-brain").await);
     assert!(alarm.contains("turn off the one on host kvm1"), "{alarm}");
-    assert_recovered_vm_is_backed_up(&site, "both").await;
+    assert_recovered_vm_is_backed_up(&site, "both");
 
     site.hosts[0].virsh("destroy web");
     eventually("the alarm ends", async || {
@@ -62,17 +61,17 @@ async fn an_original_that_returns_at_once_is_a_split_brain_until_it_is_off() {
         if is_active { Err(format!("{alarms:?}")) } else { Ok(()) }
     })
     .await;
-    assert_recovered_vm_is_backed_up(&site, "one").await;
+    assert_recovered_vm_is_backed_up(&site, "one");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_group_runs_while_the_host_is_lost_and_nothing_offers_the_history_to_its_original() {
     let Some(mut site) = recover_beside_the_original().await else { return };
-    assert_recovered_vm_is_backed_up(&site, "lost").await;
+    assert_recovered_vm_is_backed_up(&site, "lost");
 
     site.agents[0].restart();
     site.fabric.alarm("split-brain").await;
-    assert_recovered_vm_is_backed_up(&site, "returned").await;
+    assert_recovered_vm_is_backed_up(&site, "returned");
 
     let status = format!("{:?}", site.operator().status().await.expect("a status").alarm_list);
     assert!(!status.contains("inherit"), "{status}");
