@@ -108,7 +108,7 @@ impl CloneFilter {
             })
     }
 
-    /// Whether the host's last report is of a superseded instance, even if no review has found that.
+    /// Whether the host's last report is of a superseded instance, also before its review.
     pub(super) fn is_superseded(&self, key: &VmKey, host: &str, state: &State) -> bool {
         let report = self.reports.get(key).and_then(|by_host| by_host.get(host));
 
@@ -170,7 +170,7 @@ impl CloneFilter {
         }
     }
 
-    /// What a lost host reported before the recovery proves nothing. It reports again if it returns.
+    /// What a lost host reported before the recovery proves nothing. It reports anew on return.
     fn drop_lost_originals(
         &mut self,
         key: &VmKey,

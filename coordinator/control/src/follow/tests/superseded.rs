@@ -211,7 +211,8 @@ fn f22_the_original_does_not_take_the_place_of_a_recovered_vm_that_is_off_or_unr
 
         recovery.assert_vm_is_on("hv2", 20, "off");
         let alarms = recovery.alarms();
-        assert!(matches!(&alarms[..], [(AlarmCode::SplitBrain, next)] if !next.contains("inherit")));
+        let [(AlarmCode::SplitBrain, advice)] = &alarms[..] else { panic!("{alarms:?}") };
+        assert!(!advice.contains("inherit"), "{advice}");
 
         recovery.report_original("off");
         assert_eq!(recovery.alarms(), []);
