@@ -35,7 +35,12 @@ pub(super) struct Args {
     #[command(flatten)]
     which: PointArgs,
     /// The VMs that a file names (CSV or TOML), with the host, folder, name, switch and order of each
-    #[arg(long, value_name = "FILE", group = "which", conflicts_with_all = ["point", "vm", "group"])]
+    #[arg(
+        long,
+        value_name = "FILE",
+        group = "which",
+        conflicts_with_all = ["point", "vm", "group"]
+    )]
     map: Option<PathBuf>,
     /// The newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "point")]

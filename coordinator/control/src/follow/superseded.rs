@@ -32,9 +32,10 @@ pub(super) fn record_of<'s>(
             return false;
         }
 
-        let has_its_path = now.top.iter().any(|image| {
-            former.images.iter().any(|former_image| former_image.path == image.path)
-        });
+        let has_its_path = now
+            .top
+            .iter()
+            .any(|image| former.images.iter().any(|former_image| former_image.path == image.path));
         overlap(&now.top, &former.images)
             || overlap(&now.backing, &former.images)
             || former.host == host && (is_outdated || has_its_path)
@@ -75,9 +76,8 @@ pub(super) fn as_superseded(host: &str, instance: &VmInstance) -> VmInstance {
 /// Ends the records of deleted originals that only their host identifies, so that the recovered VM
 /// can migrate there.
 pub(super) fn deletions(event: &FollowEvent, state: &State) -> Vec<Change> {
-    let is_on = |former: &SupersededInstance, host: &str| {
-        former.host == host && former.images.is_empty()
-    };
+    let is_on =
+        |former: &SupersededInstance, host: &str| former.host == host && former.images.is_empty();
 
     match event {
         FollowEvent::Gone { host, vm: key } => {

@@ -196,7 +196,9 @@ impl<'a> EarlierJobs<'a> {
     pub(super) fn discarded_work(&self, intent: &RestoreIntent) -> Option<String> {
         let RestorePurpose::Replace(key) = &intent.purpose else { return None };
         let mut jobs = self.jobs_of(intent).iter();
-        let (job, earlier) = jobs.find(|(job, _)| job.restored_vm.as_ref() == Some(key))?;
+        let (job, earlier) = jobs.find(|(job, earlier)| {
+            job.restored_vm.as_ref() == Some(key) && !(earlier.is_duplicate() && job.vm == *key)
+        })?;
 
         let occasion = if earlier.point == intent.point.id {
             "from this recovery point"

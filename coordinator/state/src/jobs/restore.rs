@@ -261,6 +261,15 @@ impl Restore {
         }
     }
 
+    /// Whether the VM is a copy with the GUID of its original. In one realm, the two share a key.
+    pub fn is_duplicate(&self) -> bool {
+        let options = &self.options;
+
+        options.keep_guid
+            && options.purpose == Some(RestorePurpose::Copy)
+            && options.continues == Continuation::Nothing
+    }
+
     pub fn is_rollback(&self) -> bool {
         matches!(self.kind, RestoreKind::Rollback(_))
     }

@@ -217,6 +217,13 @@ impl State {
         let own_vm = report.data_safe.then_some(&job.vm);
         let is_assumed = job.rollback().is_some_and(Restore::is_quick_rollback);
         let (vm, point) = match &job.work {
+            Work::Restore(restore)
+                if restore.is_duplicate()
+                    && report.restored_vm.as_ref() == Some(&job.vm)
+                    && self.members.level >= levels::SAFE_DEFAULTS =>
+            {
+                return;
+            }
             Work::Restore(restore) if restore.is_rollback() => {
                 (report.restored_vm.as_ref(), Some(restore.point))
             }

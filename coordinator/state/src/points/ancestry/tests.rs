@@ -6,7 +6,7 @@ use outrider_proto::rpc::StandbyPhase;
 
 use super::*;
 use crate::facts::DiskInfo;
-use crate::jobs::Restore;
+use crate::jobs::{Continuation, Restore, RestorePurpose};
 use crate::offsite::TargetSettings;
 use crate::points::CommitProposal;
 use crate::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
@@ -372,4 +372,18 @@ fn a_name_means_no_point_that_lacks_a_disk_of_an_earlier_one() {
     assert_eq!(choice(&sites, u64::MAX), Err([partial, detached]));
     sites.world.state.retention.holds.clear();
     assert_eq!(choice(&sites, u64::MAX), Ok(detached));
+}
+
+#[test]
+fn a_copy_with_the_key_of_its_original_discards_none_of_its_points() {
+    let mut sites = Sites::new(levels::LEVEL);
+    let [first, second] = [(); 2].map(|()| sites.back_up());
+
+    let mut copy = Restore::copy(first, ChunkId([3; 32]), "hv1".into(), "twin".into());
+    copy.options.keep_guid = true;
+    copy.options.purpose = Some(RestorePurpose::Copy);
+    copy.options.continues = Continuation::Nothing;
+    sites.write_disks(Work::Restore(copy.into()), Some(sites.vm.clone()));
+
+    assert_eq!(choice(&sites, u64::MAX), Ok(second));
 }
