@@ -88,8 +88,13 @@ async fn a_random_domain_comes_back_with_its_definition_and_the_data_of_its_stan
     let moved = second.virsh("dumpxml --inactive web");
     assert!(settings.iter().all(|it| moved.contains(it)), "{moved}");
     assert_eq!([autostart(first), autostart(second)], ["", &before.1]);
-    let below = second.disk("web", "vda");
-    second.virsh("snapshot-create-as web evidence --disk-only");
+    let (_, plain) = disks.iter().zip('a'..).find(|(disk, _)| !disk.contains("luks")).expect("one");
+    let below = second.disk("web", &format!("vd{plain}"));
+    // An image above an encrypted one cannot be read while its VM is off.
+    let (_, locked) = disks.iter().zip('a'..).find(|(disk, _)| disk.contains("luks")).expect("one");
+    second.virsh(&format!(
+        "snapshot-create-as web evidence --disk-only --diskspec vd{locked},snapshot=no"
+    ));
     second.run(&["qemu-img", "convert", "-U", &below, &format!("{IMAGES}/before.raw")]);
     for (disk, letter) in (0..disks.len()).zip('a'..) {
         second.virsh(&format!("blockresize web vd{letter} 20M"));
