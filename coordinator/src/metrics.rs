@@ -6,7 +6,6 @@ mod targets;
 
 use std::sync::atomic::AtomicU64;
 
-use outrider_process::telemetry::metrics::label_value;
 use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -43,7 +42,7 @@ pub(crate) struct GroupLabel {
 
 impl EncodeLabelSet for GroupLabel {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
-        [("group", label_value(&self.group))].encode(encoder)
+        [("group", self.group.as_str())].encode(encoder)
     }
 }
 

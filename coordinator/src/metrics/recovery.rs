@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use outrider_control::protection::ProtectionOverview;
 use outrider_control::protection::recovery::{Objective, summary};
-use outrider_process::telemetry::metrics::label_value;
 use outrider_state::State;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -71,8 +70,7 @@ impl RecoveryGauges {
         for (key, vm) in &overview.vms {
             for window in &vm.recovery.windows {
                 let name = state.vms.get(key).map_or("", |vm| &vm.name);
-                let labels =
-                    [("database", label_value(name)), ("target", label_value(&window.target))];
+                let labels = [("database", name.to_owned()), ("target", window.target.clone())];
                 let (from, until) =
                     (window.from_unix_ms.div_ceil(1000), window.until_unix_ms / 1000);
                 self.window_start.get_or_create(&labels).set(from.min(until).cast_signed());
@@ -84,7 +82,7 @@ impl RecoveryGauges {
                 .map(Option::unwrap_or_default);
             for (objective, fact) in Objective::ALL.into_iter().zip(facts) {
                 let labels =
-                    [("group", label_value(group)), ("objective", objective.as_str().to_owned())];
+                    [("group", group.to_owned()), ("objective", objective.as_str().to_owned())];
                 self.lacking
                     .get_or_create(&labels)
                     .set((totals.vms - fact.exempt - fact.vms).into());

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::AtomicU64;
 
-use outrider_process::telemetry::metrics::label_value;
 use outrider_proto::rpc::Standby;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -34,7 +33,7 @@ impl StandbyGauges {
         self.states.clear();
         self.lag.clear();
         for standby in standbys {
-            let group = ("group", label_value(&standby.group));
+            let group = ("group", standby.group.clone());
             self.states.get_or_create(&[group.clone(), ("state", standby.state.clone())]).inc();
             let lag = self.lag.get_or_create(&[group]);
             lag.set(lag.get().max(standby.lag_ms / 1000));

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::AtomicU64;
 
-use outrider_process::telemetry::metrics::label_value;
 use outrider_state::State;
 use outrider_state::offsite::{CopyPolicy, Target};
 use prometheus_client::metrics::family::Family;
@@ -53,7 +52,7 @@ impl TargetGauges {
     pub(crate) fn update(&self, state: &State, now_ms: u64) {
         self.clear();
         for target in state.offsite.targets.values() {
-            let label = [("target", label_value(&target.settings.name))];
+            let label = [("target", target.settings.name.clone())];
             for (family, (.., read)) in self.0.iter().zip(GAUGES) {
                 if let Some(value) = read(target, now_ms) {
                     family.get_or_create(&label).set(value);

@@ -60,7 +60,7 @@ impl Metrics {
         let labels = vec![
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("role", self.role.clone()),
-            ("name", label_value(&self.name)),
+            ("name", self.name.clone()),
             ("fabric", fabric),
         ];
         self.build_info.clear();
@@ -108,11 +108,6 @@ impl Metrics {
         }
         classic
     }
-}
-
-/// Escapes a user's text for a label. The registry writes label values as they are.
-pub fn label_value(text: &str) -> String {
-    text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 #[cfg(test)]
