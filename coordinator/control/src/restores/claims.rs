@@ -162,7 +162,7 @@ impl Claim {
             ),
             Self::Guid(_, guid) => format!(
                 "another VM of this request, {:?} ({}), gets the GUID {guid} there, too: restore \
-                 this one, {instance}, without --keep-guid",
+                 this one, {instance}, with --new-guid",
                 owner.name, owner.instance
             ),
             Self::Folder(_, folder) => format!(

@@ -79,7 +79,7 @@ impl RestoreInputs<'_> {
         Err(JobError::TargetTaken(format!(
             "the cluster role of VM {:?} also holds {}, which would be removed with it: move them \
              to another role with Move-ClusterResource, or restore a copy with --name and \
-             without --keep-guid, or restore only a disk with `outrider disk restore`",
+             --new-guid, or restore only a disk with `outrider disk restore`",
             new.name,
             Vec::from_iter(resources.iter().map(|name| format!("{name:?}"))).join(", ")
         )))

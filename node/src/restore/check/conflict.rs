@@ -48,7 +48,7 @@ fn vm_in_the_way<'a>(
         return Err(JobError::TargetTaken(format!(
             "VM {:?} ({}) on this host has the name of the one that is to be restored \
              ({original}) and is another VM, which is not replaced; restore under another name, \
-             or without --keep-guid",
+             or with --new-guid",
             namesake.name, namesake.guid
         )));
     }

@@ -276,9 +276,9 @@ impl<'a> RestoreInputs<'a> {
         match cluster.owner_of(guid).await? {
             Some(owner) if !is_here && NodeName::from(owner.as_str()) != this_node => {
                 Err(JobError::TargetTaken(format!(
-                    "VM {:?} ({guid}) runs on the cluster node {owner}; restore it in its place \
-                     with --overwrite and without --to-host, or as a copy with another --name \
-                     and without --keep-guid",
+                    "the cluster has a role for VM {:?} ({guid}) on node {owner}. Restore the VM \
+                     there, or move the role with Move-ClusterGroup; with --new-guid, it comes \
+                     back here as a new VM",
                     self.manifest.vm_name
                 )))
             }
