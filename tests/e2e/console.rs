@@ -24,6 +24,8 @@ mod powershell;
 #[cfg(target_os = "linux")]
 mod remedies;
 #[cfg(target_os = "linux")]
+mod risks;
+#[cfg(target_os = "linux")]
 mod rollback;
 pub(crate) mod scoped_users;
 #[cfg(target_os = "linux")]

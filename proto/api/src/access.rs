@@ -209,9 +209,8 @@ pub struct NewUser {
     #[schema(value_type = UserRole)]
     pub role: String,
     pub password: String,
-    /// The user's scope; omitted: all groups.
-    #[serde(default)]
-    pub groups: Vec<String>,
+    /// The user's scope; omitted: all groups. An empty list is refused.
+    pub groups: Option<Vec<String>>,
 }
 
 /// Omitted and empty texts keep their values.

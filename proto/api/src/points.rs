@@ -79,6 +79,8 @@ view! {
         damage_unconfirmed: bool,
         /// Why it may be forged or lack writes; empty if it is trusted.
         suspicion: String,
+        /// Set if it follows an unusual change that is not cleared, so that it may be encrypted.
+        change_warning: String,
         /// It is still being checked for unusual change, or waits for that.
         unassessed: bool,
         /// Who holds it, and why; empty if it is not held.

@@ -64,3 +64,37 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     browser.shows("the standby lacks what was written after").await;
     picture(&browser, "standby-plan");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_after_an_unusual_change_offers_the_points_as_a_list() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let second = fabric.second_cluster("dr", "dr1").await;
+    fabric.vm("erp", "alpha", 40 * MIB).await;
+    fabric.operator.group("gold", &["erp"], rpc::Policy::default()).await;
+    let clean = fabric.operator.backed_up("erp", rpc::BackupKind::Full).await;
+    let enable = ["standby", "enable", "gold", "--to-host", "dr1"];
+    outrider_tests::command::done(&fabric, &enable);
+    crate::standby::holds(&fabric, "erp", &clean).await;
+    crate::retention::unusual_change::encrypt(&fabric, "erp", 20 * MIB).await;
+    fabric.operator.backed_up("erp", rpc::BackupKind::Incremental).await;
+    fabric.alarm("unusual-change").await;
+    fabric.agent("alpha").kill();
+    crate::standby::host_is_lost(&fabric, "alpha").await;
+    let browser = super::daily_work::administrator(&mut fabric, 1280, 900).await;
+
+    browser.press("Standby VMs").await;
+    browser.press("Actions").await;
+    browser.choose("Unplanned failover").await;
+    browser.press("Continue").await;
+    browser.shows("Start with this recovery point").await;
+    browser.click(&format!("//dialog//option[@value='{}']", clean.point_id)).await;
+    browser.click("//dialog//input[@name='force']").await;
+    browser.fill("confirm", "erp").await;
+    browser.click("//dialog//button[@type='submit' and not(@disabled)]").await;
+
+    browser.shows("Has taken over").await;
+    fabric.assert_disks_are(&second.lab.vm("erp").await.expect("it has the name"), &clean).await;
+}

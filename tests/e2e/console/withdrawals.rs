@@ -78,6 +78,8 @@ async fn an_administrator_remains_and_a_scope_widens_only_when_that_is_asked_for
         let answer = root.ask(method, &format!("/api/v1/users/{user}"), Some(body));
         assert_eq!(answer.status, status, "{method} {user} {body}: {answer:?}");
     }
+    let nobody = r#"{"name": "dan", "role": "viewer", "password": "correct horse", "groups": []}"#;
+    assert_eq!(root.ask("POST", "/api/v1/users", Some(nobody)).status, 400);
     refused(&fabric, &["user", "role", "root", "viewer"], "only administrator");
     refused(&fabric, &["user", "remove", "root"], "only administrator");
     refused(&fabric, &["user", "add", "ANN"], "exists already");

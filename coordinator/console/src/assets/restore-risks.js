@@ -1,7 +1,7 @@
 // The boxes with which an operator accepts the risks of a restore or a rollback.
 
 import { h } from "./dom.js";
-import { option, problem } from "./parts.js";
+import { option, optionLabel, problem } from "./parts.js";
 import { word } from "./texts.js";
 import "./texts/restore.js";
 
@@ -10,7 +10,9 @@ const RISK_OPTIONS = ["again", "connect", "decrypt", "force"];
 /** A box appears when a plan names its option, and stays while it is ticked. */
 export function riskChoices() {
   const boxes = RISK_OPTIONS.map((name) => h("input", { type: "checkbox", name: `accept-${name}`, value: name }));
-  const labels = boxes.map((box) => Object.assign(option(box, word("accept", box.value)), { hidden: true }));
+  const labels = boxes.map((box) =>
+    Object.assign(option(box, optionLabel(word("accept", box.value), `--${box.value}`)), { hidden: true }),
+  );
 
   return {
     labels,

@@ -26,7 +26,12 @@ async fn list_users(call: Call) -> ApiResult<UserList> {
 
 async fn add_user(call: Call, new: NewUser) -> ApiResult<UserAnswer> {
     let NewUser { name, role, password, groups } = new;
-    let request = rpc::AddUserRequest { name, role, password, groups };
+    if groups.as_ref().is_some_and(Vec::is_empty) {
+        let message = "`groups` is empty; name a group, or omit the field for all of them";
+        return Err(ApiError::bad_request(message).hint(""));
+    }
+
+    let request = rpc::AddUserRequest { name, role, password, groups: groups.unwrap_or_default() };
     Ok((&call.operator().add_user(request).await?).into())
 }
 

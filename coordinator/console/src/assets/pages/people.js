@@ -75,16 +75,17 @@ async function resetPassword(/** @type {Api.User} */ user) {
   return dialog({ title: t("people.passwordOf", { name: user.name }), text: t("people.passwordNote"), content: field(t("password"), password), yes: t("save"), submit });
 }
 
-/** All groups, or some. Having none ticked never means all. */
+/** Some groups, or null for all. Having none ticked never means all. */
 function scopeChoice(/** @type {Api.Group[]} */ groups, /** @type {string[]} */ chosen) {
   const all = h("input", { type: "checkbox", name: "all_groups", checked: chosen.length === 0 });
-  const boxes = groups.map((group) => h("input", { type: "checkbox", name: "group", value: group.group_id, checked: chosen.includes(group.name), onclick: () => (all.checked = false) }));
+  const boxes = groups.map((group) => h("input", { type: "checkbox", name: "group", value: group.group_id, checked: chosen.includes(group.name) }));
+  for (const box of boxes) box.addEventListener("click", () => (all.checked = false));
   all.addEventListener("click", () => boxes.forEach((box) => (box.checked = false)));
 
   const read = () => {
     const ticked = boxes.filter((box) => box.checked).map((box) => box.value);
     if (ticked.length === 0 && !all.checked) throw new Error(t("people.chooseGroups"));
-    return ticked;
+    return all.checked ? null : ticked;
   };
   const element = h("fieldset", null, h("legend", null, t("groups")), option(all, t("allGroups")), boxes.map((box, place) => option(box, groups[place].name)));
   return { element, read };
@@ -95,7 +96,7 @@ async function confine(/** @type {Api.User} */ user, /** @type {Api.Group[]} */ 
   const scope = scopeChoice(groups, user.groups);
   const submit = () => {
     const ticked = scope.read();
-    return ask("PATCH", userPath(user), { groups: ticked, all_groups: ticked.length === 0 });
+    return ask("PATCH", userPath(user), { groups: ticked, all_groups: ticked === null });
   };
   const answer = await dialog({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content: scope.element, yes: t("save"), submit });
   if (answer) await report(answer.withdrawal);

@@ -5,7 +5,7 @@ import { confirm } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, moment, relative } from "../format.js";
-import { badge, failure, field, folded, may, option, pageTitle, problem, runsVms, say } from "../parts.js";
+import { badge, failure, field, folded, may, option, optionLabel, pageTitle, problem, runsVms, say } from "../parts.js";
 import { definePage } from "../routes.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
 import { riskChoices } from "../restore-risks.js";
@@ -52,21 +52,35 @@ export const restoreMany = definePage({
       },
     });
     let due = [];
+    let blocked = [];
+    let hasDecided = false;
+    beforeChange.addEventListener("click", () => (hasDecided = true));
     const replan = latest(
       async () => (ticked.size > 0 ? ask("POST", "/restores/bulk/plan", request()).then((answer) => answer.plan, (error) => ({ error })) : { restores: [], volumes: [] }),
       (found) => {
         due = found.restores?.filter((one) => one.state === "restore") ?? [];
+        blocked = found.restores?.filter((one) => one.state === "blocked") ?? [];
+
+        // Otherwise the plan would replace the healthy VMs, and leave the encrypted ones.
+        const hasChange = blocked.some((one) => one.obstacles.some((text) => text.includes("--before-change")));
+        if (hasChange && !hasDecided && !beforeChange.checked) {
+          beforeChange.checked = true;
+          return changed();
+        }
+
         risks.offer(found.restores?.flatMap((one) => one.risk_options));
         fill(plan, found.error ? failure(found.error) : planned(found));
         Object.assign(button, { disabled: due.length === 0, className: mode() === "replace" ? "danger" : "primary", textContent: t("restore.startMany", { n: due.length }) });
       },
     );
     const run = async () => {
-      const { jobs, plan: done } = await ask("POST", "/restores/bulk", request());
-      const blocked = done.restores.filter((one) => one.state === "blocked");
+      // A backup may have ended since the plan was shown.
+      const vms = due.map(({ vm, point }) => ({ vm, point_id: point.point_id }));
+      const { jobs, plan: done } = await ask("POST", "/restores/bulk", { ...request(), vms });
+      const leftOut = [...blocked, ...done.restores.filter((one) => one.state === "blocked")];
       if (jobs.length === 0) return replan();
       // The next page clears all notices first.
-      if (blocked.length > 0) addEventListener("hashchange", () => say(badge("warn", t("restore.leftOut", { vms: blocked.map((one) => one.vm_name).join(", ") }))), { once: true });
+      if (leftOut.length > 0) addEventListener("hashchange", () => say(badge("warn", t("restore.leftOut", { vms: leftOut.map((one) => one.vm_name).join(", ") }))), { once: true });
       location.hash = "#/jobs";
     };
     const submit = (event) => {
@@ -95,7 +109,7 @@ export const restoreMany = definePage({
           tree,
           h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, modes.map((radio) => option(radio, word("many", radio.value), word("manyHint", radio.value)))),
           field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
-          option(beforeChange, t("restore.beforeChange")),
+          option(beforeChange, optionLabel(t("restore.beforeChange"), "--before-change")),
           option(start, t("restore.startAll")),
           folded(t("advanced"), advanced),
         ),

@@ -1,7 +1,7 @@
 // Exports the settings, and applies a file of them after a preview.
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
-import { action, badge, card, copyable, failure, field, folded, may, pageTitle, problem } from "../parts.js";
+import { action, badge, card, copyable, failure, field, folded, may, option, optionLabel, pageTitle, problem, say } from "../parts.js";
 import { askingAboutRisk } from "../risk.js";
 import { definePage } from "../routes.js";
 import { supportCard } from "../support.js";
@@ -46,6 +46,20 @@ function results(/** @type {Api.AppliedSettings} */ { dry_run: isPreview, object
   return table(columns, objects, { label: t("settings") });
 }
 
+/** Shows in `outcome` what the request would change, with the button that applies it. */
+async function showPlan(outcome, fileName, request) {
+  const plan = await ask("POST", "/settings", { ...request, dry_run: true });
+  const send = () => askingAboutRisk((isAccepted) => ask("POST", "/settings", { ...request, reduce_protection: isAccepted }));
+  const apply = action(t("settings.apply"), async () => fill(outcome, results(await send())), { kind: "primary" });
+
+  const hasLongLock = request.long_lock || plan.objects.some((one) => one.error?.includes("--long-lock"));
+  const longLock = h("input", { type: "checkbox", name: "long_lock", checked: request.long_lock });
+  longLock.addEventListener("change", () => showPlan(outcome, fileName, { ...request, long_lock: longLock.checked }).catch(say));
+
+  const hasChanges = plan.objects.some((one) => one.action !== "keep" && !one.error);
+  fill(outcome, h("h3", null, fileName), results(plan), hasLongLock && option(longLock, optionLabel(t("settings.longLock"), "--long-lock")), hasChanges && h("p", null, apply));
+}
+
 export const settings = definePage({
   load: async () => ({}),
   render() {
@@ -57,11 +71,7 @@ export const settings = definePage({
       fill(outcome, badge("busy", t("loading")));
       input.disabled = true;
       try {
-        const wanted = await read(file);
-        const plan = await ask("POST", "/settings", { settings: wanted, dry_run: true });
-        const send = () => askingAboutRisk((isAccepted) => ask("POST", "/settings", { settings: wanted, reduce_protection: isAccepted }));
-        const apply = action(t("settings.apply"), async () => fill(outcome, results(await send())), { kind: "primary" });
-        fill(outcome, h("h3", null, file.name), results(plan), plan.objects.some((one) => one.action !== "keep" && !one.error) && h("p", null, apply));
+        await showPlan(outcome, file.name, { settings: await read(file), long_lock: false });
       } catch (error) {
         fill(outcome, failure(error));
       }

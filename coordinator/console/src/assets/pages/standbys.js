@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { check, choice, lines, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, failure, folded, may, option, pageTitle, problem, prose, vmName, when } from "../parts.js";
+import { action, badge, empty, failure, field, folded, may, option, optionLabel, pageTitle, pointSelect, problem, prose, vmName, when } from "../parts.js";
 import { quantity } from "../quantity.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
@@ -32,16 +32,25 @@ function planOf(/** @type {Api.StandbyPlan} */ { name, items }, isAlone) {
   return [rest.length > 0 ? folded(h("strong", null, name), list(rest)) : h("strong", null, name), list(first)];
 }
 
+/** Chooses the recovery point of a failover; at first none, which leaves the choice to the coordinator. */
+async function startPoint(vm) {
+  const { points, safer_point_id: safer } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+  const select = pointSelect(points, safer);
+  select.prepend(h("option", { value: "" }, t("standby.noPoint")));
+  select.value = "";
+  return { element: field(optionLabel(t("standby.point"), "--point"), select), read: () => select.value };
+}
+
 /** Shows the plan of an operation, and begins it. Routine ones begin at once. */
 async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
-  const point = text("point_id", t("standby.point"), "");
-  const force = check("force", t("standby.force"));
-  const acceptLoss = check("accept_loss", t("standby.acceptLoss"));
+  const point = selection.vms && operation === "unplanned_failover" ? await startPoint(selection.vms[0].vm) : null;
+  const force = check("force", optionLabel(t("standby.force"), "--force"));
+  const acceptLoss = check("accept_loss", optionLabel(t("standby.acceptLoss"), "--accept-loss"));
   // Each appears when an obstacle names its option, and then stays.
-  const consents = Object.entries({ "--point": selection.vms && operation === "unplanned_failover" && point, "--force": operation === "undo" && force, "--accept-loss": acceptLoss }).flatMap(([flag, part]) => (part ? [{ flag, element: h("div", { hidden: true }, part.element) }] : []));
-  const vms = () => selection.vms?.map((one) => ({ ...one, point_id: point.read() }));
+  const consents = Object.entries({ "--point": point, "--force": operation === "undo" && force, "--accept-loss": acceptLoss }).flatMap(([flag, part]) => (part ? [{ flag, element: h("div", { hidden: true }, part.element) }] : []));
+  const vms = () => selection.vms?.map((one) => ({ ...one, point_id: point?.read() }));
   const partial = check("partial", t("standby.partial"));
   const host = text("to_host", t("standby.toHost"), "");
   const request = () => ({ ...selection, vms: vms(), operation, partial: partial.read() || !PLANNED.includes(operation), turn_off: turnOff.read(), force: force.read(), accept_loss: acceptLoss.read(), to_host: host.read(), before_unix_ms: Date.parse(before.read()) || 0 });

@@ -198,6 +198,7 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
     return tag(`${one.target}: ${word("copy", one.state)}`, locked, one.state === "damaged" ? "bad" : "");
   };
   const tags = [
+    point.change_warning && tag(t("mayBeEncrypted"), point.change_warning, "bad"),
     kept?.held_by && tag(t("vm.held"), [kept.held_by, kept.held_why].filter(Boolean).join(": ")),
     kept?.locked_until_unix_ms > Date.now() && tag(t("vm.lockedUntil", { day: date(kept.locked_until_unix_ms) })),
     kept?.state === "expires" && tag(t("vm.expires")),

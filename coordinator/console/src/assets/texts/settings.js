@@ -8,6 +8,7 @@ addTexts({
   "settings.file": ["Exported settings; a preview comes first", "Exportierte Einstellungen; zuerst kommt eine Vorschau", "导出的设置；将先显示预览"],
   "settings.encoding": ["{file} is neither UTF-8 nor UTF-16, so its names could be misread. Save it as UTF-8, and choose it again.", "{file} ist weder UTF-8 noch UTF-16, daher könnten Namen falsch gelesen werden. Speichern Sie die Datei als UTF-8 und wählen Sie sie erneut.", "{file} 既不是 UTF-8 也不是 UTF-16，其中的名称可能被误读。请另存为 UTF-8 后重新选择。"],
   "settings.invalid": ["{file} is not JSON ({why}). Choose a file of exported settings.", "{file} ist kein JSON ({why}). Wählen Sie eine Datei mit exportierten Einstellungen.", "{file} 不是 JSON（{why}）。请选择导出的设置文件。"],
+  "settings.longLock": ["Accept locks of more than 400 days", "Sperren von mehr als 400 Tagen in Kauf nehmen", "接受超过 400 天的锁定"],
   "settings.apply": ["Apply these changes", "Diese Änderungen anwenden", "应用这些更改"],
   "settings.fromTarget": ["Take over from a lost installation", "Von einer verlorenen Installation übernehmen", "从丢失的安装接管"],
   "settings.targetNote": ["Its off-site targets hold its settings, encrypted. Run this where its recovery kit is; a bucket also needs --credentials.", "Ihre externen Ziele enthalten ihre Einstellungen, verschlüsselt. Führen Sie dies dort aus, wo ihr Wiederherstellungskit liegt; ein Bucket braucht auch --credentials.", "其异地目标保存着加密的设置。请在存放恢复套件的机器上运行此命令；存储桶还需要 --credentials。"],
