@@ -43,6 +43,8 @@ impl JobRun<'_> {
         let request = RestoreRequest {
             point_id: point.id.clone(),
             overwrite: true,
+            // The VM has been rolled back to this point, and has run since.
+            again: true,
             target_folder: self.folder("in-place"),
             ..RestoreRequest::default()
         };
