@@ -156,6 +156,7 @@ fn files(root: &Path) -> Vec<PathBuf> {
             if path.is_dir() && !path.is_symlink() { folders.push(path) } else { found.push(path) }
         }
     }
+    found.sort();
     found
 }
 
@@ -250,7 +251,8 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
         left.contains("1 reference point(s) of VM") && left.contains("host remove gamma"),
         "{left}"
     );
-    assert_eq!(files(&root), Vec::<PathBuf>::new());
+    let kept_configs = ["old", "old.old"].map(|end| root.join(CONFIG).with_added_extension(end));
+    assert_eq!(files(&root), kept_configs);
     agent.stop().await;
 
     // Without a cleanup, dirty bitmaps may remain, and with them the hook that reverts need.

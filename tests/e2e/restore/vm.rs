@@ -184,6 +184,8 @@ async fn a_virtual_tpm_is_warned_about_at_its_backup_and_where_its_certificates_
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     setup(&fabric, VmSetup { tpm: true, ..VmSetup::default() }).await;
+    fabric.operator.group("ledgers", &[VM], rpc::Policy::default()).await;
+    done(&fabric, &["group", "edit", "ledgers", "--keep-guardians=false"]);
     let job = fabric.operator.backup(VM, BackupKind::Full).await;
     let job = fabric.operator.done(&job.job_id).await;
     let reported = job.warnings.join("\n");
