@@ -99,9 +99,16 @@ async fn assert_fails(fabric: &Fabric, job: &Job, why: &str) {
 /// A raw image of one volume of the newest point.
 fn export(fabric: &Fabric, volume: &str) -> PathBuf {
     let folder = tempfile::tempdir_in(fabric.dir()).expect("a folder").keep();
+
+    // The machine's name would not mean a point that lacks another volume.
+    let listed = done(fabric, &["point", "list", "--vm", NAME]);
+    let points = listed["points"].as_array().expect("a list");
+    let newest = points.iter().max_by_key(|point| point["taken_unix_ms"].as_u64());
+    let point = newest.and_then(|point| point["point_id"].as_str()).expect("a point");
+
     done(
         fabric,
-        &["export", "--vm", NAME, "--disk", volume, "--format", "raw", "--to", text(&folder)],
+        &["export", "--point", point, "--disk", volume, "--format", "raw", "--to", text(&folder)],
     );
     let mut files = std::fs::read_dir(folder).expect("a folder").flatten().map(|file| file.path());
     files.find(|file| file.is_file()).expect("an image")

@@ -2,6 +2,7 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::risk::Risk;
+use outrider_proto::workload::PointContent;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Restore, RestorePurpose, Work};
@@ -115,6 +116,10 @@ impl Planner<'_> {
 
     /// Only the point tells, so its host is asked. No answer counts as yes.
     fn may_keep_a_switch(&self, intent: &RestoreIntent, vm: &mut PlannedVm) -> bool {
+        // The VM that is made of a machine has only the adapters that are asked for.
+        if intent.point.content == PointContent::Machine {
+            return false;
+        }
         if !intent.spec.accepts.connect {
             vm.question.get_or_insert(PointQuestion::Network);
         }
