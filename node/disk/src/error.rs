@@ -164,10 +164,27 @@ pub enum DiskError {
 }
 
 impl DiskError {
+    /// Whether another process has the file open or locked, so that a later attempt may succeed.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_busy(source))
+    }
+
     pub(crate) fn io(path: &Path, op: &'static str) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, op, source }
     }
+}
+
+/// Whether a call has failed because another process has the file open or locked.
+#[must_use]
+pub fn is_busy(error: &io::Error) -> bool {
+    /// `ERROR_SHARING_VIOLATION`, `ERROR_LOCK_VIOLATION` and `ERROR_USER_MAPPED_FILE`, for which the
+    /// standard library has no kind.
+    const WINDOWS_CODES: [i32; 3] = [32, 33, 1224];
+
+    matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::ExecutableFileBusy)
+        || cfg!(windows) && error.raw_os_error().is_some_and(|code| WINDOWS_CODES.contains(&code))
 }
 
 fn join_paths(paths: &[PathBuf]) -> String {

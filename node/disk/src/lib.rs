@@ -63,7 +63,7 @@ mod writer;
 pub use chain::{DiskChain, Origin};
 pub use detect::open_disk;
 pub use disk::{DiskFormat, DiskInfo, DiskKind, ReadDisk};
-pub use error::DiskError;
+pub use error::{DiskError, is_busy};
 pub use layer::{Layer, LayerMap, Presence, ReadLayer, Run};
 pub use masked::MaskedDisk;
 pub use ranges::{ByteRange, RangeSet};

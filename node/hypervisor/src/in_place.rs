@@ -2,11 +2,11 @@
 
 #![expect(clippy::missing_errors_doc, reason = "all of them fail with the hypervisor or the file")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, ReadDisk};
+use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_proto::ids::{DiskId, VmGuid};
 
 use crate::lease::Lease;
@@ -64,4 +64,45 @@ pub trait DiskAccess: Send + Sync {
 
     /// Opens it for writing, unless a VM uses it.
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError>;
+
+    /// Checks the tables of the image, and that its parents open, without changing anything. The VM
+    /// may run.
+    fn check(&self) -> Result<Soundness, DiskError>;
+
+    /// At most how much space the file takes in addition if `data` is written with
+    /// [`NewDisk::write_at`] and `zeros` are zeroed with [`NewDisk::write_zeroes`]. The VM may run.
+    fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<FileGrowth, DiskError>;
+
+    /// The passphrase of an encrypted disk.
+    fn passphrase(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+/// Whether an image keeps what is written to it, and changes nothing else.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Soundness {
+    /// Its tables are consistent. Leaked space does not count.
+    Sound,
+    /// What is wrong with it, as a clause without its path or a remedy.
+    Damaged(String),
+    /// It cannot be told while a VM has the image open.
+    InUse,
+}
+
+/// The space that writing to a disk can take.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileGrowth {
+    /// The file that grows, with all links resolved.
+    pub file: PathBuf,
+    /// An upper bound; 0 for a device.
+    pub bytes: u64,
+}
+
+impl FileGrowth {
+    /// The growth of the file to which `path` leads.
+    pub fn of(path: &Path, bytes: u64) -> Result<Self, DiskError> {
+        let failed = |source| DiskError::Io { path: path.to_owned(), op: "find", source };
+        Ok(Self { file: path.canonicalize().map_err(failed)?, bytes })
+    }
 }

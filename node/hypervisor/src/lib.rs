@@ -61,7 +61,7 @@ pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::FrozenSource;
 pub use guardians::GuardianStore;
 pub use guest_files::GuestFileCopy;
-pub use in_place::{DiskAccess, DiskAtRest, InPlaceHost};
+pub use in_place::{DiskAccess, DiskAtRest, FileGrowth, InPlaceHost, Soundness};
 pub use instant_recovery::{ExportGuard, ExportedDisk, InstantRecovery};
 pub use inventory::{
     BackupBlocker, HostInventory, Inventory, InventoryEvent, PowerState, ReplicaRole, VmDisk,

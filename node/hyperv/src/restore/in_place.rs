@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskWriter, ReadDisk};
+use outrider_disk::{DiskChain, DiskError, DiskWriter, RangeSet, ReadDisk, ReadLayer};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DiskAccess, DiskAtRest, HostInventory, HypervisorError, InPlaceHost, NewDisk, PowerState,
+    DiskAccess, DiskAtRest, FileGrowth, HostInventory, HypervisorError, InPlaceHost, NewDisk,
+    PowerState, Soundness,
 };
 use outrider_proto::ids::VmGuid;
 
@@ -24,6 +25,17 @@ impl DiskAccess for Leaf {
 
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
         Ok(Box::new(DiskWriter::open(&self.0)?))
+    }
+
+    fn check(&self) -> Result<Soundness, DiskError> {
+        DiskChain::open(&self.0)?.layers().try_for_each(ReadLayer::check)?;
+        Ok(Soundness::Sound)
+    }
+
+    fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<FileGrowth, DiskError> {
+        let info = self.read()?.info().clone();
+        let blocks = data.union(zeros).align_out(info.block_size.into(), info.size);
+        FileGrowth::of(&self.0, blocks.total_len())
     }
 }
 

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use outrider_disk::{DiskError, ReadDisk};
+use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_export::nbd::NbdClient;
-use outrider_hypervisor::{DiskAccess, DiskKey, NewDisk};
+use outrider_hypervisor::{DiskAccess, DiskKey, FileGrowth, NewDisk, Soundness};
 
 use super::writer::{self, QemuNbd};
 
@@ -142,5 +142,17 @@ impl DiskAccess for ImageSource {
 
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
         writer::open_in_place(self)
+    }
+
+    fn check(&self) -> Result<Soundness, DiskError> {
+        self.read().map(|_| Soundness::Sound)
+    }
+
+    fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<FileGrowth, DiskError> {
+        FileGrowth::of(&self.path, data.union(zeros).align_out(64 << 10, u64::MAX).total_len())
+    }
+
+    fn passphrase(&self) -> Option<&[u8]> {
+        self.passphrase.as_ref().map(|Passphrase(bytes)| bytes.as_slice())
     }
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskInfo, ReadDisk};
+use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DiskAccess, HypervisorError, NewDisk, ReplicaRole, RollbackFacts, RollbackHost, RollbackMark,
+    DiskAccess, FileGrowth, HypervisorError, NewDisk, ReplicaRole, RollbackFacts, RollbackHost,
+    RollbackMark, Soundness,
 };
 use outrider_proto::ids::VmGuid;
 use tokio::time::sleep;
@@ -170,6 +171,14 @@ impl DiskAccess for HiddenDisk {
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
         self.path.metadata().map_err(|error| self.failure(error))?;
         Ok(Box::new(self.clone()))
+    }
+
+    fn check(&self) -> Result<Soundness, DiskError> {
+        Ok(Soundness::Sound)
+    }
+
+    fn growth(&self, _: &RangeSet, _: &RangeSet) -> Result<FileGrowth, DiskError> {
+        Ok(FileGrowth { file: self.path.clone(), bytes: 0 })
     }
 }
 

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskInfo, ReadDisk};
+use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest,
-    HypervisorError, InPlaceHost, NewDisk, RestoreTarget, StandbyHost,
+    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest, FileGrowth,
+    HypervisorError, InPlaceHost, NewDisk, RestoreTarget, Soundness, StandbyHost,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::StandbyOperation;
@@ -252,6 +252,14 @@ impl DiskAccess for OriginalDisk {
             self.recorder.fail(KEPT, format!("{} is overwritten with {:?}", vm.name, vm.disk));
         }
         Ok(Box::new(self.clone()))
+    }
+
+    fn check(&self) -> Result<Soundness, DiskError> {
+        Ok(Soundness::Sound)
+    }
+
+    fn growth(&self, _: &RangeSet, _: &RangeSet) -> Result<FileGrowth, DiskError> {
+        Ok(FileGrowth { file: self.vms.get(self.place).image, bytes: 0 })
     }
 }
 
