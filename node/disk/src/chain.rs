@@ -93,6 +93,11 @@ impl DiskChain {
         self.layers().map(|layer| layer.path().to_owned()).collect()
     }
 
+    /// The file that the guest writes to.
+    pub fn leaf(&self) -> &Layer {
+        &self.leaf
+    }
+
     /// The layers, leaf first, base last.
     pub fn layers(&self) -> impl Iterator<Item = &Layer> {
         std::iter::once(&self.leaf).chain(&self.parents)

@@ -170,6 +170,34 @@ impl DiskError {
         matches!(self, Self::Io { source, .. } if is_busy(source))
     }
 
+    /// What is wrong with the disk whose leaf is `leaf`, as a clause without a remedy. `None` if the
+    /// error is not the fault of its files.
+    #[must_use]
+    pub fn damage_of(&self, leaf: &Path) -> Option<String> {
+        let (path, clause) = match self {
+            Self::NotAVirtualDisk { path, found } => (path, format!("it is {found}")),
+            Self::Corrupt { path, structure, detail } => {
+                (path, format!("its {structure} {detail}"))
+            }
+            Self::Truncated { path, structure, needed, .. } => {
+                (path, format!("its {structure} ends at {needed}, beyond the end of the file"))
+            }
+            Self::ParentMissing { child, tried } => {
+                (child, format!("its parent is not at {}", join_paths(tried)))
+            }
+            Self::ParentMismatch { child, parent, .. } => {
+                (child, format!("its parent {} was changed or replaced", parent.display()))
+            }
+            Self::ChainCycle { again, .. } => (again, "it is its own ancestor".to_owned()),
+            _ => return None,
+        };
+
+        if path == leaf {
+            return Some(clause);
+        }
+        Some(format!("it depends on {}, and {clause}", path.display()))
+    }
+
     pub(crate) fn io(path: &Path, op: &'static str) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, op, source }

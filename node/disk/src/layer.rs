@@ -212,6 +212,32 @@ impl Layer {
         }
     }
 
+    /// Checks that a write to one range of the disk would be kept, and would change no other. Beyond
+    /// [`ReadLayer::check`], no structure may overlap another or lie where new blocks go.
+    ///
+    /// # Errors
+    /// [`DiskError::Corrupt`] or [`DiskError::Truncated`] for the first fault.
+    pub fn check_for_writing(&self) -> Result<(), DiskError> {
+        match self {
+            Self::Vhdx(layer) => layer.check_for_writing(),
+            Self::Vhd(layer) => layer.check_for_writing(),
+        }
+    }
+
+    /// At most how much more space the file takes after a [`DiskWriter`](crate::DiskWriter) has
+    /// written `data` in any pieces, and has zeroed each range of `zeros` with one call. A new block
+    /// counts in full, as Windows allocates it.
+    ///
+    /// # Errors
+    /// Errors from reading the tables, or from inspecting the file.
+    pub fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<u64, DiskError> {
+        let writes = match self {
+            Self::Vhdx(layer) => layer.file_writes(data, zeros)?,
+            Self::Vhd(layer) => layer.file_writes(data, zeros)?,
+        };
+        writes.growth(self.path())
+    }
+
     fn inner(&self) -> &dyn ReadLayer {
         match self {
             Self::Vhdx(layer) => layer,

@@ -9,7 +9,8 @@
 //! * [`RangeSet`] does set arithmetic on byte ranges (allocation maps, change lists).
 //! * [`merge`], [`compare`] and [`export`] work on whole disks.
 //! * [`Layer`] is one file of a chain. It reports where each byte is stored ([`ReadLayer::runs`])
-//!   and whether the file's tables are sound ([`ReadLayer::check`]).
+//!   and whether the file's tables are sound ([`ReadLayer::check`]). Before a disk is changed in place,
+//!   [`Layer::check_for_writing`] and [`Layer::growth`] say whether that is safe, and what it takes.
 //!
 //! Readers never write to the source file: a dirty log is replayed in memory. Every malformed file
 //! yields a typed [`DiskError`]. No input makes this crate panic, and a length read from a file is
@@ -45,6 +46,7 @@ pub mod disk;
 pub mod error;
 pub mod export;
 mod fields;
+pub mod growth;
 pub mod guest;
 pub mod inspect;
 pub mod layer;

@@ -9,6 +9,7 @@ mod footer;
 mod geometry;
 mod header;
 mod image;
+mod in_place;
 mod layer;
 mod locator;
 mod table;

@@ -10,6 +10,7 @@ mod commit;
 mod create;
 mod header;
 mod image;
+mod in_place;
 mod layer;
 mod locator;
 mod log;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use crate::layer::Layer;
+use crate::layer::{Layer, ReadLayer};
 use crate::vhd::{self, VhdWriter};
 use crate::vhdx::{self, VhdxWriter};
-use crate::{DiskError, DiskFormat, DiskInfo, DiskKind, RangeSet, ReadDisk};
+use crate::{DiskChain, DiskError, DiskFormat, DiskInfo, DiskKind, RangeSet, ReadDisk};
 
 /// Options for a new disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,11 +133,12 @@ impl DiskWriter {
     /// interrupted.
     ///
     /// # Errors
-    /// As [`DiskChain::open`](crate::DiskChain::open).
+    /// As [`DiskChain::open`].
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DiskError> {
-        match Layer::open(path.as_ref())? {
-            Layer::Vhdx(_) => VhdxWriter::open(path).map(Self::Vhdx),
-            Layer::Vhd(_) => VhdWriter::open(path).map(Self::Vhd),
+        // The chain finds the path by which the leaf reaches its parents.
+        match DiskChain::open(path)?.leaf() {
+            Layer::Vhdx(leaf) => VhdxWriter::open(leaf.path()).map(Self::Vhdx),
+            Layer::Vhd(leaf) => VhdWriter::open(leaf.path()).map(Self::Vhd),
         }
     }
 

@@ -12,6 +12,10 @@ use outrider_proto::ids::{DiskId, VmGuid};
 use crate::lease::Lease;
 use crate::{HypervisorError, NewDisk, RestoreTarget};
 
+/// How often a fault has to be found again. A check that races with a guest can see a fault in a block
+/// that is allocated and released in quick turns, at worst in one run of four.
+const CONFIRMATIONS: u32 = 8;
+
 /// Turns VMs off, and opens their disks.
 #[async_trait]
 pub trait InPlaceHost: RestoreTarget {
@@ -33,6 +37,40 @@ pub trait InPlaceHost: RestoreTarget {
     async fn power_off(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.stop_vm(lease, vm).await
     }
+
+    /// A folder that each host reaches to which the VM can move while it is off. `None`: the VM stays
+    /// on this host.
+    async fn travelling_folder(&self, _vm: VmGuid) -> Result<Option<PathBuf>, HypervisorError> {
+        Ok(None)
+    }
+
+    /// Makes the VM's definition name a device that does not exist, or the right one again. This keeps
+    /// a VM from starting whose disk is not a file that could be renamed. It can be repeated.
+    async fn hide_device(
+        &self,
+        _lease: &Lease,
+        _vm: VmGuid,
+        slot: &str,
+        _is_hidden: bool,
+    ) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Unsupported {
+            doing: format!("keep a VM from starting while its device {slot} is written"),
+            remedy: "use `outrider restore --overwrite`",
+        })
+    }
+
+    /// The disk of a slot, at a path that the VM's definition does not name.
+    async fn hidden_disk(
+        &self,
+        vm: VmGuid,
+        slot: &str,
+        path: &Path,
+    ) -> Result<Arc<dyn DiskAccess>, HypervisorError>;
+
+    /// Tells the hypervisor that the VM's files have their names back.
+    async fn rescan_disks(&self, _vm: VmGuid) -> Result<(), HypervisorError> {
+        Ok(())
+    }
 }
 
 /// A disk of an existing VM, as it can be opened while that is off.
@@ -50,9 +88,6 @@ pub struct DiskAtRest {
     pub can_grow: bool,
     /// Whether its change tracking outlasts a shutdown. If not, the next backup reads all of it.
     pub keeps_tracking: bool,
-    /// Whether a write takes new space even where the disk has data, because a checkpoint, a snapshot
-    /// or a backing file keeps that data.
-    pub copies_on_write: bool,
     /// Opens it.
     pub access: Arc<dyn DiskAccess>,
 }
@@ -70,7 +105,8 @@ pub trait DiskAccess: Send + Sync {
     fn check(&self) -> Result<Soundness, DiskError>;
 
     /// At most how much space the file takes in addition if `data` is written with
-    /// [`NewDisk::write_at`] and `zeros` are zeroed with [`NewDisk::write_zeroes`]. The VM may run.
+    /// [`NewDisk::write_at`], and each range of `zeros` is zeroed by one [`NewDisk::write_zeroes`].
+    /// The VM may run, but the bound holds only for the image as it is now.
     fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<FileGrowth, DiskError>;
 
     /// The passphrase of an encrypted disk.
@@ -90,6 +126,32 @@ pub enum Soundness {
     InUse,
 }
 
+impl Soundness {
+    /// Judges an image that a guest may be writing to. `find_faults` does not read all tables at one
+    /// moment, so it can report faults that never existed. Only those that persist are believed.
+    pub fn of_repeated_check(
+        mut find_faults: impl FnMut() -> Result<Vec<String>, DiskError>,
+    ) -> Result<Self, DiskError> {
+        let mut suspects = find_faults()?;
+        if suspects.is_empty() {
+            return Ok(Self::Sound);
+        }
+
+        let mut confirmations = 0;
+        while confirmations < CONFIRMATIONS {
+            let faults = find_faults()?;
+            if faults.is_empty() {
+                return Ok(Self::Sound);
+            }
+
+            let earlier_count = suspects.len();
+            suspects.retain(|suspect| faults.contains(suspect));
+            confirmations = if suspects.len() == earlier_count { confirmations + 1 } else { 0 };
+        }
+        Ok(suspects.into_iter().next().map_or(Self::InUse, Self::Damaged))
+    }
+}
+
 /// The space that writing to a disk can take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileGrowth {
@@ -103,6 +165,52 @@ impl FileGrowth {
     /// The growth of the file to which `path` leads.
     pub fn of(path: &Path, bytes: u64) -> Result<Self, DiskError> {
         let failed = |source| DiskError::Io { path: path.to_owned(), op: "find", source };
-        Ok(Self { file: path.canonicalize().map_err(failed)?, bytes })
+        Ok(Self { file: without_verbatim_prefix(path.canonicalize().map_err(failed)?), bytes })
+    }
+}
+
+/// Windows resolves a path to the form `\\?\C:\`, in which no volume is listed.
+fn without_verbatim_prefix(path: PathBuf) -> PathBuf {
+    let Some(rest) = path.to_str().and_then(|text| text.strip_prefix(r"\\?\")) else { return path };
+
+    match rest.strip_prefix(r"UNC\") {
+        Some(share) => format!(r"\\{share}").into(),
+        None if rest.get(1..2) == Some(":") => rest.into(),
+        None => path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is what one check finds, a fault for each letter. The last one repeats.
+    fn judge(checks: &str) -> Soundness {
+        let last = checks.rsplit(' ').take(1).cycle();
+        let mut checks = checks.split(' ').chain(last);
+        let faults = || Ok(checks.next().unwrap_or_default().chars().map(String::from).collect());
+        Soundness::of_repeated_check(faults).expect("no check fails")
+    }
+
+    #[test]
+    fn only_a_fault_that_persists_is_damage_and_only_a_clean_check_is_sound() {
+        assert_eq!(judge(""), Soundness::Sound);
+        assert_eq!(judge("a a a a a a a a "), Soundness::Sound);
+        assert_eq!(judge("a b c "), Soundness::Sound);
+        assert_eq!(judge("ab bc db"), Soundness::Damaged("b".into()));
+        assert_eq!(judge("a b"), Soundness::InUse);
+        assert_eq!(judge("ab ab ab ab ab ab ab ab a a c"), Soundness::InUse);
+    }
+
+    #[test]
+    fn a_resolved_windows_path_has_the_form_in_which_volumes_are_listed() {
+        for (resolved, expected) in [
+            (r"\\?\C:\ClusterStorage\Volume1\a.vhdx", r"C:\ClusterStorage\Volume1\a.vhdx"),
+            (r"\\?\UNC\files\vms\a.vhdx", r"\\files\vms\a.vhdx"),
+            (r"\\?\Volume{1}\a.vhdx", r"\\?\Volume{1}\a.vhdx"),
+            ("/srv/a.qcow2", "/srv/a.qcow2"),
+        ] {
+            assert_eq!(without_verbatim_prefix(resolved.into()), Path::new(expected));
+        }
     }
 }

@@ -9,8 +9,9 @@ use outrider_proto::manifest::{DiskManifest, ImageFormat};
 const MIN_VHDX_BLOCK: u32 = 1 << 20;
 /// Block sizes of VHDs that Windows creates, in bytes.
 const VHD_BLOCKS: [u32; 2] = [512 << 10, 2 << 20];
-/// Bytes of zeros per write, for formats without a cheaper way.
-const ZEROS_PER_WRITE: u64 = 1 << 20;
+/// Bytes of zeros per write, for formats without a cheaper way. It is the largest cluster of qcow2,
+/// which allocates nothing for a cluster that one write zeroes.
+const ZEROS_PER_WRITE: u64 = 2 << 20;
 
 /// A disk that a restore writes. Ranges that are not written read as zeros.
 pub trait NewDisk: Send {
@@ -34,12 +35,12 @@ pub trait NewDisk: Send {
     /// [`DiskError`].
     fn write_zeroes(&mut self, offset: u64, len: u64) -> Result<(), DiskError> {
         let zeros = vec![0; usize::try_from(len.min(ZEROS_PER_WRITE)).unwrap_or_default()];
-        let mut at = 0;
-        while at < len {
-            let part = zeros.get(..usize::try_from(len - at).unwrap_or(usize::MAX));
-            let part = part.unwrap_or(&zeros);
-            self.write_at(offset + at, part)?;
-            at += part.len() as u64;
+        let end = offset + len;
+        let mut at = offset;
+        while at < end {
+            let part_end = (at + 1).next_multiple_of(ZEROS_PER_WRITE).min(end);
+            self.write_at(at, &zeros[..usize::try_from(part_end - at).unwrap_or_default()])?;
+            at = part_end;
         }
         Ok(())
     }

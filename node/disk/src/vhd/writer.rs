@@ -23,7 +23,7 @@ use crate::{DiskError, DiskInfo, DiskKind, RangeSet, ReadDisk, bits};
 const MAX_PENDING: usize = 1024;
 
 /// The data of a block is aligned to this, as on Windows 8 and later.
-const ALIGNMENT: u64 = 4096;
+pub(super) const ALIGNMENT: u64 = 4096;
 
 /// Bytes of zeros written at a time.
 const STEP: u64 = 1 << 20;
@@ -83,11 +83,13 @@ impl VhdWriter {
         let size = self.layer.info().size;
         check_bounds(self.layer.path(), size, offset, usize::try_from(len).unwrap_or(usize::MAX))?;
         self.fail_on_error(|writer| {
-            let zeros = vec![0; len.min(STEP) as usize];
+            // A step stays within one block, so that zeros allocate no block beside a stored one.
+            let step = STEP.min(writer.layer.info().block_size.into());
+            let zeros = vec![0; len.min(step) as usize];
             let mut at = offset;
             while at < offset + len {
-                let stop = (at / STEP + 1) * STEP;
-                let part = (stop.min(offset + len) - at).min(STEP);
+                let stop = (at / step + 1) * step;
+                let part = stop.min(offset + len) - at;
                 if !writer.is_zero(at, part)? {
                     writer.write(at, &zeros[..part as usize])?;
                 }

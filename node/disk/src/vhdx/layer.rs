@@ -301,16 +301,22 @@ impl ReadLayer for VhdxLayer {
             false => Err(self.corrupt(&format!("puts two blocks into one place, at {at}"))),
         };
         let mut chunk = None;
+        let mut bitmap = None;
         self.for_entries(|block, entry| {
-            if let Payload::Full(at) | Payload::Partial(at) = self.payload_of(block, entry)? {
+            let payload = self.payload_of(block, entry)?;
+            if let Payload::Full(at) | Payload::Partial(at) = payload {
                 take(at, self.geometry.visible(block))?;
             }
             let of_block = Some(block / self.geometry.ratio);
             if self.metadata.parent.is_some() && chunk != of_block {
                 chunk = of_block;
-                if let Some(at) = self.bitmap_block(block)? {
+                bitmap = self.bitmap_block(block)?;
+                if let Some(at) = bitmap {
                     take(at, MIB)?;
                 }
+            }
+            if matches!(payload, Payload::Partial(_)) && bitmap.is_none() {
+                return Err(self.corrupt("has a partially present block without a sector bitmap"));
             }
             Ok(())
         })

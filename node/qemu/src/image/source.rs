@@ -72,35 +72,6 @@ impl ImageSource {
         writer::run(self.command("qemu-img", &["resize"], "")?.arg(size.to_string()))
     }
 
-    /// Creates an internal snapshot of a qcow2 image.
-    ///
-    /// # Errors
-    /// `qemu-img` is not installed, or fails.
-    pub fn create_snapshot(&self, name: &str) -> io::Result<()> {
-        writer::run(&mut self.command("qemu-img", &["snapshot", "-c", name], "")?)
-    }
-
-    /// Removes an internal snapshot; a missing one is not an error.
-    ///
-    /// # Errors
-    /// `qemu-img` is not installed, or fails.
-    pub fn remove_snapshot(&self, name: &str) -> io::Result<()> {
-        let listing = self.command("qemu-img", &["snapshot", "-l"], ",force-share=on")?.output()?;
-        let is_listed = String::from_utf8_lossy(&listing.stdout).contains(name);
-        if listing.status.success() && !is_listed {
-            return Ok(());
-        }
-        writer::run(&mut self.command("qemu-img", &["snapshot", "-d", name], "")?)
-    }
-
-    /// Why its present content cannot be kept as a snapshot.
-    #[must_use]
-    pub fn snapshot_obstacle(&self) -> Option<String> {
-        let Self { path, format, .. } = self;
-        (format != "qcow2")
-            .then(|| format!("{} is a {format} image, which has no snapshots", path.display()))
-    }
-
     pub(super) fn command(&self, tool: &str, options: &[&str], more: &str) -> io::Result<Command> {
         let mut command = tool_command(tool, options, self.passphrase.as_ref())?;
         let driver = match (self.format.as_str(), &self.passphrase) {
@@ -145,11 +116,11 @@ impl DiskAccess for ImageSource {
     }
 
     fn check(&self) -> Result<Soundness, DiskError> {
-        self.read().map(|_| Soundness::Sound)
+        super::soundness::check(self)
     }
 
     fn growth(&self, data: &RangeSet, zeros: &RangeSet) -> Result<FileGrowth, DiskError> {
-        FileGrowth::of(&self.path, data.union(zeros).align_out(64 << 10, u64::MAX).total_len())
+        super::growth::growth(self, data, zeros)
     }
 
     fn passphrase(&self) -> Option<&[u8]> {

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use outrider_disk::DiskError;
@@ -21,6 +21,8 @@ use super::source::ImageSource;
 const NBD_FORMATS: [&str; 2] = ["qcow2", "vmdk"];
 /// Name of a server's socket in its folder.
 const SOCKET: &str = "s";
+/// Name of the file beside it that takes the server's messages.
+const MESSAGES: &str = "messages";
 /// Timeout for `qemu-nbd` to listen, and to end.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes written between two flushes. Bounds the data that the server or the system keeps in memory
@@ -52,11 +54,7 @@ pub fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
     open(path).map(Some)
 }
 
-/// Opens a raw or qcow2 image to overwrite parts of it.
-///
-/// # Errors
-/// It cannot be opened, or a VM uses it.
-pub fn open(path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
+fn open(path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
     Ok(match format_of(path) {
         "raw" => Box::new(RawWriter {
             file: BlockFile::open_writable(path)?,
@@ -70,12 +68,18 @@ pub fn open(path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
     })
 }
 
+/// An image that [`create`] has made.
+#[must_use]
+pub fn created_image(path: &Path) -> ImageSource {
+    ImageSource { path: path.into(), format: format_of(path).into(), passphrase: None }
+}
+
 /// Enlarges an image that [`create`] has made to `size` bytes.
 ///
 /// # Errors
 /// It is larger, or a VM uses it.
 pub fn grow(path: &Path, size: u64) -> io::Result<()> {
-    ImageSource { path: path.into(), format: format_of(path).into(), passphrase: None }.grow(size)
+    created_image(path).grow(size)
 }
 
 /// Takes the image's lock, and leaves preallocated space as it is.
@@ -172,12 +176,32 @@ impl QemuNbd {
         let child = command
             .arg(format!("--socket={}", socket.display()))
             .stdout(Stdio::null())
-            .stderr(Stdio::inherit())
+            .stderr(File::create(folder.path().join(MESSAGES))?)
             .spawn()
             .map_err(|e| missing("qemu-nbd", e))?;
         let mut server = Self { child, folder };
-        let nbd = connect(&socket, &mut server.child)?;
+        let nbd = server.connect()?;
         Ok((server, nbd))
+    }
+
+    fn connect(&mut self) -> io::Result<NbdClient> {
+        let until = Instant::now() + SERVER_TIMEOUT;
+        loop {
+            match NbdClient::connect(&self.socket(), "", None) {
+                Ok(nbd) => return Ok(nbd),
+                Err(e) if Instant::now() > until => return Err(e),
+                Err(_) => {}
+            }
+            if let Some(status) = self.child.try_wait()? {
+                return Err(tool_failure("qemu-nbd", status, &self.messages()));
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// What it has written to its standard error.
+    fn messages(&self) -> Vec<u8> {
+        std::fs::read(self.folder.path().join(MESSAGES)).unwrap_or_default()
     }
 
     /// Where it listens.
@@ -191,6 +215,10 @@ impl Drop for QemuNbd {
         // Fails if the process has already ended normally.
         let _ = self.child.kill();
         let _ = self.child.wait();
+
+        for line in String::from_utf8_lossy(&self.messages()).lines() {
+            tracing::warn!("{line}");
+        }
     }
 }
 
@@ -240,7 +268,7 @@ impl ImageWriter {
             match self.server.child.try_wait()? {
                 Some(status) if status.success() => break,
                 Some(status) => {
-                    return Err(io::Error::other(format!("qemu-nbd failed ({status})")));
+                    return Err(tool_failure("qemu-nbd", status, &self.server.messages()));
                 }
                 None if Instant::now() > until => return Err(io::ErrorKind::TimedOut.into()),
                 None => std::thread::sleep(Duration::from_millis(5)),
@@ -268,28 +296,26 @@ impl NewDisk for ImageWriter {
     }
 }
 
-fn connect(socket: &Path, child: &mut Child) -> io::Result<NbdClient> {
-    let until = Instant::now() + SERVER_TIMEOUT;
-    loop {
-        match NbdClient::connect(socket, "", None) {
-            Ok(nbd) => return Ok(nbd),
-            Err(e) if Instant::now() > until => return Err(e),
-            Err(_) => {}
-        }
-        if let Some(status) = child.try_wait()? {
-            return Err(io::Error::other(format!("qemu-nbd ended at once ({status})")));
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 pub(super) fn run(command: &mut Command) -> io::Result<()> {
     let out = command.output().map_err(|e| missing("qemu-img", e))?;
     if out.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&out.stderr);
-    Err(io::Error::other(format!("qemu-img failed ({}): {}", out.status, said.trim())))
+    Err(tool_failure("qemu-img", out.status, &out.stderr))
+}
+
+/// The error is [busy](outrider_disk::is_busy) if another process holds the image's lock.
+fn tool_failure(tool: &str, status: ExitStatus, messages: &[u8]) -> io::Error {
+    let messages = String::from_utf8_lossy(messages);
+    let is_locked = ["Is another process using the image", "Failed to lock byte"]
+        .iter()
+        .any(|sign| messages.contains(sign));
+
+    let kind = if is_locked { io::ErrorKind::ResourceBusy } else { io::ErrorKind::Other };
+    io::Error::new(
+        kind,
+        format!("{tool} failed ({status}): {}", messages.trim().replace('\n', " ")),
+    )
 }
 
 /// An error of starting a program, with the package to install if it is missing.
@@ -325,7 +351,7 @@ mod tempfile_folder {
 
     impl Drop for Folder {
         fn drop(&mut self) {
-            // The folder contains only a socket.
+            // The folder contains only the server's socket and messages.
             let _ = outrider_process::io::fs::remove_tree(&self.0);
         }
     }
