@@ -17,12 +17,20 @@ use crate::{DiskAccess, HypervisorError, NewDisk};
 /// The name of a libvirt domain's definition in a recovery point.
 pub const DOMAIN_XML: &str = "domain.xml";
 
-/// Whether the definition of a libvirt domain has an encrypted disk. This serves programs that write
-/// its disks without libvirt.
+/// The name of a plain QEMU VM's definition in a recovery point. It has the command line.
+pub const QEMU_DEFINITION: &str = "vm.json";
+
+/// Whether the definition of a libvirt domain or a QEMU VM has an encrypted disk. This serves
+/// programs that cannot encrypt its disks.
 #[must_use]
-pub fn has_encrypted_disk(domain_xml: &[u8]) -> bool {
-    // The element of a TPM has no format.
-    String::from_utf8_lossy(domain_xml).contains("<encryption format=")
+pub fn has_encrypted_disk(definition: &[u8]) -> bool {
+    // The element of a TPM has no format. `key-secret` alone is also Ceph's password. The last one is
+    // in an option that is JSON itself.
+    const MARKERS: [&str; 5] =
+        ["<encryption format=", "encrypt.key-secret=", "driver=luks", "format=luks", r#"\"luks\""#];
+
+    let text = String::from_utf8_lossy(definition);
+    MARKERS.iter().any(|marker| text.contains(marker))
 }
 
 /// Makes a secret passphrase that is always the same for one name.
@@ -126,5 +134,25 @@ pub struct DiskKey {
 impl std::fmt::Debug for DiskKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DiskKey").field("reference", &self.reference).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_encrypted_disk;
+
+    #[test]
+    fn each_spelling_of_an_encrypted_image_in_a_command_line_is_found() {
+        for (option, is_encrypted) in [
+            ("driver=luks,key-secret=k,file.filename=a", true),
+            ("file=a,format=luks,key-secret=k", true),
+            ("file=a.qcow2,encrypt.key-secret=k", true),
+            (r#"{"driver":"qcow2","encrypt":{"format":"luks","key-secret":"k"}}"#, true),
+            ("driver=rbd,pool=luks,key-secret=k", false),
+            ("luks", false),
+        ] {
+            let definition = format!(r#"{{"argv":[{option:?}]}}"#);
+            assert_eq!(has_encrypted_disk(definition.as_bytes()), is_encrypted, "{option}");
+        }
     }
 }

@@ -40,6 +40,7 @@ pub mod requirements;
 mod restore;
 mod rollback;
 mod saved_state;
+mod shared_reading;
 mod standby;
 mod user_checkpoints;
 mod vm_files;
@@ -55,7 +56,8 @@ pub use busy_wait::BusyWait;
 pub use cluster::{FailoverCluster, RoleState, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
 pub use encryption::{
-    DOMAIN_XML, DerivePassphrase, DiskEncryption, DiskKey, DiskProtection, has_encrypted_disk,
+    DOMAIN_XML, DerivePassphrase, DiskEncryption, DiskKey, DiskProtection, QEMU_DEFINITION,
+    has_encrypted_disk,
 };
 pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::FrozenSource;
@@ -77,9 +79,10 @@ pub use planned_vms::{PlannedVms, TrialDepth};
 pub use restore::RestoreTarget;
 pub use rollback::{RollbackFacts, RollbackHost, RollbackMark};
 pub use saved_state::SavedState;
+pub use shared_reading::SharedReading;
 pub use standby::{StandbyHost, StartPlan};
 pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
-pub use vm_files::{DiskFiles, StateKind, VmFiles, files_among};
+pub use vm_files::{DiskFiles, FileUsers, StateKind, VmFiles, files_among};
 
 /// The hypervisor of this host. A backend overrides an accessor with `Some(self)` for each optional
 /// trait that it implements; jobs refuse or skip what it lacks.
@@ -149,6 +152,11 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
         None
     }
 
+    /// See [`Backend::for_plan`].
+    fn for_plan(&self) -> Option<std::sync::Arc<dyn Hypervisor>> {
+        None
+    }
+
     /// Reads the cluster database.
     fn cluster(&self) -> Option<&dyn FailoverCluster> {
         None
@@ -162,7 +170,7 @@ pub trait Hypervisor: BackupSource + RestoreTarget {
             HostFeature::CheckpointTrees => self.checkpoint_trees().is_some(),
             HostFeature::ClusterRoles => self.cluster().is_some(),
             HostFeature::Standbys => self.standby_host().is_some(),
-            HostFeature::Rollback => self.rollback_host().is_some(),
+            HostFeature::Rollback | HostFeature::WayBack => self.rollback_host().is_some(),
             HostFeature::MachineRestore => self.is_definition(layout::LAYOUT_FILE.as_ref()),
         });
         offered.map(|feature| feature.as_str().to_owned()).collect()

@@ -51,6 +51,14 @@ pub(crate) fn daemon_name() -> &'static str {
     if find_socket() == Some(Path::new(SOCKETS[0])) { "virtqemud" } else { "libvirtd" }
 }
 
+/// Who provides the scratch files of a backup job, as the flags of its call.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum BackupScratch {
+    /// libvirt creates them, and removes them at the end of the job.
+    Create = 0,
+    Existing = 1,
+}
+
 /// `virDomainState` with its reason, as far as the agent tells them apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DomainState {
@@ -160,9 +168,18 @@ impl Client {
         names.map_err(LibvirtError::host("list the networks"))
     }
 
+    /// The first argument of a call about a storage pool.
+    async fn pool(&self, name: &str) -> Result<XdrWriter, RpcError> {
+        let mut found = self.call(remote(84), XdrWriter::default().string(name)).await?;
+        Ok(XdrWriter::default().string(&found.string()?).uuid(found.array()?))
+    }
+
+    pub(crate) async fn refresh_pool(&self, pool: &str) -> Result<(), RpcError> {
+        self.call(remote(83), self.pool(pool).await?.u32(0)).await.map(drop)
+    }
+
     pub(crate) async fn volume_path(&self, pool: &str, volume: &str) -> Result<PathBuf, RpcError> {
-        let mut found = self.call(remote(84), XdrWriter::default().string(pool)).await?;
-        let pool = XdrWriter::default().string(&found.string()?).uuid(found.array()?);
+        let pool = self.pool(pool).await?;
         let mut found = self.call(remote(95), pool.string(volume)).await?;
         let volume = XdrWriter::default().string(&found.string()?).string(&found.string()?);
         Ok(self.call(remote(100), volume.string(&found.string()?)).await?.string()?.into())
@@ -299,8 +316,14 @@ impl Client {
         self.command("end the backup job of", remote(164), vm, |a| a).await
     }
 
-    pub(crate) async fn begin_backup(&self, vm: VmGuid, xml: &str) -> Result<(), LibvirtError> {
-        self.command("begin a backup job for", remote(421), vm, |a| a.string(xml).none().u32(0))
+    pub(crate) async fn begin_backup(
+        &self,
+        vm: VmGuid,
+        xml: &str,
+        scratch: BackupScratch,
+    ) -> Result<(), LibvirtError> {
+        let flags = scratch as u32;
+        self.command("begin a backup job for", remote(421), vm, |a| a.string(xml).none().u32(flags))
             .await
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Disk {
     pub(crate) mirrored: bool,
     /// Whether other VMs may use it, too: it is read-only or shareable.
     pub(crate) shared: bool,
+    /// Whether any of the listed images is encrypted.
+    pub(crate) is_encrypted: bool,
     pub(crate) uncapturable: Option<&'static str>,
 }
 
@@ -156,6 +158,7 @@ impl Disk {
             chain_complete: !end.is_empty(),
             mirrored: has("mirror"),
             shared: has("readonly") || has("shareable") || has("transient"),
+            is_encrypted: node.descendants().any(|part| part.has_tag_name("encryption")),
             uncapturable,
         })
     }

@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use crate::MIN_VERSION;
 use crate::checkpoint::exports::export_ids;
 use crate::checkpoint::freeze::GuestFreezer;
+use crate::checkpoint::scratch::ScratchEncryption;
 use crate::error::QemuError;
 use crate::image::nbd_disk::ExportInfo;
 use crate::inventory::machine::Machine;
@@ -153,8 +154,10 @@ impl Checkpoints {
             let (vm, found) = (machine.name.clone(), machine.qmp.version());
             return Err(QemuError::TooOld { vm, found, needed: MIN_VERSION }.into());
         }
+        let encryption = ScratchEncryption::prepare(&self.scratch, machine).await?;
+
         let frozen = if quiesce { Some(self.freezer.freeze(machine).await?) } else { None };
-        let made = self.create_now(machine, lease, name).await;
+        let made = self.create_now(machine, lease, name, encryption.as_ref()).await;
         let Some(frozen) = frozen else { return made };
         let thawed = frozen.thaw().await;
         match (made, thawed) {
@@ -175,6 +178,7 @@ impl Checkpoints {
         machine: &Arc<Machine>,
         lease: &Lease,
         name: &str,
+        encryption: Option<&ScratchEncryption>,
     ) -> Result<Checkpoint, HypervisorError> {
         let _one = machine.graph.lock().await;
         let busy = |what: &str| Self::busy(machine, what);
@@ -214,7 +218,7 @@ impl Checkpoints {
         lease.may_mutate()?;
         let id = CheckpointId::random();
         machine.set_has_checkpoint(true);
-        let built = self.build(machine, id, name, &captured).await;
+        let built = self.build(machine, id, name, &captured, encryption).await;
         let gave_way = machine.is_migrating();
         if built.is_err() || gave_way {
             if let Err(e) = self.remove(machine, id).await {

@@ -18,7 +18,7 @@ use crate::definition::images::{ImagePlacement, RestoredImage};
 use crate::definition::options::escaped;
 
 /// Name of the file in recovery points.
-pub(crate) const FILE: &str = "vm.json";
+pub(crate) const FILE: &str = outrider_hypervisor::QEMU_DEFINITION;
 /// Format of the file.
 pub(crate) const FORMAT: &str = "outrider-qemu-vm/1";
 

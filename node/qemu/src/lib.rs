@@ -112,7 +112,7 @@ impl Qemu {
         let scratch = config.scratch.clone().unwrap_or_else(|| agent_scratch.to_owned());
         // Tested at the start, so that a wrong setting is reported now and not during the first
         // backup.
-        drop(checkpoint::scratch::file(&scratch, 512)?);
+        drop(checkpoint::scratch::file(&scratch, &[], 512)?);
         if let Err(error) = std::fs::create_dir_all(&config.sockets) {
             let folder = config.sockets.display();
             tracing::warn!(%folder, %error, "cannot create the folder for the VMs' sockets");

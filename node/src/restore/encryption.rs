@@ -7,7 +7,8 @@ use std::path::Path;
 use outrider_disk::DiskError;
 use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
 use outrider_hypervisor::{
-    DOMAIN_XML, DiskEncryption, DiskKey, DiskProtection, Hypervisor, NewDisk, has_encrypted_disk,
+    DOMAIN_XML, DiskEncryption, DiskKey, DiskProtection, Hypervisor, NewDisk, QEMU_DEFINITION,
+    has_encrypted_disk,
 };
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Manifest};
@@ -33,17 +34,22 @@ pub async fn decryption_risk(
     reader: &RestoreReader,
     manifest: &Manifest,
 ) -> Result<Option<Risk>, RestoreError> {
-    let Some(file) = manifest.config.iter().find(|file| file.name == DOMAIN_XML) else {
+    let is_definition = |name: &str| name == DOMAIN_XML || name == QEMU_DEFINITION;
+    let Some(file) = manifest.config.iter().find(|file| is_definition(&file.name)) else {
         return Ok(None);
     };
-    let xml = read_config(reader, file, manifest.chunk_size).await?;
+    let definition = read_config(reader, file, manifest.chunk_size).await?;
 
+    let alternative = if file.name == DOMAIN_XML {
+        "A restore onto a libvirt host keeps the encryption"
+    } else {
+        "Outrider cannot encrypt the disks of a QEMU VM that libvirt does not manage"
+    };
     let harm = format!(
-        "VM {:?} has encrypted disks, and this would write its data in the clear. A restore onto a \
-         libvirt host keeps the encryption",
+        "VM {:?} has encrypted disks, and this would write its data in the clear. {alternative}",
         manifest.vm_name
     );
-    Ok(has_encrypted_disk(&xml).then(|| Risk::new(harm, DECRYPT_OPTION)))
+    Ok(has_encrypted_disk(&definition).then(|| Risk::new(harm, DECRYPT_OPTION)))
 }
 
 impl RestoreInputs<'_> {
@@ -54,8 +60,12 @@ impl RestoreInputs<'_> {
         job: JobId,
     ) -> Result<DiskKeys, JobError> {
         let mut keys = DiskKeys::new();
-        let encryption = self.hypervisor.disk_encryption().filter(|_| !self.request.decrypts);
-        let Some(encryption) = encryption else { return Ok(keys) };
+        if self.request.decrypts {
+            return Ok(keys);
+        }
+        let Some(encryption) = self.hypervisor.disk_encryption() else {
+            return refuse(decryption_risk(self.reader, self.manifest).await?).map(|()| keys);
+        };
 
         for disk in &self.manifest.disks {
             let key = if self.request.is_test() {

@@ -1,12 +1,13 @@
 //! Disks that libvirt encrypts with LUKS come back encrypted.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_proto::rpc::{BackupKind, RestoreRequest};
 use outrider_tests::command::cli;
 
 use super::daemon::{Daemon, IMAGES};
 use super::fixture::{HOSTS, LibvirtFabric};
 use super::in_place::{SECRET, shell};
 use super::switches::{guest_write, start};
+use crate::faults::kills::breakpoints::{self, Breakpoints};
 use crate::standby::holds;
 
 /// The guest fills its first 64 KiB with this letter.
@@ -119,6 +120,61 @@ async fn a_domain_and_a_single_disk_come_back_encrypted_on_a_host_that_has_lost_
         assert_content(host, "web", target, 90);
     }
     assert_eq!(exposing_files(&site), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_guest_overwrites_during_a_backup_is_in_no_file_in_the_clear() {
+    let Some(site) = LibvirtFabric::start(1, "max_read_rate = \"1 MiB\"").await else { return };
+    let host = &site.hosts[0];
+    back_up_domain(&site, &["qcow2", "raw"], true).await;
+    let secrets = host.virsh("secret-list");
+    let write_to_both = |write| (0..2).for_each(|disk| guest_write(host, disk, write));
+    write_to_both("-P 90 0 4M");
+
+    let job = site.in_mid_backup("web").await;
+    write_to_both("-P 91 0 4M");
+    for disk in 0..2 {
+        let device = format!("/machine/peripheral/virtio-disk{disk}/virtio-backend");
+        host.virsh(&format!("qemu-monitor-command web --hmp 'qemu-io -d {device} flush'"));
+    }
+
+    // QEMU's descriptors also lead to the files that have no names.
+    let search = format!(
+        "scratch=$(find /proc/$(cat /run/libvirt/qemu/web.pid)/fd -lname '*.scratch*')
+         cat $scratch </dev/null | wc -c
+         grep -rlF -D skip {PLAIN_TEXT} $scratch /var/lib/libvirt || true"
+    );
+    let found = shell(&site, &search);
+    assert!(found.parse::<u64>().is_ok_and(|scratch_bytes| scratch_bytes > 8 << 20), "{found}");
+    assert_eq!(host.virsh("secret-list"), secrets);
+
+    let job = site.operator().ended(&job.job_id).await;
+    let files = site.export(&job.point_id).read_dir().expect("a folder").flatten();
+    let disks =
+        files.map(|file| file.path()).filter(|file| file.extension() == Some("raw".as_ref()));
+    let contents = Vec::from_iter(disks.map(|disk| std::fs::read(disk).expect("read")));
+    assert!(contents == [vec![90; 4 << 20], vec![90; 4 << 20]], "{job:?}");
+    assert_eq!(shell(&site, "find /var/lib/libvirt -name '*.scratch'"), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_of_a_rollback_does_not_have_the_data_in_the_clear() {
+    let Some(mut site) = LibvirtFabric::start(1, "").await else { return };
+    let agent = breakpoints::agent(site.fabric.dir()).behind(site.hosts[0].runner());
+    site.agents[0].start_as(agent);
+    back_up_domain(&site, &["qcow2"], false).await;
+    guest_write(&site.hosts[0], 0, "-P 91 0 64k");
+
+    let mut steps = Breakpoints::set(site.fabric.dir());
+    let request = RestoreRequest { vm: "web".into(), rollback: true, ..RestoreRequest::default() };
+    let job = site.operator().restore(request).await.expect("it starts");
+    let step = steps.until("committed").await;
+    assert_eq!(shell(&site, "find . -name '*.redo' -size +63k | wc -l"), "1");
+    assert_eq!(exposing_files(&site), "");
+    drop((step, steps));
+
+    site.operator().done(&job.job_id).await;
+    assert_content(&site.hosts[0], "web", "vda", 90);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,6 @@ use std::time::Duration;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_qemu::OwnBitmap;
 use outrider_qemu::commands;
 use outrider_qemu::image::nbd_disk::ReadLimits;
 use parking_lot::Mutex;
@@ -22,6 +21,7 @@ use tokio::time::Instant;
 
 use super::chain::Chain;
 use super::contention::Contention;
+use super::scratch::ScratchFiles;
 use crate::client::{NO_DOMAIN, OPERATION_INVALID};
 use crate::domain::Domain;
 use crate::error::LibvirtError;
@@ -65,7 +65,7 @@ pub(crate) struct OpenCheckpoint {
 pub(crate) struct BackupJob {
     /// The NBD server. Each export has the name of its disk.
     pub(crate) socket: PathBuf,
-    pub(crate) scratch_files: Vec<PathBuf>,
+    pub(crate) scratch_files: Arc<ScratchFiles>,
     pub(crate) began: Instant,
     pub(crate) contention: Mutex<Contention>,
 }
@@ -136,7 +136,8 @@ impl Host {
                     self.close(vm).await?;
                     match self.may_change_images(vm).await? {
                         true => {
-                            self.remove_bitmaps(vm, |_, ours| ours == OwnBitmap::Since(id)).await
+                            let name = self.bitmaps.since(id);
+                            self.remove_bitmaps(vm, |_, bitmap| bitmap.name == name).await
                         }
                         false => Ok(()),
                     }
@@ -184,7 +185,9 @@ impl Host {
             untracked.push(self.add_bitmap(vm, &chain.top, handle.id, &users).await);
         }
         let (job, stamps) = match before.run_id {
-            Some(_) => (Some(self.begin_job(before, handle.id, quiesce).await?), Vec::new()),
+            Some(_) => {
+                (Some(self.begin_job(before, &chains, handle.id, quiesce).await?), Vec::new())
+            }
             None => (None, stamps(before, &chains).await?),
         };
         // From here on, whatever changes the chains also ends the checkpoint.
@@ -211,21 +214,22 @@ impl Host {
     async fn begin_job(
         self: &Arc<Self>,
         domain: &Domain,
+        chains: &[Chain],
         id: CheckpointId,
         quiesce: bool,
     ) -> Result<BackupJob, LibvirtError> {
         let private_dir = self.private_dir(domain.vm).await?;
         let socket = private_dir.join(self.socket_name());
         let scratch_dir = self.config.scratch.as_ref().unwrap_or(&private_dir);
-        let mut scratch_files = Vec::new();
+        let scratch_files =
+            Arc::new(self.prepare_scratch(domain.vm, id, scratch_dir, chains).await?);
+
         let mut disks = String::new();
-        for disk in domain.captured_disks() {
-            let file = scratch_dir.join(format!("outrider-{id}-{}.scratch", disk.target));
-            let (target, scratch) = (escape(&disk.target), escape(file.display()));
+        for (index, chain) in chains.iter().enumerate() {
+            let (target, scratch) = (escape(&chain.disk.target), scratch_files.xml(index));
             disks += &format!(
-                "<disk name='{target}' backup='yes' type='file' exportname='{target}'><scratch file='{scratch}'/></disk>"
+                "<disk name='{target}' backup='yes' type='file' exportname='{target}'>{scratch}</disk>"
             );
-            scratch_files.push(file);
         }
         let server = format!("<server transport='unix' socket='{}'/>", escape(socket.display()));
         let xml =
@@ -242,7 +246,7 @@ impl Host {
         if self.client.has_job(domain.vm).await? {
             return Err(busy(domain, "libvirt is working on it"));
         }
-        self.client.begin_backup(domain.vm, &xml).await?;
+        self.begin_with_scratch(domain.vm, &xml, &scratch_files).await?;
         if let Some(frozen) = frozen {
             frozen.thaw().await?;
         }

@@ -246,7 +246,7 @@ fn encrypted_slots(xml: &str) -> Result<BTreeMap<String, bool>, LibvirtError> {
 
     let slot = |node: Node<'_, '_>| {
         let disk = Disk::parse(node).filter(|disk| !disk.shared)?;
-        Some((disk.slot, node.descendants().any(|part| part.has_tag_name("encryption"))))
+        Some((disk.slot, disk.is_encrypted))
     };
     Ok(children(devices, "disk").filter_map(slot).collect())
 }

@@ -1,13 +1,12 @@
 //! Inserts a checkpoint between a VM and its disks: scratch files, filters, exports.
 
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use outrider_proto::ids::CheckpointId;
 
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports;
-use crate::checkpoint::scratch;
+use crate::checkpoint::scratch::{self, ScratchEncryption};
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::BlockDisk;
@@ -24,16 +23,21 @@ impl Checkpoints {
         id: CheckpointId,
         name: &str,
         disks: &[BlockDisk],
+        encryption: Option<&ScratchEncryption>,
     ) -> Result<(), QemuError> {
+        if encryption.is_none() && scratch::is_encryption_needed(machine).await? {
+            return Err(Self::busy(machine, "it has just got an encrypted disk"));
+        }
+
         exports::ensure(machine).await?;
         let qmp = &machine.qmp;
         for (index, disk) in disks.iter().enumerate() {
-            let file = scratch::file(&self.scratch, disk.size)?;
-            self.add_scratch(machine, index, id, file).await?;
+            let node = names::node(NodeRole::Scratch, index, id);
+            self.add_scratch(machine, &node, disk.size, encryption).await?;
             let filter = names::node(NodeRole::Filter, index, id);
             let options = Blockdev::CopyBeforeWrite {
                 file: &disk.base,
-                target: &names::node(NodeRole::Scratch, index, id),
+                target: &node,
                 on_cbw_error: "break-snapshot",
                 cbw_timeout: SCRATCH_TIMEOUT_SECS,
             };
@@ -56,14 +60,28 @@ impl Checkpoints {
     async fn add_scratch(
         &self,
         machine: &Machine,
-        index: usize,
-        id: CheckpointId,
-        file: OwnedFd,
+        node: &str,
+        size: u64,
+        encryption: Option<&ScratchEncryption>,
     ) -> Result<(), QemuError> {
-        let node = names::node(NodeRole::Scratch, index, id);
-        let set = machine.qmp.execute_with(commands::add_fd(&node), file).await?;
-        let options = Blockdev::File { filename: &set.path(), locking: "off" };
-        machine.qmp.execute(commands::blockdev_add(&node, options)).await?;
+        let qmp = &machine.qmp;
+        let header = encryption.map_or(&[][..], |encryption| &encryption.header);
+        let descriptor = scratch::file(&self.scratch, header, size)?;
+        let set = qmp.execute_with(commands::add_fd(node), descriptor).await?;
+        let file = Blockdev::File { filename: &set.path(), locking: "off" };
+
+        let Some(ScratchEncryption { key, .. }) = encryption else {
+            qmp.execute(commands::blockdev_add(node, file)).await?;
+            return Ok(());
+        };
+
+        // QEMU needs the secret only to open the file.
+        let batch = vec![
+            commands::secret_add(node, key.passphrase()),
+            commands::blockdev_add(node, Blockdev::Luks { file: &file, key_secret: node }),
+            commands::object_del(node),
+        ];
+        qmp.execute_all(batch).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())
     }
 

@@ -1,28 +1,69 @@
 //! Scratch files of checkpoints. They have a size limit, and no name: the agent passes the open
-//! file to QEMU, so nothing can be left behind.
+//! file to QEMU, so nothing can be left behind. Those of a VM with an encrypted image are encrypted.
 
+use std::fs::File;
+use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use outrider_process::runtime::blocking;
 use rustix::fs::{Mode, OFlags};
 
 use crate::error::QemuError;
+use crate::image::scratch_key::ScratchKey;
+use crate::inventory::machine::Machine;
 use crate::monitor::replies::BlockNode;
 use crate::names::{self, NodeRole};
 
 /// Bytes that always stay free in the scratch folder.
 const RESERVED_BYTES: u64 = 256 << 20;
 
-/// Creates an empty file without a name, with the size of a disk.
-pub(crate) fn file(folder: &Path, size: u64) -> Result<OwnedFd, QemuError> {
-    let failed = |reason: &dyn std::fmt::Display| QemuError::Scratch {
-        path: folder.to_owned(),
-        reason: reason.to_string(),
+/// What makes a scratch file a LUKS container.
+pub(crate) struct ScratchEncryption {
+    pub(crate) key: ScratchKey,
+    pub(crate) header: Vec<u8>,
+}
+
+impl ScratchEncryption {
+    /// `None` if the VM needs none. Takes seconds otherwise.
+    pub(crate) async fn prepare(
+        folder: &Path,
+        machine: &Machine,
+    ) -> Result<Option<Self>, QemuError> {
+        if !is_encryption_needed(machine).await? {
+            return Ok(None);
+        }
+        std::fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
+
+        let stem = folder.join(format!("outrider-{}-header", machine.vm));
+        let create = move || {
+            let key = ScratchKey::random();
+            key.container_header(&stem).map(|header| Self { key, header })
+        };
+        let created = blocking::spawn(create).await.map_err(|error| failed(folder, &error))?;
+        created.map(Some).map_err(|error| failed(folder, &error))
+    }
+}
+
+/// Any image counts, because it may be below a disk as a backing file or as a container.
+pub(crate) async fn is_encryption_needed(machine: &Machine) -> Result<bool, QemuError> {
+    Ok(machine.nodes().await?.iter().any(|node| node.image.encrypted))
+}
+
+/// Creates a file without a name, in which `header` is followed by room for a disk.
+pub(crate) fn file(folder: &Path, header: &[u8], size: u64) -> Result<OwnedFd, QemuError> {
+    let create = || {
+        std::fs::create_dir_all(folder)?;
+        let mut file = File::from(nameless(folder)?);
+        file.write_all(header)?;
+        file.set_len(header.len() as u64 + size)?;
+        Ok(file.into())
     };
-    std::fs::create_dir_all(folder).map_err(|e| failed(&e))?;
-    let file = nameless(folder).map_err(|e| failed(&e))?;
-    rustix::fs::ftruncate(&file, size).map_err(|e| failed(&e))?;
-    Ok(file)
+    create().map_err(|error: std::io::Error| failed(folder, &error))
+}
+
+fn failed(folder: &Path, reason: &dyn std::fmt::Display) -> QemuError {
+    QemuError::Scratch { path: folder.to_owned(), reason: reason.to_string() }
 }
 
 #[cfg(target_os = "linux")]
@@ -92,8 +133,8 @@ mod tests {
     #[test]
     fn scratch_files_have_no_name_and_the_size_asked_for() {
         let folder = tempfile::tempdir().expect("a folder");
-        let file = file(folder.path(), 12345 * 512).expect("a file");
-        assert_eq!(std::fs::File::from(file).metadata().expect("its size").len(), 12345 * 512);
+        let file = file(folder.path(), &[], 12345 * 512).expect("a file");
+        assert_eq!(File::from(file).metadata().expect("its size").len(), 12345 * 512);
         assert_eq!(std::fs::read_dir(folder.path()).expect("readable").count(), 0);
     }
 

@@ -46,6 +46,8 @@ commands! {
     "screendump" screendump(filename: &str, format: &str);
     "netdev_add" netdev_add(id: &str, #[serde(flatten)] options: Netdev);
     "netdev_del" netdev_del(id: &str);
+    "object-add" secret_add(id: &str, data: &str) { qom_type: "secret" };
+    "object-del" object_del(id: &str);
 
     "query-migrate" query_migrate() -> StatusInfo;
     "query-migrate-capabilities" query_migrate_capabilities() -> Vec<MigrationCapability>;
@@ -126,6 +128,7 @@ pub enum ExportMetadata<'a> {
 pub enum Blockdev<'a> {
     File { filename: &'a str, locking: &'a str },
     CopyBeforeWrite { file: &'a str, target: &'a str, on_cbw_error: &'a str, cbw_timeout: u64 },
+    Luks { file: &'a Blockdev<'a>, key_secret: &'a str },
     SnapshotAccess { file: &'a str },
 }
 
