@@ -102,6 +102,33 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_that_a_snapshot_was_merged_into_is_rolled_back_but_a_template_is_not() {
+    let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "db", 4, 1).await;
+    let image = vm.daemon().disk("db", "vda");
+    vm.virsh("snapshot-create-as VM before-update --disk-only --no-metadata");
+    vm.write();
+    let point = vm.back_up().await.point_id;
+    let good_content = vm.content.clone();
+
+    vm.virsh("blockcommit VM vda --shallow --active --pivot --wait");
+    vm.write();
+    fabric.outrider(&format!("rollback --point {point} --wait"));
+    assert_holds(&vm, &image, &good_content);
+
+    let template = format!("{IMAGES}/db-base.qcow2");
+    shell(&fabric, &format!("qemu-img create -q -f qcow2 -F qcow2 -b {template} clone.qcow2"));
+    for other_image in [template, format!("{IMAGES}/clone.qcow2")] {
+        vm.virsh("detach-disk VM vda --config");
+        vm.virsh(&format!("attach-disk VM {other_image} vda --subdriver qcow2 --config"));
+
+        let outcome = fabric.operator().cli(&["rollback", "--point", &point, "--again", "--wait"]);
+        assert!(outcome.code == Some(1), "{outcome:?}");
+        assert!(format!("{outcome:?}").contains("in the place of"), "{outcome:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_domain_on_a_block_device_is_rolled_back() {
     let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
     let host = &fabric.hosts[0];

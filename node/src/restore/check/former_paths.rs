@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use outrider_hypervisor::DiskFiles;
+use outrider_hypervisor::history::{DiskHistory, ImageFile};
 use outrider_hypervisor::paths::{is_same, is_within};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 
@@ -87,6 +89,43 @@ pub(crate) fn recorded_path(manifest: &Manifest, disk: &DiskManifest) -> Option<
     files.into_iter().next().map(|file| file.path.into())
 }
 
+/// Whether a VM's top image was a backing file of this disk at the backup, and has become the disk
+/// since, as by `virsh blockcommit`.
+///
+/// A template is a backing file, too. So an image counts only if it has been written to since, and
+/// only at the top of a chain: below another image, it may be the template of another clone.
+pub(crate) async fn has_become_disk(
+    manifest: &Manifest,
+    disk: &DiskManifest,
+    top_image: &Path,
+) -> Result<bool, JobError> {
+    let backing_files = recorded_backing_files(manifest, disk);
+    let path = top_image.to_owned();
+
+    Ok(blocking(move || backing_files.iter().any(|file| is_written_since(file, &path))).await?)
+}
+
+/// The files below the one of [`recorded_path`]. Hyper-V's disks are known by their ids instead.
+fn recorded_backing_files(manifest: &Manifest, disk: &DiskManifest) -> Vec<ImageFile> {
+    let mut files = Vec::new();
+    for history in sources::recorded_histories(manifest, disk.disk_id) {
+        if let DiskHistory::Qemu(history) = history {
+            files.extend(history.images.into_iter().skip(1));
+        }
+    }
+    files
+}
+
+/// Whether `path` is that very file, and has changed since the backup. Blocks.
+fn is_written_since(recorded: &ImageFile, path: &Path) -> bool {
+    let Ok(metadata) = path.metadata() else { return false };
+    let recorded_time = UNIX_EPOCH + Duration::from_nanos(recorded.modified_ns);
+    let has_changed =
+        recorded.modified_ns != 0 && metadata.modified().is_ok_and(|time| time != recorded_time);
+
+    has_changed && !metadata.permissions().readonly() && ImageFile::read(path).is_proven(recorded)
+}
+
 /// Records a former path, if it is on the volume that the plan has given the disk. Blocks.
 fn write_near(target: &mut RestoreLocation, slot: String, path: PathBuf) -> Result<(), JobError> {
     let planned_folder = target.disk_folders.get(&slot).unwrap_or(&target.folder);
@@ -157,6 +196,31 @@ mod tests {
         ] {
             assert_eq!(written_in(volume, former_path), folder.map(PathBuf::from), "{former_path}");
         }
+    }
+
+    #[test]
+    fn a_backing_file_becomes_the_disk_only_by_being_written_to() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let [base, other] = ["base", "other"].map(|name| dir.path().join(name));
+        std::fs::write(&other, b"").expect("written");
+        let file = std::fs::File::create(&base).expect("created");
+
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(1)).expect("dated");
+        let recorded = ImageFile { modified_ns: 1_000_000_000, ..ImageFile::read(&base) };
+        assert!(!is_written_since(&recorded, &base), "an untouched template");
+
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(2)).expect("dated");
+        assert!(is_written_since(&recorded, &base));
+        assert!(!is_written_since(&ImageFile { modified_ns: 0, ..recorded.clone() }, &base));
+
+        let mut permissions = file.metadata().expect("read").permissions();
+        permissions.set_readonly(true);
+        file.set_permissions(permissions).expect("protected");
+        assert!(!is_written_since(&recorded, &base), "a template that was updated");
+
+        std::fs::rename(&base, dir.path().join("old")).expect("renamed");
+        std::fs::rename(&other, &base).expect("renamed");
+        assert!(!is_written_since(&recorded, &base), "another file at its path");
     }
 
     #[test]

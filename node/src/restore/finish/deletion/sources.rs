@@ -151,13 +151,21 @@ fn spread<T: Copy>(all: &[T]) -> Vec<T> {
 
 /// The files that the backup read for the disks with this id.
 pub(crate) fn recorded(manifest: &Manifest, disk: DiskId) -> Vec<ImageFile> {
+    recorded_histories(manifest, disk).filter_map(|history| history.source().cloned()).collect()
+}
+
+/// The histories of the disks with this id at the backup.
+pub(crate) fn recorded_histories(
+    manifest: &Manifest,
+    disk: DiskId,
+) -> impl Iterator<Item = DiskHistory> {
     #[derive(Deserialize)]
     struct TrackingRecord {
         history: DiskHistory,
     }
-    let texts = manifest.tracking.iter().filter(|(id, _)| *id == disk);
+    let texts = manifest.tracking.iter().filter(move |(id, _)| *id == disk);
     let records = texts.filter_map(|(_, text)| serde_json::from_str::<TrackingRecord>(text).ok());
-    records.filter_map(|record| record.history.source().cloned()).collect()
+    records.map(|record| record.history)
 }
 
 fn record_path(state_dir: &Path, vm: VmGuid) -> PathBuf {
