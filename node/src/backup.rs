@@ -250,6 +250,8 @@ async fn steps(
                     spare,
                 )
                 .await?;
+                cleanup::remove_former_bitmaps(context, vm.guid, &work.former_fabrics).await;
+
                 // A checkpoint grows while data waits, so none is made during a pause, or without
                 // space for it. Much may have changed by the end of the wait.
                 let waited = async {

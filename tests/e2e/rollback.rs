@@ -1,5 +1,8 @@
 //! Rollbacks: the disks of an existing VM return to a recovery point.
 
+mod damage;
 mod disks;
 mod interruptions;
 mod planning;
+mod unfinished;
+mod way_back;

@@ -176,6 +176,8 @@ codes! {
     MergeStuck = "merge-stuck",
     /// The VM has child disk files that no checkpoint explains.
     ChainGrows = "chain-grows",
+    /// A VM cannot start, because a rollback or a failback has not finished writing its disks.
+    WriteUnfinished = "write-unfinished",
 }
 
 impl AlarmCode {
@@ -207,6 +209,7 @@ impl AlarmCode {
                 | Self::UnusualChange
                 | Self::FailoverFailed
                 | Self::SplitBrain
+                | Self::WriteUnfinished
         )
     }
 }

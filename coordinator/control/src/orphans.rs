@@ -6,6 +6,7 @@ pub mod controller;
 pub mod kept_disks;
 mod message;
 mod since;
+pub mod unfinished_writes;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ pub struct VmSurvey {
     pub name: String,
     pub checkpoints: Vec<Checkpoint>,
     pub points: Vec<ReferencePoint>,
+    pub foreign_bitmaps: Vec<ForeignBitmap>,
     pub chains: Vec<DiskChain>,
     pub merging: bool,
     /// Why the VM may have more than this.
@@ -62,6 +64,36 @@ pub struct ReferencePoint {
     pub name: String,
     /// Whether it is Outrider's. `None` if that cannot be determined.
     pub ours: Option<bool>,
+}
+
+/// A dirty bitmap of another fabric.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForeignBitmap {
+    pub name: String,
+    pub image: String,
+    /// How an operator removes it in the VM's present state.
+    pub removal: String,
+}
+
+impl ForeignBitmap {
+    fn orphan(&self) -> Orphan {
+        Orphan {
+            what: OrphanKind::ReferencePoint,
+            id: self.name.clone(),
+            name: self.name.clone(),
+            owner: OrphanOwner::AnotherFabric,
+            created_ms: 0,
+            chain: vec![self.image.clone()],
+            why: "a dirty bitmap of the Outrider fabric whose id begins with the first eight \
+                  digits in its name"
+                .to_owned(),
+            next: format!(
+                "leave it if that fabric still backs up the VM. If you import all points of that \
+                 fabric, the VM's next backup removes it. Otherwise {}",
+                self.removal
+            ),
+        }
+    }
 }
 
 /// A disk that writes to a child file. `files` starts with that file.
@@ -135,6 +167,7 @@ impl RecordedArtifacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrphanOwner {
     Outrider,
+    AnotherFabric,
     AnotherProduct,
     User,
     Replica,
@@ -145,6 +178,7 @@ impl OrphanOwner {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Outrider => "ours",
+            Self::AnotherFabric => "another fabric",
             Self::AnotherProduct => "another product",
             Self::User => "user",
             Self::Replica => "replica",
@@ -181,7 +215,7 @@ pub struct Orphan {
     pub created_ms: u64,
     pub chain: Vec<String>,
     pub why: String,
-    pub next: &'static str,
+    pub next: String,
 }
 
 /// The orphans of a VM, and the number of checkpoints and reference points that are
@@ -240,7 +274,7 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
             created_ms: checkpoint.created_ms,
             chain: files(&found.chains),
             why,
-            next,
+            next: next.to_owned(),
         });
     }
     for point in &found.points {
@@ -280,9 +314,10 @@ pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32
             created_ms: 0,
             chain: Vec::new(),
             why: why.to_owned(),
-            next,
+            next: next.to_owned(),
         });
     }
+    orphans.extend(found.foreign_bitmaps.iter().map(ForeignBitmap::orphan));
     orphans.extend(found.chains.iter().filter_map(|chain| unexplained_chain(found, chain)));
     (orphans, explained)
 }
@@ -317,7 +352,7 @@ fn unexplained_chain(found: &VmSurvey, chain: &DiskChain) -> Option<Orphan> {
         created_ms: 0,
         chain: chain.files.clone(),
         why,
-        next,
+        next: next.to_owned(),
     })
 }
 

@@ -173,6 +173,8 @@ pub const BLOCKER_REMEDIES: u32 = 13;
 pub const DATED_COMMITS: u32 = 13;
 /// Since this level, requests take the safe choice by default, and commands carry accepted risks.
 pub const SAFE_DEFAULTS: u32 = 14;
+/// Since this level, a restore stores the state that it discards.
+pub const WAYS_BACK: u32 = 14;
 /// Since this level, the state records misdated points, and the running time of delays.
 pub const DATES: u32 = 10;
 /// Since this level, the state has the job log.
@@ -223,6 +225,8 @@ const SINGLE_DISKS: u32 = 9;
 pub const GUARDIANS: u32 = 9;
 /// Since this level, the state knows which imported points came from off-site copies.
 pub const FORMER_COPIES: u32 = 11;
+/// Since this level, the state knows the fabrics whose points were imported.
+pub const FORMER_FABRICS: u32 = 14;
 /// Since this level, a restore can fill lost data with zeros.
 const ZERO_FILL: u32 = 11;
 /// Since this level, hosts restore single files.
@@ -299,6 +303,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::CreateJob(job) => match &job.work {
             Work::Restore(restore) => of_restore(restore),
             Work::Standby(_) => STANDBYS,
+            Work::WayBack(_) => WAYS_BACK,
             Work::Backup { .. } | Work::Cleanup { .. } => 0,
         },
         // The log may hold a level only if all members understand it.
@@ -372,6 +377,9 @@ pub fn level_of(change: &Change) -> u32 {
             | TargetChange::ConfirmStop { .. } => RECONCILED_COPIES,
             _ => OFFSITE,
         },
+        Change::Import(change) if matches!(**change, ImportChange::ReplaceFabric { .. }) => {
+            FORMER_FABRICS
+        }
         Change::Import(change) if change.carries_alarm() => SAFE_DEFAULTS,
         Change::Import(change) if change.has_verdict() => COPY_VERDICTS,
         Change::Import(change)
@@ -435,6 +443,7 @@ fn of_restore(restore: &Restore) -> u32 {
     match restore.kind {
         _ if restore.options.keep_addresses || restore.options.decrypt => SAFE_DEFAULTS,
         _ if restore.options.force => SAFE_DEFAULTS,
+        _ if !restore.options.way_back.is_default() => WAYS_BACK,
         RestoreKind::Files(ref files) if files.no_acls => SAFE_DEFAULTS,
         RestoreKind::Rollback(_) => ROLLBACKS,
         _ if has_confirmation => CONFIRMED_RESTORES,

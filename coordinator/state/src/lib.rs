@@ -56,7 +56,7 @@ pub mod workloads;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
-use outrider_proto::ids::{CleanupTaskId, DomainId, GroupId, PointId, VmKey};
+use outrider_proto::ids::{CleanupTaskId, DomainId, FabricId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::access::audit::{AuditEntry, AuditLog, AuditedChange};
@@ -206,6 +206,9 @@ pub struct State {
     /// Open imports, by the id that the point has in its folder.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub imports: BTreeMap<PointId, OpenImport>,
+    /// The fabrics whose points were all imported. Backups remove their dirty bitmaps.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_fabrics: BTreeSet<FabricId>,
     /// Retention rules, holds, locks, and deleted points.
     #[serde(rename = "keeping")]
     pub retention: RetentionState,

@@ -110,6 +110,7 @@ parts! {
         test_restores:         copied    removed   own       by_vm     no;
         verifications:         nested    nested    nested    nested    nested;
         imports:               same      kept      own       none      no;
+        former_fabrics:        same      kept      own       none      no;
         retention:             nested    nested    nested    nested    nested;
         offsite:               nested    nested    nested    nested    nested;
         standbys:              nested    nested    nested    nested    nested;

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use outrider_disk::RangeSet;
-use outrider_proto::ids::CheckpointId;
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 
+use crate::lease::Lease;
 use crate::{HypervisorError, ReferencePoint};
 
 /// Reference points that Outrider names, and that begin to record when their checkpoint is made.
@@ -23,6 +24,18 @@ pub trait DirtyBitmaps: Send + Sync {
     fn why_untracked(&self, _disk: &Path) -> Option<String> {
         None
     }
+
+    /// Removes the bitmaps of these other fabrics from a VM's disks, unless the VM is busy. If one of
+    /// them still backs the VM up, it misses its bitmap and reads everything.
+    ///
+    /// # Errors
+    /// [`HypervisorError::BitmapKept`], after all others are removed.
+    async fn remove_foreign(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        fabrics: &[FabricId],
+    ) -> Result<(), HypervisorError>;
 
     /// Like [`crate::BackupSource::changes`], when `overlays` images were added above the one that tracks changes.
     ///

@@ -19,6 +19,8 @@ pub struct VmArtifacts {
     pub checkpoints: Vec<CheckpointArtifact>,
     /// Reference points and other change tracking.
     pub points: Vec<TrackingArtifact>,
+    /// Dirty bitmaps of other fabrics.
+    pub foreign_bitmaps: Vec<ForeignBitmap>,
     /// Disks that write to a child file.
     pub chains: Vec<ChainArtifact>,
     /// Whether the hypervisor is merging a checkpoint right now.
@@ -37,6 +39,7 @@ impl VmArtifacts {
             replica,
             checkpoints: Vec::new(),
             points: Vec::new(),
+            foreign_bitmaps: Vec::new(),
             chains: Vec::new(),
             merging: false,
             unknown: None,
@@ -48,6 +51,7 @@ impl VmArtifacts {
     pub fn is_empty(&self) -> bool {
         self.checkpoints.is_empty()
             && self.points.is_empty()
+            && self.foreign_bitmaps.is_empty()
             && self.chains.is_empty()
             && !self.merging
             && self.unknown.is_none()
@@ -89,6 +93,17 @@ pub struct TrackingArtifact {
     pub name: String,
     /// Whether Outrider made it; `None` when that cannot be determined.
     pub ours: Option<bool>,
+}
+
+/// A dirty bitmap of another fabric, which may or may not still exist.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForeignBitmap {
+    /// Has the first digits of that fabric's id.
+    pub name: String,
+    /// The image that holds it.
+    pub image: String,
+    /// How an operator removes it in the VM's present state, as a clause.
+    pub removal: String,
 }
 
 /// A disk that writes to a child file, or through another program's filter.

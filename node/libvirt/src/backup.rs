@@ -8,6 +8,7 @@ pub(crate) mod contention;
 mod freeze;
 pub(crate) mod hook;
 mod reader;
+mod scratch;
 mod supervision;
 
 use std::collections::BTreeSet;
@@ -25,8 +26,8 @@ use outrider_hypervisor::{
     HypervisorError, ReferencePoint, Remnants,
 };
 use outrider_proto::answer::Answer;
-use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_qemu::OwnBitmap;
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
+use outrider_qemu::{DirtyBitmap, OwnBitmap};
 use tokio::time::Instant;
 
 pub(crate) use checkpoint::Checkpoints;
@@ -89,9 +90,12 @@ impl Libvirt {
             let is_idle = self.host.may_change_images(vm).await?;
             lease.may_mutate()?;
             if is_idle {
-                let select = |_: &_, ours| {
-                    ours == OwnBitmap::Since(id) || matches!(ours, OwnBitmap::Changes(_))
-                };
+                let select =
+                    |_: &_, bitmap: &DirtyBitmap| match self.host.bitmaps.parse(&bitmap.name) {
+                        Some(OwnBitmap::Since(since)) => since == id,
+                        Some(OwnBitmap::Changes(_)) => true,
+                        None => false,
+                    };
                 return self.host.remove_bitmaps(vm, select).await;
             }
             drop(lock);
@@ -270,6 +274,22 @@ impl DirtyBitmaps for Libvirt {
     fn why_untracked(&self, disk: &Path) -> Option<String> {
         let (open, index) = self.open_disk_at(disk).ok()?;
         open.untracked.get(index)?.clone()
+    }
+
+    async fn remove_foreign(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        fabrics: &[FabricId],
+    ) -> Result<(), HypervisorError> {
+        let _lock = self.host.checkpoints.lock_of(vm).lock_owned().await;
+        if !self.host.may_change_images(vm).await? {
+            return Ok(());
+        }
+
+        lease.may_mutate()?;
+        let names = &self.host.bitmaps;
+        self.host.remove_bitmaps(vm, |_, bitmap| names.is_foreign_of(&bitmap.name, fabrics)).await
     }
 
     async fn changes_below(

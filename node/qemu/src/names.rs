@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 const PREFIX: &str = "outrider-";
 const CHANGES: &str = "-changes";
+const FABRIC_DIGITS: usize = 8;
 /// Keeps node names within QEMU's limit of 31 characters.
 const NODE_DIGITS: usize = 12;
 
@@ -124,7 +125,7 @@ pub enum OwnBitmap {
 impl BitmapNames {
     /// The names of this fabric.
     pub fn of(fabric: FabricId) -> Self {
-        Self { prefix: format!("{PREFIX}{}-", &fabric.0.simple().to_string()[..8]) }
+        Self { prefix: format!("{PREFIX}{}-", &fabric.0.simple().to_string()[..FABRIC_DIGITS]) }
     }
 
     /// Begins all of these names.
@@ -154,6 +155,31 @@ impl BitmapNames {
             None => id(rest).map(OwnBitmap::Since),
         }
     }
+
+    /// Whether it is a reference point of another fabric. The copy that such a fabric is reading does
+    /// not count: it is in no image, and goes by itself.
+    pub fn is_foreign(&self, name: &str) -> bool {
+        let fabric = name.strip_prefix(PREFIX).and_then(|rest| rest.get(..FABRIC_DIGITS));
+        let Some(fabric) = fabric.filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()))
+        else {
+            return false;
+        };
+
+        let owner = Self { prefix: format!("{PREFIX}{fabric}-") };
+        owner.prefix != self.prefix && matches!(owner.parse(name), Some(OwnBitmap::Since(_)))
+    }
+
+    /// Whether it is a reference point of one of these other fabrics.
+    pub fn is_foreign_of(&self, name: &str, fabrics: &[FabricId]) -> bool {
+        self.is_foreign(name)
+            && fabrics.iter().any(|fabric| Self::of(*fabric).parse(name).is_some())
+    }
+
+    /// Whether it is removed when it is in an administrator's way. Each fabric would remove its own
+    /// then, and reads everything if one is missing.
+    pub fn is_expendable(&self, name: &str) -> bool {
+        self.parse(name).is_some() || self.is_foreign(name)
+    }
 }
 
 #[cfg(test)]
@@ -175,6 +201,24 @@ mod tests {
         let bitmaps = BitmapNames::of(FabricId::random());
         assert_eq!(bitmaps.parse(&bitmaps.since(id)), Some(OwnBitmap::Since(id)));
         assert_eq!(bitmaps.parse(&bitmaps.changes(id)), Some(OwnBitmap::Changes(id)));
+    }
+
+    #[test]
+    fn only_reference_points_of_other_fabrics_are_foreign() {
+        let [own_id, former_id, living_id] = [(); 3].map(|()| FabricId::random());
+        let (own, former) = (BitmapNames::of(own_id), BitmapNames::of(former_id));
+        let id = CheckpointId::random();
+
+        assert!(own.is_foreign_of(&former.since(id), &[living_id, former_id]));
+        assert!(!own.is_foreign_of(&former.since(id), &[living_id]));
+        assert!(!own.is_foreign_of(&own.since(id), &[own_id]));
+        assert!(own.is_expendable(&former.since(id)) && own.is_expendable(&own.changes(id)));
+
+        let not_hex = format!("outrider-nightly0-{}", id.0.simple());
+        for name in [&former.changes(id), &not_hex, "outrider-0123abcd-x", "outrider-1234567ä", "b"]
+        {
+            assert!(!own.is_expendable(name), "{name}");
+        }
     }
 
     #[test]

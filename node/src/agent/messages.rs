@@ -1,10 +1,12 @@
 //! The agent's facts as messages.
 
-use outrider_hypervisor::orphans::{CheckpointKind, VmArtifacts};
+use outrider_hypervisor::orphans::{CheckpointKind, ForeignBitmap, VmArtifacts};
 use outrider_hypervisor::{Inventory, InventoryEvent, ReplicaRole, VmImages, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::model::legacy;
 use outrider_proto::rpc;
+
+use crate::restore::in_place::UnfinishedWrite;
 
 /// Turns facts into messages of one realm.
 #[derive(Debug, Clone)]
@@ -93,6 +95,15 @@ impl MessageEncoder {
                 .into_iter()
                 .map(|p| rpc::FoundReferencePoint { id: p.id, name: p.name, ours: p.ours })
                 .collect(),
+            foreign_bitmaps: vm
+                .foreign_bitmaps
+                .into_iter()
+                .map(|ForeignBitmap { name, image, removal }| rpc::ForeignBitmap {
+                    name,
+                    image,
+                    removal,
+                })
+                .collect(),
             chains: vm
                 .chains
                 .into_iter()
@@ -104,6 +115,16 @@ impl MessageEncoder {
                 .collect(),
             merging: vm.merging,
             unknown: vm.unknown.unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn unfinished_write(&self, write: UnfinishedWrite) -> rpc::UnfinishedWrite {
+        rpc::UnfinishedWrite {
+            vm: Some(self.key(write.vm, ReplicaRole::None)),
+            vm_name: write.vm_name,
+            files: write.files.iter().map(|file| file.display().to_string()).collect(),
+            blocks_start: write.blocks_start,
+            explanation: write.explanation,
         }
     }
 

@@ -15,7 +15,7 @@ use outrider_proto::rpc;
 use super::Agent;
 use super::messages::MessageEncoder;
 use crate::job::JobError;
-use crate::restore::{hypervisor_of, kept_folders, left_files};
+use crate::restore::{hypervisor_of, in_place, kept_folders, left_files};
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const MAX_QUEUED_REQUESTS: usize = 16;
@@ -69,22 +69,44 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
     if started && let Err(error) = start(&agent, &question.start).await {
         return rpc::Survey { number, error, ..rpc::Survey::default() };
     }
+
+    let mut survey = rpc::Survey { number, started, ..rpc::Survey::default() };
+
+    // They come first, because a hidden disk may make the rest fail.
+    match unfinished_writes(&agent).await {
+        Ok(writes) => survey.unfinished_writes = writes,
+        Err(error) => survey.error = format!("cannot list the unfinished writes: {error}"),
+    }
+
     match agent.source.artifacts().await {
         Ok(vms) => {
             let wire = MessageEncoder { realm: agent.config.realm.clone() };
-            let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
-            let search = search(&agent, &question.sought).await;
-            let mut survey = rpc::Survey { number, vms, search, started, ..rpc::Survey::default() };
+            survey.vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
+            survey.search = search(&agent, &question.sought).await;
             if let Err(error) = add_restore_files(&agent, &question.discard, &mut survey).await {
                 survey.error = error.to_string();
             }
-            survey
         }
         Err(e) => {
             tracing::warn!(error = %e, "cannot scan for orphaned checkpoints");
-            rpc::Survey { number, error: e.to_string(), ..rpc::Survey::default() }
+            survey.error = e.to_string();
         }
     }
+    survey
+}
+
+/// Lists what rollbacks and failbacks have left, and has the agent settle it. The record of a write
+/// may have arrived with a VM from another host.
+async fn unfinished_writes(agent: &Agent) -> Result<Vec<rpc::UnfinishedWrite>, JobError> {
+    let Some(hypervisor) = agent.source.hypervisor() else { return Ok(Vec::new()) };
+
+    let writes = in_place::unfinished(hypervisor, &agent.config.state_dir()).await?;
+    if !writes.is_empty() {
+        agent.write_interrupted.notify_one();
+    }
+
+    let wire = MessageEncoder { realm: agent.config.realm.clone() };
+    Ok(writes.into_iter().map(|write| wire.unfinished_write(write)).collect())
 }
 
 /// Adds the files that restores have left. A host without a hypervisor has none.

@@ -95,6 +95,21 @@ pub(crate) async fn settle_disks(
     Ok(())
 }
 
+/// Removes the checkpoints of open cleanup tasks, if `vm` is the VM of this job.
+pub(crate) async fn settle_own_vm(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+    let known = super::ask(context, &rpc::JobLease::default()).await?;
+    let has_checkpoint = known.duties.iter().any(|task| {
+        !task.checkpoint_name.is_empty()
+            && task.vm.as_ref().is_some_and(|key| key.guid == vm.to_string())
+    });
+
+    if has_checkpoint {
+        let binding = known.binding.as_ref();
+        clear(context, vm, &known.duties, binding, OnMissingCheckpoint::End, None).await?;
+    }
+    Ok(())
+}
+
 /// Removes the base of the next backup, before writes that change tracking does not see. Returns whether
 /// the VM has other reference points, which may be another product's.
 pub(crate) async fn end_tracking(
@@ -133,6 +148,19 @@ pub(super) async fn wait_for_bitmaps(context: &JobContext, vm: VmGuid) -> Result
         has_waited = true;
     }
     Ok(has_waited)
+}
+
+/// Removes the dirty bitmaps of the fabrics that this one has replaced. Those that stay do not
+/// affect the backup, and `host orphans` lists them.
+pub(super) async fn remove_former_bitmaps(context: &JobContext, vm: VmGuid, fabrics: &[String]) {
+    let fabrics = Vec::from_iter(fabrics.iter().filter_map(|fabric| fabric.parse().ok()));
+
+    if let Some(bitmaps) = context.source.feature(Hypervisor::dirty_bitmaps)
+        && !fabrics.is_empty()
+        && let Err(error) = bitmaps.remove_foreign(&context.lease, vm, &fabrics).await
+    {
+        tracing::warn!(%vm, %error, "a dirty bitmap of a former fabric stays");
+    }
 }
 
 /// What happens to a *recorded* cleanup task when no checkpoint of it is found.

@@ -39,8 +39,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included, and the disks that
-    /// failed restores have kept. Changes nothing. Exits with 1 if a host could not be scanned
+    /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included, and the files
+    /// that failed restores, rollbacks and failbacks have left. Changes nothing. Exits with 1 if a host could not be scanned
     Orphans(Orphans),
     /// Delete the disks that a failed restore has kept for a retry
     DiscardDisks {
@@ -257,6 +257,10 @@ fn show(reply: &rpc::ListOrphansReply) {
             println!("  size  {}", output::bytes(o.size_bytes));
             for file in &o.chain {
                 println!("  disk  {file}");
+            }
+        } else if o.what == "unfinished write" || o.what == "reference point" {
+            for file in &o.chain {
+                println!("  file  {file}");
             }
         } else if !o.chain.is_empty() {
             println!("  chain {}", o.chain.join("\n     <- "));

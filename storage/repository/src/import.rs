@@ -169,6 +169,7 @@ impl<'a> Importer<'a> {
             source: Some(point.clone()),
             domain: record.header().domain.to_string(),
             has_keys: keys.is_some(),
+            former_fabric: String::new(),
         };
         let access = self.catalogue.begin(request).await?;
         let keys = keys.cloned().map_or_else(|| cluster::keys(access.source_keys.as_ref()), Ok)?;

@@ -124,8 +124,12 @@ async fn an_import_that_asked_for_data_before_garbage_collection_cannot_commit()
     let source =
         Some(rpc::Point { point_id: random(), taken_unix_ms: 1, ..backed_up(&fabric).await });
     let mut client = ImportsClient::new(fabric.operator.channel().await);
-    let begin =
-        rpc::BeginImportRequest { source: source.clone(), domain: random(), has_keys: true };
+    let begin = rpc::BeginImportRequest {
+        source: source.clone(),
+        domain: random(),
+        has_keys: true,
+        ..Default::default()
+    };
     let rpc::ImportAccess { point_id, lease_epoch, .. } =
         client.begin_import(begin).await.expect("begun").into_inner();
     let commit = rpc::CommitImportRequest { source, point_id, lease_epoch, ..Default::default() };

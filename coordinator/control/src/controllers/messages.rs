@@ -107,6 +107,7 @@ impl Controllers {
             }
             What::Closed(closed) => {
                 let (job, epoch) = wire::held("SourcesClosed", &closed.job_id, closed.lease_epoch)?;
+                self.orphans.attempt_closed(id, job, cx);
                 leases::closed(&id.name, job, epoch, cx)
             }
             What::Standbys(reports) => {
@@ -166,6 +167,7 @@ impl Controllers {
     pub fn forget_host(&mut self, host: &str) -> Vec<Action> {
         self.sessions.forget_host(host);
         self.orphans.surveys.forget(host);
+        self.orphans.blocking_writes.forget(host);
         self.follow.hosts.forget(host);
         let forgotten = Box::new(FollowEvent::Forgotten { host: host.to_owned() });
         vec![Action::CloseAgent(host.to_owned()), Action::Report(forgotten)]

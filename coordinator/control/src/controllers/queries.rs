@@ -207,7 +207,10 @@ impl Controllers {
 
     /// Alarms about conditions that last too long on hosts.
     pub fn orphan_alarms(&self, cx: &Context<'_>) -> Vec<Alarm> {
-        self.orphans.surveys.alarms(cx.state, &cx.settings.orphan_bounds, cx.now.unix_ms)
+        let limits = &cx.settings.orphan_bounds;
+        let mut alarms = self.orphans.surveys.alarms(cx.state, limits, cx.now.unix_ms);
+        alarms.extend(self.orphans.blocking_writes.alarms());
+        alarms
     }
 
     /// All alarms about the fabric. `of_vms` are those of [`alarm_rules::of_vms`], which take long to

@@ -80,14 +80,15 @@ fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
     );
 }
 
+fn is_surveyed_after(leader: &mut TestLeader, time: Duration) -> bool {
+    leader.pass(time);
+    to_agent(&leader.dispatch(), "hv1").iter().any(|m| matches!(m, agent_down::What::Survey(_)))
+}
+
 #[test]
 fn a_slow_host_is_not_surveyed_again_before_it_has_answered() {
     let mut leader = TestLeader::new();
     let id = leader.attach_agent("hv1");
-    let is_surveyed_after = |leader: &mut TestLeader, time| {
-        leader.pass(time);
-        to_agent(&leader.dispatch(), "hv1").iter().any(|m| matches!(m, agent_down::What::Survey(_)))
-    };
     assert!(!is_surveyed_after(&mut leader, SECOND), "the welcome comes first");
     assert!(is_surveyed_after(&mut leader, SECOND));
     assert!(!is_surveyed_after(&mut leader, 59 * SECOND));
@@ -125,6 +126,39 @@ fn a_host_discards_the_files_of_a_completed_restore_but_not_of_a_failed_or_unkno
         panic!("{requests:?}")
     };
     assert_eq!(request.discard, [completed.to_string()]);
+}
+
+#[test]
+fn a_failed_restore_in_place_has_its_host_surveyed_at_once_and_its_write_raises_an_alarm() {
+    use outrider_proto::ids::ChunkId;
+    use outrider_state::jobs::{AttemptReport, Restore, Work};
+
+    let mut leader = TestLeader::new();
+    let (vm, point) = backed_up(&mut leader.w, 1, "hv1");
+    let mut restore = Restore::copy(point, ChunkId([3; 32]), "hv1".into(), "vm1".into());
+    (restore.options.overwrite, restore.options.keep_guid) = (true, true);
+    let job = leader.w.create(&vm, Work::Restore(Box::new(restore))).expect("created");
+    outrider_state::testing::attempt(&mut leader.w, job, AttemptReport::default(), None);
+
+    let session = leader.attach_agent("hv1");
+    let answer = |leader: &mut TestLeader, number, unfinished_writes| {
+        let survey = rpc::Survey { number, unfinished_writes, ..Default::default() };
+        leader.agent_sends(&session, agent_up::What::Survey(survey));
+        leader.decide(|controllers, cx| controllers.orphan_alarms(cx)).len()
+    };
+    assert!(!is_surveyed_after(&mut leader, SECOND), "the welcome comes first");
+    assert!(is_surveyed_after(&mut leader, SECOND));
+    assert_eq!(answer(&mut leader, 1, Vec::new()), 0);
+    assert!(!is_surveyed_after(&mut leader, Duration::ZERO));
+
+    let closed = rpc::SourcesClosed { job_id: job.to_string(), lease_epoch: 1 };
+    leader.agent_sends(&session, agent_up::What::Closed(closed));
+    assert!(is_surveyed_after(&mut leader, Duration::ZERO));
+
+    let write =
+        rpc::UnfinishedWrite { vm: Some((&vm).into()), blocks_start: true, ..Default::default() };
+    assert_eq!(answer(&mut leader, 2, vec![write]), 1);
+    assert_eq!(answer(&mut leader, 2, Vec::new()), 0);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Describes a job to the agent that gets its lease.
 
 use outrider_proto::ids::VmKey;
+use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
 use outrider_proto::source::is_guest;
@@ -14,8 +15,7 @@ use crate::gc::PATCHES_VERSION;
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::churn;
 use crate::sessions::SessionController;
-use crate::test_restores;
-use crate::wire;
+use crate::{test_restores, way_back, wire};
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;
@@ -81,7 +81,10 @@ pub(super) fn describe(
         no_base,
         expected_change: churn::expected(state, &job.vm),
         work: Some(work),
-        stop_after_ms: BackupWindows::new(state).time_left(job, cx.now.unix_ms),
+        stop_after_ms: match job.way_back() {
+            Some(work) => way_back::time_limit_ms(state, work),
+            None => BackupWindows::new(state).time_left(job, cx.now.unix_ms),
+        },
         ticket: Vec::new(),
         layout: None,
         beat: 0,
@@ -95,7 +98,7 @@ fn missing_base_reason(state: &State, job: &Job, is_trusted: bool) -> String {
     }
 
     let has_base = is_trusted && state.bases.contains_key(&job.vm);
-    if has_base || !matches!(job.work, Work::Backup { .. }) || state.history(&job.vm).is_empty() {
+    if has_base || !job.work.stores_point() || state.history(&job.vm).is_empty() {
         return String::new();
     }
     "change tracking does not reach back to the VM's last recovery point".to_owned()
@@ -122,7 +125,7 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
         (WireWork::Backup(mut backup), _) => {
             backup.excluded_disks = excluded(&job.vm).collect();
             if job.is_urgent {
-                // The VM is off, so a hook has no guest to prepare.
+                // The VM is off or about to be overwritten, so a hook has no guest to prepare.
                 backup.before_command.clear();
                 backup.after_command.clear();
                 backup.is_urgent = true;
@@ -225,6 +228,26 @@ fn work(job: &Job, policy: &BackupPolicy, state: &State) -> WireWork {
             minimum: wire::consistency(policy.minimum).into(),
             point_id: point.to_string(),
             read_bytes: READ_BYTES,
+            former_fabrics: state.former_fabrics.iter().map(ToString::to_string).collect(),
+            ..(&policy.options).into()
+        }),
+        // The guest is halted at any moment, and may be damaged. So it is not asked to prepare.
+        Work::WayBack(work) => WireWork::Backup(rpc::BackupWork {
+            kind: rpc::BackupKind::Incremental.into(),
+            why: way_back::cause(work),
+            wanted: rpc::Consistency::Crash.into(),
+            minimum: rpc::Consistency::Crash.into(),
+            point_id: work.point.to_string(),
+            read_bytes: READ_BYTES,
+            no_quiesce: true,
+            truncate_logs: false,
+            allow_offline: false,
+            require_all_disks: false,
+            way_back: Some(rpc::WayBackWork {
+                restore_job_id: work.restore.to_string(),
+                is_halted: work.is_halted,
+                is_held: work.is_held,
+            }),
             ..(&policy.options).into()
         }),
         Work::Restore(r) => match (&r.kind, r.undo.is_some()) {
@@ -296,7 +319,8 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         zero_lost: r.options.zero_lost,
         with_checkpoints: r.options.with_checkpoints,
         checkpoint: r.options.checkpoint.clone(),
-        keep_replaced: r.options.keep_replaced,
+        keep_replaced: r.options.keep_replaced || needs_old_way_back(r, state),
+        skips_way_back: !way_back::is_wanted(state, r),
         boot_check: r.options.boot_check.clone().map(Into::into),
         instant: r.kind == RestoreKind::Instant,
         replace: r.options.replace.clone(),
@@ -328,7 +352,9 @@ fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {
         manifest_id: restore.manifest.to_string(),
         quick: restore.is_quick_rollback(),
         force: restore.options.force,
-        keep_replaced: restore.options.keep_replaced,
+        keep_replaced: restore.options.keep_replaced || needs_old_way_back(restore, state),
+        // An older coordinator may have promised to keep the state.
+        skips_way_back: !way_back::is_wanted(state, restore) && !restore.options.keep_replaced,
         power_on: restore.options.power_on,
         boot_check: restore.options.boot_check.clone().map(Into::into),
         excluded_disks: state.excluded_disks(vm).iter().map(|disk| disk.id.clone()).collect(),
@@ -337,6 +363,14 @@ fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {
             .map(|point| point.manifest.to_string())
             .unwrap_or_default(),
     }
+}
+
+/// Whether the job has followed its VM to an agent that stores no way back, but can keep the old data.
+fn needs_old_way_back(restore: &Restore, state: &State) -> bool {
+    let host = state.hosts.get(&restore.host);
+
+    way_back::is_wanted(state, restore)
+        && !host.is_some_and(|host| host.supports(HostFeature::WayBack))
 }
 
 /// Whether the restore gives a copy the GUID of an original that another host still has.

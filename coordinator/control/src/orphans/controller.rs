@@ -8,8 +8,10 @@ use outrider_proto::ids::{JobId, VmGuid, VmKey};
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
+use outrider_state::jobs::Job;
 
 use super::kept_disks::is_obsolete;
+use super::unfinished_writes::{BlockingWrites, UnfinishedWrite, may_write_in_place};
 use super::{SurveyLog, VmSurvey, from_message};
 use crate::action::Action;
 use crate::context::Context;
@@ -23,16 +25,19 @@ use crate::time::Now;
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The wait for a host that answers too late doubles at most this often.
 const MAX_DOUBLINGS: u32 = 4;
-/// Interval between two surveys of a host that is being drained.
-const DRAIN_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between two surveys of a host that is being drained, or has a VM that cannot start.
+const CLOSE_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// A host gets so many early surveys for the same missing sides of failovers. Their search may never
 /// end, for example while another host of the realm is down.
 const MAX_EARLY_SURVEYS: u32 = 6;
+/// So many failed surveys in a row are repeated early. A hypervisor may start after its agent.
+const MAX_EARLY_RETRIES: u32 = 12;
 
 #[derive(Debug, Default)]
 pub(crate) struct OrphanController {
     /// The latest survey of each host.
     pub(crate) surveys: SurveyLog,
+    pub(crate) blocking_writes: BlockingWrites,
     requests: PerSession<LastRequest>,
     /// Unfinished restores that have followed their VM, and may have left files on a former host.
     moved_restores: BTreeSet<JobId>,
@@ -45,6 +50,10 @@ struct LastRequest {
     at: Option<Duration>,
     /// The number of requests in a row that had no answer before the next was sent.
     unanswered: u32,
+    /// The number of answers in a row that were errors.
+    failures: u32,
+    /// Whether a job that writes into existing disks has stopped there since it was sent.
+    is_outdated: bool,
     /// The VMs that it searches for.
     sought: Vec<VmGuid>,
     /// The restores whose files it discards.
@@ -70,11 +79,14 @@ impl OrphanController {
         let mut actions = Vec::new();
         for AgentSession { id, hello, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
             let mut interval = cx.settings.survey_interval;
-            if cx.state.is_draining(&id.name) {
-                interval = interval.min(DRAIN_SURVEY_INTERVAL);
+            let last = self.requests.entry(id);
+            if cx.state.is_draining(&id.name)
+                || self.blocking_writes.has_any(&id.name)
+                || (1..=MAX_EARLY_RETRIES).contains(&last.failures)
+            {
+                interval = interval.min(CLOSE_SURVEY_INTERVAL);
             }
 
-            let last = self.requests.entry(id);
             let sides = missing_sides.iter().filter(|side| side.realm == hello.realm);
             if last.hurries_for(sides.cloned().collect()) {
                 interval = interval.min(SIDE_GRACE);
@@ -97,6 +109,15 @@ impl OrphanController {
             for agent in job.hosts().iter().filter_map(|host| sessions.agent_of(host)) {
                 self.discard(&agent.id, job.id);
             }
+        }
+    }
+
+    /// An attempt has ended on this host. If it may have left an unfinished write, the host is
+    /// surveyed at once.
+    pub(crate) fn attempt_closed(&mut self, id: &SessionId, job: JobId, cx: &Context<'_>) {
+        let may_have_left = |job: &Job| may_write_in_place(job) && !job.has_succeeded();
+        if cx.state.jobs.get(job).is_some_and(may_have_left) {
+            self.requests.entry(id).is_outdated = true;
         }
     }
 
@@ -128,6 +149,8 @@ impl OrphanController {
             number,
             at: Some(now.monotonic),
             unanswered,
+            failures: last.failures,
+            is_outdated: false,
             sought,
             discarding,
             to_discard: BTreeSet::new(),
@@ -145,6 +168,15 @@ impl OrphanController {
         let (last, host) = (self.requests.entry(&agent.id), &agent.id.name);
         if survey.number == last.number {
             last.unanswered = 0;
+        }
+
+        last.failures = if survey.error.is_empty() { 0 } else { last.failures.saturating_add(1) };
+
+        // A survey lists the writes first, so it can have them although it has failed later.
+        let mut writes = UnfinishedWrite::of_survey(&survey);
+        writes.retain(|write| write.vm.realm == agent.hello.realm);
+        if survey.error.is_empty() || !writes.is_empty() {
+            self.blocking_writes.reported(host, writes, cx.state);
         }
 
         // What could not be discarded just now is tried again after the next survey.
@@ -186,7 +218,7 @@ impl LastRequest {
     /// Only the answer to the last survey counts as a search, because only its time is known. So a
     /// host that needs longer than the interval gets the time to answer.
     fn is_due(&self, now: Now, interval: Duration) -> bool {
-        if self.unanswered == 0 && !self.to_discard.is_empty() {
+        if self.unanswered == 0 && (self.is_outdated || !self.to_discard.is_empty()) {
             return true;
         }
         let pause = match self.unanswered {

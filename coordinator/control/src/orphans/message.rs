@@ -3,7 +3,7 @@
 use outrider_proto::model::{FieldError, vm_key};
 use outrider_proto::rpc;
 
-use super::{Checkpoint, CheckpointKind, DiskChain, ReferencePoint, VmSurvey};
+use super::{Checkpoint, CheckpointKind, DiskChain, ForeignBitmap, ReferencePoint, VmSurvey};
 
 /// Parses one VM of a survey.
 ///
@@ -26,11 +26,14 @@ pub fn from_message(m: rpc::VmTraces) -> Result<VmSurvey, FieldError> {
     let point =
         |p: rpc::FoundReferencePoint| ReferencePoint { id: p.id, name: p.name, ours: p.ours };
     let chain = |c: rpc::FoundChain| DiskChain { slot: c.slot, files: c.files, broken: c.broken };
+    let bitmap =
+        |rpc::ForeignBitmap { name, image, removal }| ForeignBitmap { name, image, removal };
     Ok(VmSurvey {
         vm,
         name: m.vm_name,
         checkpoints: m.checkpoints.into_iter().map(checkpoint).collect(),
         points: m.reference_points.into_iter().map(point).collect(),
+        foreign_bitmaps: m.foreign_bitmaps.into_iter().map(bitmap).collect(),
         chains: m.chains.into_iter().map(chain).collect(),
         merging: m.merging,
         unknown: Some(m.unknown).filter(|why| !why.is_empty()),

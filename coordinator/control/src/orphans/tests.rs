@@ -13,6 +13,7 @@ pub(super) fn found() -> VmSurvey {
         name: "web".into(),
         checkpoints: vec![],
         points: vec![],
+        foreign_bitmaps: vec![],
         chains: vec![],
         merging: false,
         unknown: None,

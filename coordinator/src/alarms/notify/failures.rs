@@ -153,6 +153,7 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR; }),
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
     ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
+    ("a rollback cannot finish its write", WriteUnfinished, Scene::hide_disks),
     ("a guest encrypts its files", UnusualChange, |s| {
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
         s.w.state.changes.unusual.insert(s.point, change);

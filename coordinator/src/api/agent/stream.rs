@@ -114,7 +114,10 @@ fn keys_in(message: &mut What) -> impl Iterator<Item = &mut rpc::VmKey> {
     use rpc::vm_change::What::{Gone, Owner, Seen};
     let keys = match message {
         What::Inventory(all) => all.vms.iter_mut().map(|it| it.vm.as_mut()).collect(),
-        What::Survey(all) => all.vms.iter_mut().map(|it| it.vm.as_mut()).collect(),
+        What::Survey(all) => {
+            let of_writes = all.unfinished_writes.iter_mut().map(|write| write.vm.as_mut());
+            all.vms.iter_mut().map(|it| it.vm.as_mut()).chain(of_writes).collect()
+        }
         What::Change(change) => vec![match &mut change.what {
             Some(Seen(facts)) => facts.vm.as_mut(),
             Some(Owner(owner)) => owner.vm.as_mut(),

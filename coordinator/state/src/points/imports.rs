@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::{JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PointId};
+use outrider_proto::ids::{FabricId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::Point;
@@ -58,6 +58,8 @@ pub enum ImportChange {
     },
     /// A point that is listed already is suspect, held or tested at its source.
     Suspect { source: PointId, point: PointId, verdict: PointVerdict },
+    /// All points of another fabric are being imported, so this one takes its place.
+    ReplaceFabric { fabric: FabricId },
     /// Supersedes all attempts before a sweep, and closes abandoned imports.
     Fence,
 }
@@ -80,6 +82,7 @@ impl ImportChange {
                 ("import recovery point", format!("{} of {}", point.id, point.vm_name))
             }
             Self::Suspect { point, .. } => ("import marks and holds", point.to_string()),
+            Self::ReplaceFabric { fabric } => ("record former fabric", fabric.to_string()),
             Self::Fence => ("supersede imports", String::new()),
         }
     }
@@ -129,6 +132,10 @@ impl State {
             }
             ImportChange::Suspect { source, point, verdict } => {
                 self.inherit_verdict(source, point, verdict, now);
+                Outcome::Done
+            }
+            ImportChange::ReplaceFabric { fabric } => {
+                self.former_fabrics.insert(fabric);
                 Outcome::Done
             }
             ImportChange::Fence => {

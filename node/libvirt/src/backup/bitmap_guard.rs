@@ -2,7 +2,8 @@
 //!
 //! QEMU cannot revert an image with a bitmap to an internal snapshot, so an image with such snapshots
 //! has none of Outrider's. Nor can it resize an image with a bitmap that a crash left inconsistent, so
-//! those are removed when the domain starts.
+//! those are removed when the domain starts. Both apply to the bitmaps of every fabric, because the one
+//! that made them may be gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
-use outrider_qemu::OwnBitmap;
+use outrider_qemu::DirtyBitmap;
 use tokio::time::Instant;
 
 use super::chain::Layer;
@@ -84,23 +85,6 @@ impl Host {
         .await;
     }
 
-    /// Runs `create`, which gives a domain that is off internal snapshots, and then removes its
-    /// bitmaps. Removing them locks an image, so doing it later could make a write or a start fail.
-    pub(crate) async fn snapshot_while_off(
-        &self,
-        vm: VmGuid,
-        create: impl Future<Output = Result<(), HypervisorError>>,
-    ) -> Result<(), HypervisorError> {
-        let _lock = self.checkpoints.lock_of(vm).lock_owned().await;
-        create.await?;
-
-        // After an error, `guard_bitmaps` tries again.
-        if let Err(error) = self.remove_bitmaps(vm, |top, _| top.has_internal_snapshots()).await {
-            tracing::debug!(%vm, %error, "cannot remove bitmaps yet");
-        }
-        Ok(())
-    }
-
     /// The tracked domains that run or have internal snapshots. Blocks.
     fn guarded_states(&self) -> BTreeMap<VmGuid, GuardedState> {
         let mut found = BTreeMap::new();
@@ -131,13 +115,10 @@ impl Host {
             return Ok(false);
         }
         // Only QEMU can tell: in a file, a bitmap that another host is using looks the same.
-        let is_inconsistent = |top: &Layer, ours: OwnBitmap| {
-            let mut broken = top.bitmaps.iter().filter(|bitmap| bitmap.inconsistent);
-            top.node.is_some()
-                && broken.any(|bitmap| self.bitmaps.parse(&bitmap.name) == Some(ours))
-        };
-        self.remove_bitmaps(vm, |top, ours| {
-            top.has_internal_snapshots() || is_inconsistent(top, ours)
+        let is_inconsistent =
+            |top: &Layer, bitmap: &DirtyBitmap| top.node.is_some() && bitmap.inconsistent;
+        self.remove_bitmaps(vm, |top, bitmap| {
+            top.has_internal_snapshots() || is_inconsistent(top, bitmap)
         })
         .await?;
         if !state.images_with_snapshots.is_empty() {

@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use outrider_disk::RangeSet;
 use outrider_export::nbd::{DIRTY, NbdClient};
+use outrider_hypervisor::orphans::ForeignBitmap;
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
+use outrider_proto::shell::quote;
 use outrider_qemu::OwnBitmap;
 use outrider_qemu::commands::{self, BitmapRef, ExportMetadata};
 use outrider_qemu::image::nbd_disk::extents;
@@ -18,6 +20,7 @@ use outrider_qemu::{DirtyBitmap, bitmap_granularity};
 
 use super::chain::{Chain, Layer};
 use super::checkpoint::OpenCheckpoint;
+use crate::domain::{Disk, Domain};
 use crate::error::LibvirtError;
 use crate::shared_images::ImageUsers;
 use crate::{Host, blocking};
@@ -62,12 +65,12 @@ impl Host {
         Some(error.to_string())
     }
 
-    /// Removes the selected ones of Outrider's bitmaps from the top images. Those in backing files
+    /// Removes the selected ones of all fabrics' bitmaps from the top images. Those in backing files
     /// stay: these are read-only.
     pub(super) async fn remove_bitmaps(
         &self,
         vm: VmGuid,
-        select: impl Fn(&Layer, OwnBitmap) -> bool,
+        select: impl Fn(&Layer, &DirtyBitmap) -> bool,
     ) -> Result<(), HypervisorError> {
         self.remove_from(vm, self.current_chains(vm).await?, select).await
     }
@@ -77,12 +80,13 @@ impl Host {
         &self,
         vm: VmGuid,
         chains: Vec<Chain>,
-        select: impl Fn(&Layer, OwnBitmap) -> bool,
+        select: impl Fn(&Layer, &DirtyBitmap) -> bool,
     ) -> Result<(), HypervisorError> {
         let mut result = Ok(());
         for Chain { top, .. } in chains {
-            for DirtyBitmap { name, .. } in &top.bitmaps {
-                if !self.bitmaps.parse(name).is_some_and(|ours| select(&top, ours)) {
+            for bitmap in &top.bitmaps {
+                let name = &bitmap.name;
+                if !self.bitmaps.is_expendable(name) || !select(&top, bitmap) {
                     continue;
                 }
                 let kept = |reason, is_protected| {
@@ -274,6 +278,29 @@ pub(super) fn reference_point(
 ) -> ReferencePoint {
     let tracking = slots.into_iter().map(|slot| (slot, id.to_string())).collect();
     ReferencePoint { id: id.to_string(), path: format!("libvirt:{vm}/{id}"), tracking }
+}
+
+/// Describes another fabric's bitmap in a top image. Only QEMU may change an image that it has open.
+pub(super) fn foreign_bitmap(
+    domain: &Domain,
+    disk: &Disk,
+    top: &Layer,
+    name: &str,
+) -> ForeignBitmap {
+    let removal = match &top.node {
+        Some(node) => {
+            let command = commands::bitmap_remove(node, name).passthrough();
+            format!("run `virsh qemu-monitor-command {} {}`", domain.vm, quote(&command))
+        }
+        None if disk.top.secret.is_some() => {
+            "start the VM, which opens its encrypted image, and list the orphans again".to_owned()
+        }
+        None => format!(
+            "run `qemu-img bitmap -f qcow2 --remove {} {name}`, but only while the VM is off",
+            quote(&top.path)
+        ),
+    };
+    ForeignBitmap { name: name.to_owned(), image: top.path.clone(), removal }
 }
 
 /// Changes a bitmap in an image that no QEMU has open.

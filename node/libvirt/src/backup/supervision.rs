@@ -1,7 +1,6 @@
 //! Keeps backups out of the administrator's way: waits for libvirt's other work, and ends a backup
 //! job when a command waits for it, when its scratch files grow too large, or when no job reads it.
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_qemu::OwnBitmap;
 use tokio::time::Instant;
 
+use super::bitmaps::foreign_bitmap;
 use super::chain::Chain;
 use super::checkpoint::OpenCheckpoint;
 use super::contention::{AdminClient, WorkerSample};
@@ -176,14 +176,7 @@ impl Host {
     async fn scratch_problem(&self, open: &OpenCheckpoint) -> Option<String> {
         let files = open.job.as_ref()?.scratch_files.clone();
         let (volume, limit) = (self.scratch_volume(), self.config.scratch_limit.0);
-        blocking(move || {
-            let used = files
-                .iter()
-                .filter_map(|file| file.metadata().ok())
-                .map(|file| file.blocks() * 512);
-            outrider_qemu::scratch_problem(&volume, used.sum(), limit)
-        })
-        .await
+        blocking(move || outrider_qemu::scratch_problem(&volume, files.used_bytes(), limit)).await
     }
 
     /// Ends a checkpoint while its job reads it. The job continues on a new one.
@@ -236,7 +229,7 @@ impl Host {
         Ok(())
     }
 
-    /// The backup jobs of all products, and those of Outrider's bitmaps that it may remove.
+    /// The backup jobs of all products, and the bitmaps of all fabrics that may be removed.
     pub(crate) async fn artifacts(&self) -> Result<Vec<VmArtifacts>, LibvirtError> {
         let (mut all, users) = (Vec::new(), self.image_users().await?);
         for status in self.domains.all() {
@@ -268,10 +261,18 @@ impl Host {
                 });
 
                 let mut removable = Vec::new();
-                for Chain { top, .. } in chains {
-                    if top.node.is_some() || users.write_protection(vm, &top.path).await.is_none() {
-                        removable.extend(top.bitmaps);
+                for Chain { disk, top, .. } in chains {
+                    if top.node.is_none() && users.write_protection(vm, &top.path).await.is_some() {
+                        continue;
                     }
+
+                    for bitmap in &top.bitmaps {
+                        if self.bitmaps.is_foreign(&bitmap.name) {
+                            let foreign = foreign_bitmap(&status.domain, &disk, &top, &bitmap.name);
+                            found.foreign_bitmaps.push(foreign);
+                        }
+                    }
+                    removable.extend(top.bitmaps);
                 }
                 for bitmap in &removable {
                     if let Some(OwnBitmap::Since(id)) = self.bitmaps.parse(&bitmap.name)

@@ -13,7 +13,7 @@ use outrider_hypervisor::{
     HypervisorError, ReferencePoint, Remnants,
 };
 use outrider_proto::answer::Answer;
-use outrider_proto::ids::{CheckpointId, VmGuid};
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 
 use crate::Qemu;
 use crate::checkpoint::{OpenCheckpoint, OpenDisk};
@@ -208,6 +208,28 @@ impl DirtyBitmaps for Qemu {
 
     fn point_of(&self, checkpoint: CheckpointId) -> String {
         checkpoint.to_string()
+    }
+
+    async fn remove_foreign(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        fabrics: &[FabricId],
+    ) -> Result<(), HypervisorError> {
+        let machine = self.machine(vm)?;
+        let _one = machine.graph.lock().await;
+
+        // A migration may have handed the images over.
+        machine.query_migration().await;
+        let state = machine.run_state().await.map_err(QemuError::from)?;
+        if machine.is_migrating() || !matches!(&*state, "running" | "paused" | "prelaunch") {
+            return Ok(());
+        }
+
+        lease.may_mutate()?;
+        let checkpoints = self.checkpoints_of();
+        let select = |name: &str| checkpoints.bitmaps.is_foreign_of(name, fabrics);
+        checkpoints.remove_bitmaps(&machine, select).await?.map_or(Ok(()), Err)
     }
 
     async fn changes_below(

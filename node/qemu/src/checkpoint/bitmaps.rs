@@ -197,13 +197,14 @@ impl Checkpoints {
         machine: &Machine,
         id: CheckpointId,
     ) -> Result<(), HypervisorError> {
-        let kept = self.remove_bitmaps(machine, |ours| ours == OwnBitmap::Since(id)).await?;
+        let bitmap = self.bitmaps.since(id);
+        let kept = self.remove_bitmaps(machine, |name| name == bitmap).await?;
         kept.map_or(Ok(()), Err)
     }
 
     /// Removes copies that an interrupted read left.
     pub(crate) async fn remove_copies(&self, machine: &Machine) -> Result<(), QemuError> {
-        let is_copy = |ours| matches!(ours, OwnBitmap::Changes(_));
+        let is_copy = |name: &str| matches!(self.bitmaps.parse(name), Some(OwnBitmap::Changes(_)));
         if let Some(error) = self.remove_bitmaps(machine, is_copy).await? {
             tracing::warn!(vm = machine.name, %error, "cannot remove a temporary bitmap");
         }
@@ -211,15 +212,15 @@ impl Checkpoints {
     }
 
     /// Returns why one of them stays, if QEMU refuses to remove it.
-    async fn remove_bitmaps(
+    pub(crate) async fn remove_bitmaps(
         &self,
         machine: &Machine,
-        select: impl Fn(OwnBitmap) -> bool,
+        select: impl Fn(&str) -> bool,
     ) -> Result<Option<HypervisorError>, QemuError> {
         let mut kept = None;
         for disk in machine.disks().await? {
             for bitmap in &disk.bitmaps {
-                if !self.bitmaps.parse(&bitmap.name).is_some_and(&select) {
+                if !select(&bitmap.name) {
                     continue;
                 }
                 match Self::remove_from(machine, &disk, &bitmap.name).await {

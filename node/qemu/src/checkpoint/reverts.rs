@@ -20,7 +20,7 @@ pub(crate) fn is_libvirt_domain(arguments: &[String]) -> bool {
 }
 
 impl Checkpoints {
-    /// Removes Outrider's persistent bitmaps from the images that have internal snapshots.
+    /// Removes the persistent bitmaps of all fabrics from the images that have internal snapshots.
     pub(crate) async fn allow_reverts(&self, machine: &Machine) -> Result<(), QemuError> {
         let Ok(_one) = machine.graph.try_lock() else { return Ok(()) };
         // One round trip, because a revert may follow at once. Listing all nodes can crash QEMU 7.2 at the
@@ -33,7 +33,7 @@ impl Checkpoints {
         }
         for disk in blocks::disks(&devices, &[], &[]) {
             for bitmap in disk.bitmaps.iter().filter(|_| disk.has_internal_snapshots) {
-                if bitmap.persistent && self.bitmaps.parse(&bitmap.name).is_some() {
+                if bitmap.persistent && self.bitmaps.is_expendable(&bitmap.name) {
                     Self::remove_from(machine, &disk, &bitmap.name).await?;
                 }
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use outrider_hypervisor::ReplicaRole;
 use outrider_hypervisor::orphans::{
-    ChainArtifact, CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
+    ChainArtifact, CheckpointArtifact, CheckpointKind, ForeignBitmap, TrackingArtifact, VmArtifacts,
 };
 use outrider_proto::ids::CheckpointId;
 
@@ -13,6 +13,7 @@ use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports::export_ids;
 use crate::inventory::machine::Machine;
 use crate::monitor::blocks::{BlockDisk, is_filter};
+use crate::monitor::commands;
 use crate::monitor::qmp::QmpError;
 use crate::names;
 
@@ -25,7 +26,14 @@ impl Checkpoints {
         found.checkpoints = exported(&exports);
         let open: BTreeSet<&str> = found.checkpoints.iter().map(|c| c.id.as_str()).collect();
         let mut points: Vec<TrackingArtifact> = Vec::new();
-        for bitmap in disks.iter().flat_map(|d| &d.bitmaps) {
+        let bitmaps =
+            disks.iter().flat_map(|disk| disk.bitmaps.iter().map(move |bitmap| (disk, bitmap)));
+        for (disk, bitmap) in bitmaps {
+            if self.bitmaps.is_foreign(&bitmap.name) {
+                found.foreign_bitmaps.push(foreign_bitmap(disk, &bitmap.name));
+                continue;
+            }
+
             let ours = match self.bitmaps.parse(&bitmap.name) {
                 Some(names::OwnBitmap::Since(id)) => Some(id),
                 // A copy that an interrupted read left; the next checkpoint removes it.
@@ -44,6 +52,16 @@ impl Checkpoints {
         found.points = points;
         found.chains = disks.iter().filter_map(filtered).collect();
         Ok(found)
+    }
+}
+
+fn foreign_bitmap(disk: &BlockDisk, name: &str) -> ForeignBitmap {
+    let command = commands::bitmap_remove(&disk.base, name).passthrough();
+
+    ForeignBitmap {
+        name: name.to_owned(),
+        image: disk.image.display().to_string(),
+        removal: format!("send `{command}` to a QMP monitor of the VM"),
     }
 }
 

@@ -10,7 +10,7 @@ use outrider_hypervisor::{
     ReplicaRole, RetryHint,
 };
 use outrider_proto::answer::Answer;
-use outrider_proto::ids::{FabricId, VmGuid};
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use serde_json::{Value, json};
 
 use super::harness::DEADLINE;
@@ -57,6 +57,89 @@ async fn read(disk: &Arc<dyn outrider_hypervisor::FrozenSource>, offset: u64, le
 
 fn all(bytes: &[u8], byte: u8) -> bool {
     bytes.iter().all(|b| *b == byte)
+}
+
+/// Whether a file that this QEMU has open holds a run of this byte.
+#[cfg(target_os = "linux")]
+fn has_open_plain_text(vm: &Vm, byte: u8) -> bool {
+    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", vm.child.id())).expect("listed");
+    let files = descriptors.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
+
+    files
+        .filter_map(|path| std::fs::read(path).ok())
+        .any(|content| content.as_chunks::<512>().0.iter().any(|sector| all(sector, byte)))
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_guest_overwrites_on_an_encrypted_disk_is_in_no_file_in_the_clear() {
+    if qemu_is_missing() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let host = Host::new(dir.path(), FabricId::random());
+    let (plain_image, locked_image) = (dir.path().join("a.qcow2"), dir.path().join("b.raw"));
+    qcow2(&plain_image, 4 * MIB);
+
+    let key = crate::image::scratch_key::ScratchKey::random();
+    let header = key.container_header(&dir.path().join("header")).expect("a header");
+    std::fs::write(&locked_image, [header, vec![0; 4 << 20]].concat()).expect("written");
+    let secret = format!("secret,id=key,data={}", key.passphrase());
+    let node = format!(
+        "driver=luks,node-name=d1,key-secret=key,file.driver=file,file.filename={}",
+        locked_image.display()
+    );
+    let options =
+        ["-object", &secret, "-blockdev", &node, "-device", "virtio-blk-pci,id=disk1,drive=d1"];
+
+    let vm = Vm::start(&host, VmGuid::random(), &[&plain_image], &options).await;
+    let agent = host.agent().await;
+    seen(&agent, vm.guid).await;
+    vm.write(0, 0x41, 0, MIB).await;
+    vm.write(1, 0x5a, 0, MIB).await;
+
+    let checkpoint = agent.create_checkpoint(&lease(), vm.guid, NAME, PLAIN).await.expect("made");
+    vm.write(1, 0x5b, 0, 2 * MIB).await;
+
+    assert!(all(&read(&opened(&agent, &checkpoint).await[1], 0, MIB).await, 0x5a));
+    assert!(has_open_plain_text(&vm, 0x41), "the search finds the data of the plain disk");
+    assert!(!has_open_plain_text(&vm, 0x5a));
+
+    let nodes = vm.ask("query-named-block-nodes", json!({ "flat": true })).await;
+    let nodes: Vec<_> = serde_json::from_value(nodes).expect("nodes");
+    assert!(crate::checkpoint::scratch::used(&nodes) >= 2 * MIB, "its size is still watched");
+
+    agent.destroy_checkpoint(&lease(), vm.guid, &checkpoint).await.expect("removed");
+    assert_eq!(vm.ours().await, [""; 0]);
+    assert_eq!(vm.ask("query-fdsets", json!({})).await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_bitmaps_of_other_fabrics_are_listed_and_only_those_of_a_former_one_are_removed() {
+    if qemu_is_missing() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let host = Host::new(dir.path(), FabricId::random());
+    let image = dir.path().join("a.qcow2");
+    qcow2(&image, MIB);
+    let vm = Vm::start(&host, VmGuid::random(), &[&image], &[]).await;
+    let agent = host.agent().await;
+    seen(&agent, vm.guid).await;
+
+    let fabrics = [FabricId::random(), FabricId::random(), host.fabric];
+    let [former, living, own] =
+        fabrics.map(|id| names::BitmapNames::of(id).since(CheckpointId::random()));
+    for name in [&former, &living, &own] {
+        let bitmap = json!({ "node": "d0", "name": name, "persistent": true });
+        vm.ask("block-dirty-bitmap-add", bitmap).await;
+    }
+    assert_eq!(agent.artifacts().await.expect("listed")[0].foreign_bitmaps.len(), 2);
+
+    agent.remove_foreign(&lease(), vm.guid, &[fabrics[0], host.fabric]).await.expect("removed");
+    let artifacts = agent.artifacts().await.expect("listed").remove(0);
+    assert_eq!(Vec::from_iter(artifacts.foreign_bitmaps.iter().map(|b| &b.name)), [&living]);
+    assert_eq!(Vec::from_iter(artifacts.points.iter().map(|point| &point.name)), [&own]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

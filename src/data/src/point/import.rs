@@ -114,7 +114,9 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
 
     let (backend, progress) = (copy.backend(), ImportProgress::new(selected.len(), total));
-    let catalogue = Coordinators { operator: &operator, locks: copy.locks() };
+    let is_narrowed = args.point.is_some() || args.vm.is_some();
+    let former_fabric = kit.as_ref().filter(|_| !is_narrowed).map(|kit| kit.fabric.to_string());
+    let catalogue = Coordinators { operator: &operator, locks: copy.locks(), former_fabric };
     let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     let (fabric, mut cache_dir) = (&operator.identity().peer().fabric, None);
     if let Some(kit) = kit.as_ref().filter(|kit| kit.fabric.to_string() != *fabric) {
@@ -129,7 +131,6 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             )),
         }
     }
-    let is_narrowed = args.point.is_some() || args.vm.is_some();
     // A point whose entry cannot be read may belong to any VM.
     let mut ok = args.point.is_some() || !copy.has_unreadable_points;
     let mut done = Vec::new();
@@ -228,7 +229,7 @@ async fn import_image(
 ) -> CommandResult {
     let fabric = operator.identity().peer().fabric.parse()?;
     let image = tokio::task::block_in_place(|| ImagePoint::read(file, name, fabric))?;
-    let catalogue = Coordinators { operator, locks: BTreeMap::new() };
+    let catalogue = Coordinators { operator, locks: BTreeMap::new(), former_fabric: None };
     let progress = ImportProgress::new(1, image.data_bytes());
     let mut importer = Importer::new(&image, &catalogue, operator.identity());
     let ImportedPoint { point_id, new } =
@@ -292,12 +293,16 @@ struct Coordinators<'a> {
     operator: &'a Operator,
     /// See [`ExternalCopy::locks`].
     locks: BTreeMap<String, u64>,
+    /// The fabric of the kit, if all of its points are imported. Single points may come from a
+    /// fabric that still works.
+    former_fabric: Option<String>,
 }
 
 #[async_trait(?Send)]
 impl ImportCatalogue for Coordinators<'_> {
     async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status> {
-        self.operator.begin_import(request).await
+        let former_fabric = self.former_fabric.clone().unwrap_or_default();
+        self.operator.begin_import(rpc::BeginImportRequest { former_fabric, ..request }).await
     }
 
     async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status> {

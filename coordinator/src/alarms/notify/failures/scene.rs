@@ -6,6 +6,7 @@ use std::time::Duration;
 use outrider_control::alarm::Alarm;
 use outrider_control::alarm_rules;
 use outrider_control::clocks::ClockOffset;
+use outrider_control::orphans::unfinished_writes::{BlockingWrites, UnfinishedWrite};
 use outrider_control::orphans::{Checkpoint, CheckpointKind, DiskChain, SurveyLog, VmSurvey};
 use outrider_control::protection::{Condition, ProtectionOverview, flaws};
 use outrider_control::schedule::LeaderFacts;
@@ -41,6 +42,7 @@ pub(super) struct Scene {
     pub(super) members: [PeerView; 3],
     pub(super) host_clock_ms: i64,
     watch: SurveyLog,
+    writes: BlockingWrites,
 }
 
 impl Scene {
@@ -88,7 +90,17 @@ impl Scene {
             ..PeerView::default()
         });
         let live = LeaderFacts { attached, ..LeaderFacts::default() };
-        Self { w, vm, point, live, storage, members, host_clock_ms: 0, watch: SurveyLog::default() }
+        Self {
+            w,
+            vm,
+            point,
+            live,
+            storage,
+            members,
+            host_clock_ms: 0,
+            watch: SurveyLog::default(),
+            writes: BlockingWrites::default(),
+        }
     }
 
     pub(super) fn is_protected(&self) -> bool {
@@ -126,6 +138,7 @@ impl Scene {
             alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
             alarm_rules::of_vms(state, &overview, now),
             self.watch.alarms(state, &OrphanLimits { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
+            self.writes.alarms(),
             Vec::from_iter(ClockOffset { ms: self.host_clock_ms, error_ms: 1 }.alarm("host/hv1")),
         ]
         .concat()
@@ -176,6 +189,7 @@ impl Scene {
             name: "vm1".into(),
             checkpoints: Vec::from_iter(checkpoint),
             points: Vec::new(),
+            foreign_bitmaps: Vec::new(),
             chains: vec![DiskChain { slot: "0".into(), files, broken: String::new() }],
             merging,
             unknown: None,
@@ -183,6 +197,18 @@ impl Scene {
         if let Some(vms) = self.watch.surveyed("hv1", vec![found], &self.w.state, self.w.now) {
             self.w.apply(Change::Stuck { host: "hv1".into(), vms });
         }
+    }
+
+    /// The host reports that the VM's disks are hidden.
+    pub(super) fn hide_disks(&mut self) {
+        let write = UnfinishedWrite {
+            vm: self.vm.clone(),
+            vm_name: "vm1".into(),
+            files: Vec::new(),
+            blocks_start: true,
+            explanation: "free space on the volume".into(),
+        };
+        self.writes.reported("hv1", vec![write], &self.w.state);
     }
 
     /// What a storage node reports about itself.

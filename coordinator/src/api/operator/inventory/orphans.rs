@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use outrider_api::inventory::DiscardedDisks;
 use outrider_control::orphans::controller::parse_survey;
+use outrider_control::orphans::unfinished_writes::UnfinishedWrite;
 use outrider_control::orphans::{
     Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, kept_disks, orphans,
 };
@@ -54,6 +55,7 @@ impl OperatorService {
                 host,
                 &folder.disks,
                 FileChange::Replace,
+                None,
                 deadline,
             );
             let used_files = question.await;
@@ -182,7 +184,19 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
                     }
                 }
 
-                let vms = parse_survey(survey);
+                let writes = UnfinishedWrite::of_survey(&survey);
+                let mut vms = parse_survey(survey);
+                for write in writes {
+                    // A hidden disk looks like a broken chain, for which the advice would be wrong.
+                    for vm in vms.iter_mut().filter(|vm| write.blocks_start && vm.vm == write.vm) {
+                        vm.chains.clear();
+                        vm.unknown = None;
+                    }
+                    if !leader.member().replica().read(|state| write.has_running_job(state)) {
+                        add_once(&mut reply.orphans, write.orphan(&host));
+                    }
+                }
+
                 looked.failure = Vec::from_iter(vms.iter().filter_map(VmSurvey::gap)).join("; ");
                 for vm in vms {
                     let known = leader
@@ -200,6 +214,16 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
     reply
 }
 
+/// Each host of a cluster lists the files on the shared volumes.
+fn add_once(orphans: &mut Vec<rpc::Orphan>, orphan: rpc::Orphan) {
+    let is_same = |other: &rpc::Orphan| {
+        other.vm == orphan.vm && other.what == orphan.what && other.chain == orphan.chain
+    };
+    if !orphans.iter().any(is_same) {
+        orphans.push(orphan);
+    }
+}
+
 fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
     rpc::Orphan {
         host: host.to_owned(),
@@ -212,7 +236,7 @@ fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
         created_unix_ms: orphan.created_ms,
         chain: orphan.chain,
         why: orphan.why,
-        next: orphan.next.to_owned(),
+        next: orphan.next,
         ..rpc::Orphan::default()
     }
 }

@@ -128,6 +128,21 @@ impl OperatorService {
         Ok(reply(self.propose(Change::Import(Box::new(commit))).await?))
     }
 
+    async fn record_former_fabric(&self, id: &str) -> Result<(), Status> {
+        if id.is_empty() {
+            return Ok(());
+        }
+        let fabric: FabricId = parse("BeginImportRequest", "former_fabric", id).map_err(invalid)?;
+
+        let is_news = self.read(|state| {
+            state.members.level >= levels::FORMER_FABRICS && !state.former_fabrics.contains(&fabric)
+        });
+        if is_news && fabric != self.leader.settings().fabric {
+            self.propose(Change::Import(Box::new(ImportChange::ReplaceFabric { fabric }))).await?;
+        }
+        Ok(())
+    }
+
     /// The point that the sealed records of a request describe.
     fn imported(
         &self,
@@ -172,6 +187,8 @@ impl OperatorService {
             ));
         }
         let listed = source.listed(&state).map_err(|refusal| refused(&refusal))?;
+        self.record_former_fabric(&r.former_fabric).await?;
+
         let (domain, (point, epoch)) = match listed {
             Some(point) => {
                 self.note("repair recovery point from a folder", &point.vm_name).await?;

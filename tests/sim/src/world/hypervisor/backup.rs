@@ -271,6 +271,16 @@ impl DirtyBitmaps for Host {
         format!("since-{checkpoint}")
     }
 
+    /// The simulated disks have met no other fabric.
+    async fn remove_foreign(
+        &self,
+        lease: &Lease,
+        _vm: VmGuid,
+        _fabrics: &[outrider_proto::ids::FabricId],
+    ) -> Result<(), HypervisorError> {
+        Ok(lease.may_mutate()?)
+    }
+
     async fn changes_below(
         &self,
         _disk: &Path,
