@@ -213,6 +213,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]
         number: 0,
         log: None,
         taken_of: None,
+        way_back: None,
         group: None,
         domain: None,
     }

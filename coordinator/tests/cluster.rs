@@ -238,7 +238,9 @@ async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk
 
     fabric.restart_all().await;
     let mut operator = fabric.operator().await;
-    let points = operator.list_points(rpc::ListPointsRequest { vm: "db".into() }).await;
+    let points = operator
+        .list_points(rpc::ListPointsRequest { vm: "db".into(), with_ways_back: false })
+        .await;
     let points = points.expect("answers").into_inner().points;
     assert_eq!(points.len(), 1);
     assert_eq!(points[0].point_id, work.point_id);

@@ -12,7 +12,8 @@ use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, CommitReply, CommitRequest, Duty, FinishRequest,
     FoldClaimsReply, FoldClaimsRequest, OfferRestoreRequest, RaiseIncarnationRequest,
-    RecordDutyRequest, RelayReply, RelayRequest, UpdateDutyRequest,
+    RecordDutyRequest, RelayReply, RelayRequest, StoreWayBackReply, StoreWayBackRequest,
+    UpdateDutyRequest,
 };
 use outrider_proto::{error_code, status};
 use tonic::service::interceptor::InterceptedService;
@@ -71,6 +72,11 @@ pub trait Coordinator: Send + Sync + 'static {
     ) -> Result<u64, CoordinatorError>;
     /// Says whether another host may continue the restore.
     async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError>;
+    /// Has the state of a VM stored that the restore discards, and says how far that has got.
+    async fn store_way_back(
+        &self,
+        request: StoreWayBackRequest,
+    ) -> Result<StoreWayBackReply, CoordinatorError>;
     /// Reads a point whose keys this guest may not have.
     async fn relay(&self, request: RelayRequest) -> Result<RelayReply, CoordinatorError>;
     /// Reports the outcome of the attempt and ends it.
@@ -191,6 +197,14 @@ impl Coordinator for GrpcCoordinator {
         const DOING: &str = "record whether another host may continue a restore";
         self.call(DOING, request, |mut c, q| async move { c.offer_restore(q).await }).await?;
         Ok(())
+    }
+
+    async fn store_way_back(
+        &self,
+        request: StoreWayBackRequest,
+    ) -> Result<StoreWayBackReply, CoordinatorError> {
+        const DOING: &str = "store the VM's present state";
+        self.call(DOING, request, |mut c, q| async move { c.store_way_back(q).await }).await
     }
 
     async fn relay(&self, request: RelayRequest) -> Result<RelayReply, CoordinatorError> {

@@ -14,7 +14,7 @@ use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, Binding, CommitOutcome, CommitReply,
     CommitRequest, Duty, DutyState, FinishRequest, FoldClaimsReply, FoldClaimsRequest,
     OfferRestoreRequest, RaiseIncarnationRequest, RecordDutyRequest, RelayReply, RelayRequest,
-    UpdateDutyRequest, WindowClaim,
+    StoreWayBackReply, StoreWayBackRequest, UpdateDutyRequest, WindowClaim,
 };
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
@@ -416,6 +416,18 @@ impl Coordinator for MemoryCoordinator {
 
     async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError> {
         self.call("offer_restore", request.lease_epoch, |_| ())
+    }
+
+    async fn store_way_back(
+        &self,
+        request: StoreWayBackRequest,
+    ) -> Result<StoreWayBackReply, CoordinatorError> {
+        let failure = "this coordinator starts no jobs".to_owned();
+
+        self.call("store_way_back", request.lease_epoch, |_| StoreWayBackReply {
+            failure,
+            ..StoreWayBackReply::default()
+        })
     }
 
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError> {

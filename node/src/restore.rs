@@ -24,6 +24,7 @@
 //! | `register` | has the hypervisor make the VM, and replaces an existing one |
 //! | `start` | the start, the boot check, and the hydration of an instant recovery |
 //! | `finish` | deletes replaced files, removes a test VM, and cleans up after a failure |
+//! | `way_back` | has the state of a VM stored before it is overwritten |
 //! | `space` | keeps every kind of restore from filling a volume |
 //! | `attempt` | the state that the phases share |
 //! | `progress` | what an attempt records for the next one |
@@ -32,26 +33,26 @@
 //! | `context`, `error` | the host's hypervisor, and the errors of writing a disk |
 //! | `without_vm` | the other kinds: guest files, a single disk, exports, read tests |
 //! | `rollback` | puts the disks of an existing VM back to a recovery point |
-//! | `difference`, `redo` | write only what differs from an existing disk, and do so atomically |
+//! | `in_place` | writes only what differs into an existing disk, and does so atomically |
 //! | [`standby`] | keeps standby VMs, and starts them |
 
 mod attempt;
 mod check;
 mod context;
-pub(crate) mod difference;
 mod encryption;
 mod error;
 mod files;
 mod finish;
+pub(crate) mod in_place;
 mod progress;
 mod reader;
-mod redo;
 mod register;
 pub(crate) mod request;
 pub(crate) mod rollback;
 pub(crate) mod space;
 pub mod standby;
 mod start;
+mod way_back;
 mod without_vm;
 mod write;
 
@@ -66,6 +67,8 @@ use self::attempt::VmRestore;
 use self::check::inputs::{self, RestoreInputs};
 use self::check::location;
 pub(crate) use self::check::preview;
+pub(crate) use self::check::readings::PlanReadings;
+pub(crate) use self::check::trial::PreviewTrials;
 pub(crate) use self::context::{RestoreContext, hypervisor_of};
 pub use self::encryption::decryption_risk;
 pub use self::error::RestoreError;
@@ -140,7 +143,10 @@ async fn run_for_vm(
         VmAction::Restore => {
             let attempt = Box::pin(async {
                 let restoring = Box::pin(restore_point(context, message, vm, request, reader));
-                let outcome = takeover::follow_vm(context, request, restoring).await;
+                let restoring = takeover::follow_vm(context, request, restoring);
+
+                let old_vm = request.replacement.map(|old| old.named_vm.unwrap_or(vm.guid));
+                let outcome = in_place::during_replacement(context, old_vm, restoring).await;
                 kept_folders::report(context, outcome).await
             });
             host_record::restore_once(context, request, attempt).await
@@ -242,6 +248,7 @@ async fn phases(restore: &mut VmRestore<'_>, original: &VmKey) -> Result<VmGuid,
         restore.try_definition().await?;
         restore.use_kept_disks(kept_disks).await?;
 
+        restore.begin_way_back().await?;
         match mode {
             RestoreMode::Full | RestoreMode::Test => restore.write_disks_on_offer().await?,
             RestoreMode::Instant => restore.export().await?,

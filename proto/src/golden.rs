@@ -83,6 +83,7 @@ fn manifest() -> Manifest {
         content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
+        way_back: None,
         tracking_unproven: true,
         config: vec![ConfigFile {
             name: "vm.vmcx".into(),

@@ -101,6 +101,20 @@ pub struct Manifest {
     /// What the point of a stream has instead of disks (section 12).
     #[serde(skip)]
     pub stream: Option<StreamManifest>,
+    /// Set if the point is no backup, but the state that a restore has discarded (section 23).
+    #[serde(skip)]
+    pub way_back: Option<WayBackMark>,
+}
+
+/// Marks a point as the way back from a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WayBackMark {
+    /// The job of the restore.
+    pub restore: JobId,
+    /// Whether the guest was halted. Otherwise it has written more before the restore.
+    pub is_halted: bool,
+    /// Whether the operator has asked to hold the point.
+    pub is_held: bool,
 }
 
 /// A disk that a recovery point leaves out on purpose.
@@ -228,6 +242,7 @@ impl Manifest {
             tracking: Vec::new(),
             excluded_disks: Vec::new(),
             guardian_keys: Vec::new(),
+            way_back: None,
             stream: None,
         }
     }

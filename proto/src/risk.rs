@@ -29,12 +29,15 @@ impl Risk {
     /// # Errors
     /// The risk is not accepted.
     pub fn unless(self, is_accepted: bool) -> Result<(), UnacceptedRisk> {
-        if is_accepted {
-            return Ok(());
-        }
+        if is_accepted { Ok(()) } else { Err(self.refusal()) }
+    }
 
+    /// Stops a request that is known to lack the risk's option.
+    #[must_use]
+    pub fn refusal(self) -> UnacceptedRisk {
         let harm = self.harm.trim_end_matches('.').to_owned();
-        Err(UnacceptedRisk { harm, option: self.option })
+
+        UnacceptedRisk { harm, option: self.option }
     }
 }
 

@@ -203,7 +203,7 @@ impl Operator {
 
     /// Recovery points of a VM, oldest first.
     pub async fn points(&self, vm: &str) -> Vec<rpc::Point> {
-        let request = rpc::ListPointsRequest { vm: vm.to_owned() };
+        let request = rpc::ListPointsRequest { vm: vm.to_owned(), with_ways_back: false };
         let reply = self.call(async |mut c| c.list_points(request.clone()).await).await;
         let mut points = reply.expect("a list").points;
         points.sort_by_key(|p| p.committed_unix_ms);

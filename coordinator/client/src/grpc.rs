@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use outrider_api::grpc::{BytesCodec, Message, decode};
+use outrider_api::restores::MAX_PLAN_TIME;
 use outrider_process::net::leader::Delivery::{self, AtLeastOnce as Retry, AtMostOnce as Once};
 use outrider_proto::rpc;
 use tonic::client::Grpc;
@@ -14,6 +15,8 @@ use crate::{MAX_REPLY_BYTES, Operator, Pending};
 
 /// How long the leader may wait for the hosts that check a plan.
 const PREVIEW_TIME: Duration = Duration::from_secs(20);
+/// The call whose time grows with its VMs.
+const PLAN_OF_MANY_VMS: &str = "/outrider.v1.Restores/PlanRestores";
 
 macro_rules! methods {
     ($($service:ident {$(
@@ -42,8 +45,11 @@ impl Operator {
         waits_for_hosts: bool,
         message: Vec<u8>,
     ) -> Pending<'_, Result<Bytes, Status>> {
-        let longer = waits_for_hosts.then(|| self.timeout.saturating_add(PREVIEW_TIME));
-        Box::pin(self.at_leader(delivery, longer.unwrap_or(self.timeout), move |channel| {
+        let may_take_minutes = waits_for_hosts && path == PLAN_OF_MANY_VMS;
+        let time_of_hosts = if may_take_minutes { MAX_PLAN_TIME } else { PREVIEW_TIME };
+        let longer = waits_for_hosts.then(|| self.timeout.saturating_add(time_of_hosts));
+
+        let call = self.at_leader(delivery, longer.unwrap_or(self.timeout), move |channel| {
             let mut request = Request::new(message.clone());
             if let Some(timeout) = longer {
                 request.set_timeout(timeout);
@@ -54,7 +60,14 @@ impl Operator {
                 grpc.ready().await.map_err(not_ready)?;
                 grpc.unary(request, PathAndQuery::from_static(path), BytesCodec).await
             }
-        }))
+        });
+        Box::pin(async move {
+            // Without a leader, the command fails within the usual time.
+            if may_take_minutes {
+                self.list_hosts(rpc::ListHostsRequest::default()).await?;
+            }
+            call.await
+        })
     }
 
     /// All members of the Raft group.
@@ -87,9 +100,11 @@ impl Operator {
         Ok(self.list_jobs(request).await?.jobs)
     }
 
-    /// The recovery points of one VM, or of all if `vm` is empty.
+    /// The backups of one VM, or of all if `vm` is empty. Ways back are left out.
     pub async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Status> {
-        Ok(self.list_points(rpc::ListPointsRequest { vm: vm.to_owned() }).await?.points)
+        let request = rpc::ListPointsRequest { vm: vm.to_owned(), with_ways_back: false };
+
+        Ok(self.list_points(request).await?.points)
     }
 
     /// The ticket, keys and layout for reading a recovery point.

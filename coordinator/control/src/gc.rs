@@ -28,8 +28,8 @@ use std::time::Duration;
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self, CollectionStep};
+use outrider_state::jobs::Job;
 use outrider_state::jobs::log::StorageJob;
-use outrider_state::jobs::{Job, Work};
 use outrider_state::points::imports::ImportChange;
 use outrider_state::{Change, State, levels};
 pub use stages::interval;
@@ -220,7 +220,7 @@ impl GcController {
     /// Waits for the backups that may have asked the storage nodes for chunks. Only the holder of a
     /// current lease can commit.
     pub(crate) fn begin_waiting(&mut self, state: &State) {
-        let backups = state.jobs.unfinished().filter(|job| matches!(job.work, Work::Backup { .. }));
+        let backups = state.jobs.unfinished().filter(|job| job.work.stores_point());
         let attempts: BTreeSet<BackupAttempt> =
             backups.filter_map(|job| Some((job.id, job.lease()?.epoch))).collect();
         tracing::info!(jobs = attempts.len(), "garbage collection waits for the running backups");

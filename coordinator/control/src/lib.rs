@@ -46,6 +46,7 @@ mod testing;
 pub mod time;
 pub mod unusual_change;
 pub mod verification;
+pub mod way_back;
 pub mod wire;
 pub mod zones;
 

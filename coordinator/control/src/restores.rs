@@ -36,6 +36,7 @@ pub mod successions;
 #[cfg(test)]
 mod tests;
 pub mod used_files;
+mod way_back;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,7 @@ use self::claims::Claims;
 pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
 pub use self::intent::{AcceptedRisks, RestoreIntent, RestoreSpec, Selection, present_name};
 pub use self::job::outline;
+pub(crate) use self::job::starts_vm;
 pub use self::network::running_stand_in;
 pub use self::obstacles::{PlanRefusal, require_feature, require_hypervisor};
 pub use self::rollback::{RollbackRefusal, expected_downtime_ms};
@@ -99,6 +101,8 @@ pub struct PlannedVm {
     pub findings: Findings,
     /// Whether its job cancels a backup of the VM.
     pub cancels_backup: bool,
+    /// The new data in the state that it would store of a VM that it overwrites, bytes, if known.
+    pub way_back_bytes: Option<u64>,
     /// The same for all VMs of the request, and for those of its repetitions.
     selection_digest: String,
 }
@@ -229,6 +233,7 @@ impl<'a> Planner<'a> {
             question: None,
             findings: Findings::default(),
             cancels_backup: false,
+            way_back_bytes: None,
             selection_digest: self.earlier.selection_digest.clone(),
         };
 
@@ -265,6 +270,8 @@ impl<'a> Planner<'a> {
         let with_name = with_name.filter(|(_, vm)| vm.name == intent.name);
         let namesakes = with_name.filter(|(key, _)| key.realm == intent.instance.realm).count();
         let mut restore = job::parameters(state, intent, &vm.host, namesakes)?;
+        self.plan_way_back(&mut restore, &mut vm.findings);
+        vm.way_back_bytes = way_back::expected_bytes(state, &restore, self.inputs.now_ms);
 
         if intent.purpose == RestorePurpose::Test && only_reads(state, &intent.point, &vm.host) {
             obstacles::of_reading(self.inputs, intent, &vm.host, &mut vm.findings);

@@ -169,8 +169,8 @@ pub(crate) fn delete_expired(
     points.chunks(MAX_BATCH).map(delete).collect()
 }
 
-/// Starts the removal of deleted points that can no longer be undeleted. Expired ones wait while
-/// they `may_be_held` by a note that the leader has not read.
+/// Starts the removal of deleted points that can no longer be undeleted, and of ways back that are as
+/// old. Expired points wait while they `may_be_held` by a note that the leader has not read.
 pub(crate) fn begin_removals(
     may_be_held: impl Fn(PointId) -> bool,
     timers: &Timers,
@@ -188,7 +188,13 @@ pub(crate) fn begin_removals(
             && state.may_remove(id, now_ms)
             && !(deleted.by == RETENTION && may_be_held(**id))
     });
-    let points = locks.unlocked(due.map(|(id, _)| *id).take(MAX_BATCH).collect(), sessions, cx);
+    let due_ways_back = state.points.ways_back().filter(|point| {
+        point.way_back.is_some_and(|mark| timers.has_passed(mark.since_ms, delay_ms))
+            && state.may_end_way_back(point, now_ms)
+    });
+
+    let due = due.map(|(id, _)| *id).chain(due_ways_back.map(|point| point.id));
+    let points = locks.unlocked(due.take(MAX_BATCH).collect(), sessions, cx);
     if points.is_empty() {
         return Vec::new();
     }

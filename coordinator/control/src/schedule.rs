@@ -28,6 +28,7 @@ use queue::{Queue, QueueCursors};
 use runs::Runs;
 
 use crate::settings::JobLimits;
+use crate::way_back;
 
 /// What only the leader knows.
 #[derive(Debug, Clone, Default)]
@@ -160,6 +161,7 @@ impl JobPlanner {
         decisions.extend(departures(state));
         decisions.extend(takeovers::due(state, live));
         decisions.extend(self.skips(state, now_ms));
+        decisions.extend(blocked_ways_back(state, live));
         decisions.extend(due_cleanups(state, live, limits, now_ms));
         decisions.extend(self.leases(state, live, limits, now_ms));
         decisions
@@ -211,6 +213,24 @@ impl JobPlanner {
         }
         decisions
     }
+}
+
+/// Backups that would keep their restores waiting for an operator.
+fn blocked_ways_back(state: &State, live: &LeaderFacts) -> Vec<ScheduleDecision> {
+    let uncommitted_jobs = state.jobs.way_back_jobs().filter(|job| job.committed.is_none());
+    let skip = |job: &Job| {
+        let reason = match job.lease() {
+            Some(_) => way_back::storage_obstacle(live)?,
+            None => way_back::obstacle(state, live, &job.vm)?,
+        };
+        Some(ScheduleDecision::Skip {
+            job: job.id,
+            why: format!("the fabric: {reason}"),
+            code: None,
+        })
+    };
+
+    uncommitted_jobs.filter_map(skip).collect()
 }
 
 /// Jobs to drop and bases to release on hosts that are being drained.
@@ -301,7 +321,7 @@ fn ready(
     let host = match &job.work {
         Work::Restore(restore) => state.host_of_restore(job, restore).clone(),
         Work::Standby(job) => job.host.clone(),
-        Work::Backup { .. } | Work::Cleanup { .. } => {
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => {
             let host = vm.filter(|vm| vm.is_workable()).and_then(|vm| vm.host.clone());
             let off = vm.is_some_and(|vm| state.is_off(vm));
             host.ok_or(if off { WaitReason::VmOff } else { WaitReason::NoHost })?
@@ -310,7 +330,7 @@ fn ready(
     let cleans = match &job.work {
         Work::Cleanup { .. } => true,
         Work::Restore(restore) => restore.only_discards(),
-        Work::Backup { .. } | Work::Standby(_) => false,
+        Work::Backup { .. } | Work::Standby(_) | Work::WayBack(_) => false,
     };
     if !cleans && state.is_draining(&host) {
         return Err(WaitReason::HostLeaving(host));
@@ -348,8 +368,9 @@ pub fn retry_at(
     limits: &JobLimits,
     now_ms: u64,
 ) -> Option<u64> {
+    // A restore does not wait for another attempt at its way back.
     let again = wanted
-        && !matches!(job.work, Work::Cleanup { .. })
+        && !matches!(job.work, Work::Cleanup { .. } | Work::WayBack(_))
         && (job.failures.saturating_add(1) < limits.runs || is_instant_recovery_active(state, job));
     again.then(|| now_ms.saturating_add(back_off(limits, job.failures.saturating_add(1))))
 }

@@ -222,7 +222,8 @@ fn assess_after(
         });
     }
 
-    let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
+    let unmeasured_bytes = unmeasured_bytes(state, previous, backup)
+        .saturating_add(way_back_bytes(state, previous, ancestry));
     let before = (previous.id, parent, previous.taken_ms);
     let assessment = advance(history.clone(), before, backup, unmeasured_bytes, is_reported);
 
@@ -260,6 +261,33 @@ fn unmeasured_bytes(state: &State, previous: &Point, backup: &BackupFigures) -> 
             && (job.attempts.len() > 1 || job.has_ended() && job.committed.is_none())
     };
     if bytes >= MIN_LIMIT_BYTES && state.jobs.iter().any(was_interrupted) { bytes } else { 0 }
+}
+
+/// How much new data of these disks a way back has stored, so that the backup's figures lack it. That
+/// happens if its restore has failed, or was undone. The files then decide.
+fn way_back_bytes(state: &State, previous: &Point, ancestry: Option<&Ancestry>) -> u64 {
+    let parent = ancestry.and_then(|own| state.points.get(&own.parent?));
+    let is_undone = parent.is_some_and(|parent| parent.way_back.is_some());
+
+    // Most commits need no search of all jobs.
+    if state.points.ways_back().next().is_none() {
+        return 0;
+    }
+
+    let mut bytes = 0_u64;
+    for job in state.jobs.iter().filter(|job| job.created_ms > previous.committed_ms) {
+        let Some(restore) = job.way_back().and_then(|work| state.jobs.get(work.restore)) else {
+            continue;
+        };
+
+        let is_on_disks = is_undone || restore.restored_vm.is_none();
+        if is_on_disks && state.workload_id(&job.vm) == state.workload_id(&previous.vm) {
+            let figures =
+                BackupFigures { stats: job.stats, taken_ms: 0, is_full: false, files: None };
+            bytes = bytes.saturating_add(figures.touched_bytes());
+        }
+    }
+    if bytes >= MIN_LIMIT_BYTES { bytes } else { 0 }
 }
 
 /// The history of a VM whose points were made before it had one, or by the VM that it continues.

@@ -185,7 +185,7 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
 fn new_job(state: &State, new: &NewJob) -> (String, String) {
     let vm = || state.vms.get(&new.vm).map_or_else(|| new.vm.to_string(), |vm| vm.name.clone());
     match &new.work {
-        Work::Backup { .. } => ("back up".to_owned(), vm()),
+        Work::Backup { .. } | Work::WayBack(_) => ("back up".to_owned(), vm()),
         Work::Standby(_) => ("operate standby".to_owned(), vm()),
         Work::Cleanup { .. } => ("clean up".to_owned(), vm()),
         Work::Restore(restore) => {

@@ -49,7 +49,9 @@ impl Scope {
                 act.change.as_deref().is_none_or(|change| self.covers(state, change))
             }
             Change::CreateJob(new) => match &new.work {
-                Work::Backup { .. } | Work::Cleanup { .. } => self.holds(state, &new.vm),
+                Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => {
+                    self.holds(state, &new.vm)
+                }
                 Work::Standby(_) => false,
                 Work::Restore(restore) => {
                     // The host's refusal to overwrite another VM would reveal its id.

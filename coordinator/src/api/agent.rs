@@ -3,6 +3,7 @@
 mod restores;
 mod stream;
 mod streams;
+mod way_back;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -299,6 +300,14 @@ impl Agent for AgentService {
         traced(request, "offer restore", |offer| self.record_offer(&peer, offer)).await
     }
 
+    async fn store_way_back(
+        &self,
+        request: Request<rpc::StoreWayBackRequest>,
+    ) -> Result<Response<rpc::StoreWayBackReply>, Status> {
+        let peer = caller::require(&request, Role::Node)?;
+        traced(request, "store way back", |message| self.advance_way_back(&peer, message)).await
+    }
+
     async fn retire(
         &self,
         request: Request<rpc::RetireRequest>,
@@ -369,7 +378,9 @@ impl Agent for AgentService {
             let (job, epoch) = wire::held("FinishRequest", &r.job_id, r.lease_epoch)?;
             self.attempt_holder(&peer, job, epoch.0)?;
             let now = self.leader.member().clock().unix_millis();
-            if r.error_code == error_code::BACKUP_WINDOW_CLOSED.code {
+            let is_way_back =
+                self.read(|state| state.jobs.get(job).and_then(Job::way_back).is_some());
+            if r.error_code == error_code::BACKUP_WINDOW_CLOSED.code && !is_way_back {
                 // The job continues in the next backup window. It has not failed.
                 let why = "its backup window closed".to_owned();
                 let not_before_ms = now.saturating_add(self.leader.settings().limits.back_off_ms);

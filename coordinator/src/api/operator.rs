@@ -75,6 +75,8 @@ pub(super) struct Caller {
     certificate: Option<super::guard::CallerCertificate>,
     /// A gRPC client that does not announce how long it waits.
     has_unknown_deadline: bool,
+    /// How long a gRPC client has announced to wait.
+    timeout: Option<std::time::Duration>,
 }
 
 impl OperatorService {
@@ -158,11 +160,15 @@ impl OperatorService {
 }
 
 /// Points in the order of their commits. Of one VM if `vm` is not empty.
-fn list_points(state: &State, vm: &str) -> Result<Vec<rpc::Point>, Status> {
-    let points = match vm {
-        "" => order::sorted(state.points.values()),
-        name => state.history(&names::vm_with_points(state, name).map_err(named)?),
+fn list_points(state: &State, request: &rpc::ListPointsRequest) -> Result<Vec<rpc::Point>, Status> {
+    let ways_back = state.points.ways_back().filter(|_| request.with_ways_back);
+    let points = if request.vm.is_empty() {
+        order::sorted(state.points.backups().chain(ways_back))
+    } else {
+        let vm = names::vm_with_points(state, &request.vm).map_err(named)?;
+        order::sorted(state.points.of(&vm).chain(ways_back.filter(|point| point.vm == vm)))
     };
+
     Ok(points.into_iter().map(|point| view::point(state, point)).collect())
 }
 
@@ -354,7 +360,7 @@ impl OperatorService {
         &self,
         r: rpc::ListPointsRequest,
     ) -> Result<rpc::ListPointsReply, Status> {
-        let points = self.read_copy(|state| list_points(state, &r.vm))?;
+        let points = self.read_copy(|state| list_points(state, &r))?;
         Ok(rpc::ListPointsReply { points })
     }
 

@@ -32,6 +32,7 @@ pub struct JobOutlook {
     pub progress: BTreeMap<JobId, JobProgress>,
     pub storage_progress: BTreeMap<JobId, StorageJobProgress>,
     pub limits: JobLimits,
+    pub delete_delay_ms: u64,
     pub now_ms: u64,
 }
 
@@ -73,6 +74,7 @@ impl Leader {
             progress,
             storage_progress,
             limits: self.settings().limits,
+            delete_delay_ms: outrider_control::time::millis(self.settings().retention.delete_delay),
             now_ms: self.now().unix_ms,
         }
     }

@@ -69,7 +69,7 @@ fn assess(
     can_wait: bool,
 ) -> Poll<Option<ChangeAssessment>> {
     let level = state.members.level;
-    let job = state.jobs.get(proposal.job);
+    let job = state.jobs.get(proposal.job).filter(|job| job.way_back().is_none());
     let job = job.filter(|job| level >= levels::UNUSUAL_CHANGE && job.vm.profile().has_disks);
     let Some(job) = job else { return Poll::Ready(None) };
     let CommitProposal { stats, taken_ms, parent, point, manifest, .. } = *proposal;

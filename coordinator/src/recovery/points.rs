@@ -16,6 +16,7 @@ use outrider_proto::wire::DecodeError;
 use outrider_state::access::keys::WrappedKeys;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::points::Point;
+use outrider_state::points::way_back::WayBack;
 use outrider_storage_client::{ClientError, JobStore};
 
 use crate::identity::keys::{KeyRing, KeysError};
@@ -202,6 +203,12 @@ fn point(root: Root, manifest: Manifest) -> Point {
         number: 0,
         log: manifest.stream.and_then(|it| LogEntry::from_json(&it.log)).map(Into::into),
         taken_of: None,
+        way_back: manifest.way_back.map(|mark| WayBack {
+            restore: mark.restore,
+            is_halted: mark.is_halted,
+            since_ms: manifest.taken_unix_ms,
+            wants_hold: mark.is_held,
+        }),
         group: None,
         domain: None,
     }

@@ -17,6 +17,7 @@ pub mod statistics;
 pub mod takeover;
 mod transitions;
 mod undo;
+mod way_back;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ pub use restore::{
     RestoreOptions, RestoreOrder, RestorePurpose, RollbackScope, RunConfirmation,
 };
 use serde::{Deserialize, Serialize};
+pub use way_back::{VM_HAS_MOVED, WayBackChoice, WayBackJob};
 pub use work::{JobKind, Work};
 
 use crate::access::users::is_zero;
@@ -122,13 +124,16 @@ pub struct Job {
     /// Whether the job keeps to the backup window of its group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
-    /// Whether it is the last backup of a VM that was shut down for a failover or failback. It waits
-    /// for no slot and no bandwidth limit, and runs no hooks.
+    /// Whether it is the last backup of a VM that was shut down for a failover or failback, or stores
+    /// a way back. It waits for no slot and no bandwidth limit, and runs no hooks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_urgent: bool,
     /// The dedup domain whose keys the job works with. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<DomainId>,
+    /// The last backup that this restore has asked for, of the state that it discards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way_back_job: Option<JobId>,
 }
 
 /// A command that a host ran for a job.
@@ -396,7 +401,9 @@ impl Jobs {
         self.open().any(|(other, attempt)| {
             let same_work = other.id == job.id
                 || other.vm == job.vm && other.work.occupies_vm() && job.work.occupies_vm();
-            same_work && (other.id, attempt.epoch) != (job.id, job.lease_epoch)
+            let is_partner =
+                (job.serves(other) || other.serves(job)) && other.current(attempt.epoch).is_some();
+            same_work && !is_partner && (other.id, attempt.epoch) != (job.id, job.lease_epoch)
         })
     }
 
@@ -422,7 +429,8 @@ impl Jobs {
     }
 
     pub(crate) fn insert(&mut self, job: Job) {
-        if job.work.occupies_vm() {
+        let is_beside_restore = self.active(&job.vm).is_some_and(|active| job.serves(active));
+        if job.work.occupies_vm() && !is_beside_restore {
             self.active.insert(job.vm.clone(), job.id);
         }
         self.unfinished.insert(job.id);
@@ -450,6 +458,7 @@ impl Jobs {
 
     /// Ends the lease. The job waits for the next one.
     pub(crate) fn release(&mut self, id: JobId, end: &str, not_before_ms: u64, now: u64) {
+        self.cancel_way_back(id, "its restore was interrupted", now);
         if let Some(job) = self.get_mut(id) {
             job.end_attempt(end, now);
             job.stage = JobStage::Pending { not_before_ms };
@@ -457,6 +466,7 @@ impl Jobs {
     }
 
     pub(crate) fn end(&mut self, id: JobId, end: JobEnd, word: &str, now: u64) {
+        self.cancel_way_back(id, "its restore has ended", now);
         let Some(job) = self.get_mut(id) else { return };
         job.end_attempt(word, now);
         job.stage = JobStage::Ended { at_ms: now, end };
@@ -483,6 +493,8 @@ impl Jobs {
 
     /// Ends the lease of the job that follows a VM after the VM moved.
     pub(crate) fn vm_moved(&mut self, vm: &VmKey, now: u64) {
+        self.cancel_way_back_of_moved(vm, now);
+
         let Some(id) = self.active.get(vm).copied() else { return };
         let follows =
             self.get(id).is_some_and(|job| job.work.follows_vm() && job.lease().is_some());

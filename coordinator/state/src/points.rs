@@ -13,6 +13,7 @@ pub mod test_restores;
 pub mod unusual_change;
 pub mod verification;
 mod wal;
+pub mod way_back;
 
 use std::sync::Arc;
 
@@ -80,6 +81,9 @@ pub struct Point {
     /// What it holds of a database. Read it through [`Point::log_entry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Arc<LogEntry>>,
+    /// Set if it is no backup, but the state that a restore has discarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way_back: Option<way_back::WayBack>,
 }
 
 impl Point {
@@ -194,11 +198,16 @@ impl State {
         let Some(lease) = job.current(p.epoch) else {
             return Outcome::Superseded(job.superseded(p.epoch));
         };
-        let Work::Backup { point, kind, .. } = &job.work else {
-            return Refusal::WrongKind { job: p.job, expected: "backup".to_owned() }.into();
+        let (point, kind) = match &job.work {
+            Work::Backup { point, kind, .. } => (*point, *kind),
+            Work::WayBack(work) => (work.point, BackupKind::Incremental),
+            Work::Restore(_) | Work::Cleanup { .. } | Work::Standby(_) => {
+                return Refusal::WrongKind { job: p.job, expected: "backup".to_owned() }.into();
+            }
         };
-        if *point != p.point {
-            return Refusal::WrongPoint { job: p.job, expected: *point, found: p.point }.into();
+        let way_back = job.way_back().copied();
+        if point != p.point {
+            return Refusal::WrongPoint { job: p.job, expected: point, found: p.point }.into();
         }
         let Some(vm) = self.vms.get(&job.vm) else {
             return Refusal::UnknownVm(job.vm.clone()).into();
@@ -213,7 +222,7 @@ impl State {
             return Outcome::ReceiptsVoid;
         }
         // Only the ticket of such a job makes storage nodes read what they confirm.
-        let compared = *kind == BackupKind::ConsistencyCheck && p.kind == *kind;
+        let compared = kind == BackupKind::ConsistencyCheck && p.kind == kind;
         let hosts = job.hosts().into();
         // The duration covers all attempts, not only that of the host that committed.
         let began = job.attempts.first().map_or(now, |a| a.started_ms);
@@ -240,6 +249,7 @@ impl State {
             ancestry: None,
             log: p.log,
             taken_of: None,
+            way_back: None,
             domain: job.domain,
             omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
             content: if self.stores_typed_facts() { p.content } else { PointContent::Vm },
@@ -247,26 +257,15 @@ impl State {
             excluded_disks: p.excluded_disks,
         };
         point.number = self.next_number(now);
-        self.record_ancestry(&mut point);
+        let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);
         }
-        if let Some(assessment) = p.change {
-            self.note_change(&point, assessment, now);
+        match way_back {
+            Some(work) => self.add_way_back(point, work, now),
+            None => self.add_backup(point, p.change, p.guardians, p.devices, now),
         }
-        if let Some(report) = p.guardians {
-            self.guardians.note(&point.vm, report);
-        }
-        self.note_backup_of(&point.vm, &point.vm_name, point.taken_ms);
-        self.note_devices(&point, p.devices);
-        self.workloads.pin(&point);
-        let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
-        let vm = point.vm.clone();
-        self.points.insert(point.id, point);
-        self.lock_new_point(p.point, &vm, now);
-        self.queue_copies(p.point, now);
-        self.regroup_covered_points(&vm);
-        self.hold_missing_disks(&vm, p.point, now);
+
         if let Some(job) = self.jobs.get_mut(p.job) {
             job.committed = Some(p.point);
             job.is_incomplete = is_incomplete;
@@ -278,6 +277,36 @@ impl State {
             self.note_job_check(p.job, p.point, VerificationLevel::Source, String::new(), now);
         }
         Outcome::Committed(p.point)
+    }
+
+    /// Adds a committed point to the history of its VM.
+    fn add_backup(
+        &mut self,
+        mut point: Point,
+        change: Option<unusual_change::ChangeAssessment>,
+        guardians: Option<GuardianReport>,
+        devices: Vec<BlockDevice>,
+        now: u64,
+    ) {
+        self.record_ancestry(&mut point);
+        if let Some(assessment) = change {
+            self.note_change(&point, assessment, now);
+        }
+        if let Some(report) = guardians {
+            self.guardians.note(&point.vm, report);
+        }
+        self.note_backup_of(&point.vm, &point.vm_name, point.taken_ms);
+        self.note_devices(&point, devices);
+        self.workloads.pin(&point);
+
+        let id = point.id;
+        let vm = point.vm.clone();
+        self.points.insert(id, point);
+
+        self.lock_new_point(id, &vm, now);
+        self.queue_copies(id, now);
+        self.regroup_covered_points(&vm);
+        self.hold_missing_disks(&vm, id, now);
     }
 
     /// Whether the layout and the nodes that receipts were checked against are still current.

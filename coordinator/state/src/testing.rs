@@ -174,6 +174,7 @@ impl World {
         let found = self.state.jobs.get(job).expect("there");
         let point = match &found.work {
             Work::Backup { point, .. } => *point,
+            Work::WayBack(work) => work.point,
             _ => PointId::random(),
         };
         CommitProposal {

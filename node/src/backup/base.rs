@@ -269,6 +269,7 @@ mod tests {
                 content: Default::default(),
                 excluded_disks: Vec::new(),
                 guardian_keys: Vec::new(),
+                way_back: None,
                 tracking_unproven: false,
                 config: vec![],
                 disks: vec![DiskManifest {

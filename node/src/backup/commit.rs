@@ -7,7 +7,8 @@ use futures::FutureExt;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PgId, PointId, VmIncarnation, VmKey};
 use outrider_proto::journal::JournalEntry;
-use outrider_proto::manifest::{CheckpointTree, DiskManifest, Layer, Manifest};
+use outrider_proto::manifest::{CheckpointTree, DiskManifest, Layer, Manifest, WayBackMark};
+use outrider_proto::model::{FieldError, parse};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CommitOutcome};
 
@@ -39,6 +40,7 @@ pub(super) async fn run(
 ) -> Result<CommittedPoint, JobError> {
     let BackupAttempt { context, message, vm, work, .. } = attempt;
     let point = capture::point_of(work)?;
+    let way_back = work.way_back.as_ref().map(way_back_mark).transpose()?;
     let mut lacking = String::new();
     for round in 0..MAX_RESEND_ROUNDS {
         context.phase("committing");
@@ -49,6 +51,7 @@ pub(super) async fn run(
             None => Roots::default(),
         };
         let manifest = manifest(context, message, vm, open, &captured, point, (&roots, &of_layers));
+        let manifest = Manifest { way_back, ..manifest };
         let record = manifest.seal(&context.sealer)?;
         let manifest_id = record.id();
         captured.pipeline.put_small(record).await?;
@@ -227,7 +230,14 @@ fn manifest(
         guardian_keys: captured.guardian_keys.clone(),
         tracking: captured.checked.records.clone(),
         stream: None,
+        way_back: None,
     }
+}
+
+fn way_back_mark(work: &rpc::WayBackWork) -> Result<WayBackMark, FieldError> {
+    let restore = parse("WayBackWork", "restore_job_id", &work.restore_job_id)?;
+
+    Ok(WayBackMark { restore, is_halted: work.is_halted, is_held: work.is_held })
 }
 
 async fn put_root(

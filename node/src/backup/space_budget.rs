@@ -22,7 +22,7 @@ pub(super) async fn wait(
     known: &rpc::AskReply,
 ) -> Result<bool, JobError> {
     let BackupAttempt { context, message, vm, work, .. } = attempt;
-    // The VM is off, so its checkpoint does not grow.
+    // The VM is off, so its checkpoint does not grow, or a recovery waits for the backup.
     if work.is_urgent {
         return Ok(false);
     }

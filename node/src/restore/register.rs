@@ -7,6 +7,7 @@
 //! | `drift` | what has become of the VM that is replaced since the restore was planned |
 //! | `planned_vms` | finds what an interrupted registration has left |
 //! | `lost_role` | registers a new VM, and recreates the cluster role that a lost one has left |
+//! | `old_state` | stores the state of the VM that is replaced, or keeps its files |
 //! | `replace` | replaces a VM so that one of the two always exists |
 //! | `renames` | gives the restored disks the paths that they had |
 //! | `completion` | makes a registered VM usable, however the restore ends |
@@ -16,6 +17,7 @@ pub(crate) mod completion;
 mod drift;
 mod lost_role;
 pub(crate) mod new_vm;
+mod old_state;
 pub(crate) mod planned_vms;
 pub(crate) mod recovery;
 pub(crate) mod renames;
@@ -49,6 +51,7 @@ impl VmRestore<'_> {
         let context = self.context;
         context.phase("defining the VM");
         context.lease.wait_to_mutate().await?;
+        let way_back_failure = Box::pin(self.await_way_back()).await?;
         planned_vms::remove(&context.hypervisor, &context.lease, &self.target.folder).await?;
 
         if let Some(original) = &mut self.new.original
@@ -64,13 +67,12 @@ impl VmRestore<'_> {
         let stops_old_vm = self.target.replaces.is_some() && !self.progress.has_stopped_old_vm();
         self.warnings.extend(self.inputs().check_startable(&effects.missing, stops_old_vm)?);
 
-        if self.request.keeps_guid() || self.target.replaces == Some(self.manifest.vm.guid) {
-            self.end_change_tracking(original).await?;
-        }
-
         let DefinedVm { vm, adjustments } = match self.target.replaces {
-            Some(old_vm) => self.replace(old_vm, new).await?,
-            None => self.register_new(new).await?,
+            Some(old_vm) => Box::pin(self.replace(old_vm, new, original, way_back_failure)).await?,
+            None => {
+                self.end_change_tracking(original).await?;
+                self.register_new(new).await?
+            }
         };
         self.warnings.extend(drift);
         self.report_differences(&effects, adjustments);
@@ -99,9 +101,13 @@ impl VmRestore<'_> {
         Ok(new)
     }
 
-    /// Makes the VM's next backup read its disks in full: their change tracking does not record what a
-    /// restore writes.
+    /// Makes the next backup of a VM that is restored in place read its disks in full: their change
+    /// tracking does not record what a restore writes.
     async fn end_change_tracking(&self, vm: &VmKey) -> Result<(), JobError> {
+        if !self.request.keeps_guid() && self.target.replaces != Some(self.manifest.vm.guid) {
+            return Ok(());
+        }
+
         let context = self.context;
         let request = RaiseIncarnationRequest {
             job_id: context.lease.job().to_string(),

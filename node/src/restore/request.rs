@@ -142,6 +142,8 @@ pub(crate) struct Replacement {
     /// `None`: only the original may be replaced.
     pub(crate) named_vm: Option<VmGuid>,
     pub(crate) keeps_files: bool,
+    /// Whether the state of that VM becomes a recovery point first.
+    pub(crate) stores_way_back: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -247,6 +249,8 @@ impl RestoreRequest {
         let replacement = Replacement {
             named_vm: parse_optional(MESSAGE, "replace", &work.replace)?,
             keeps_files: work.keep_replaced,
+            // A failback has made its own backup, also under an older coordinator.
+            stores_way_back: !work.skips_way_back && work.original_manifest_id.is_empty(),
         };
         let planned_volumes = work
             .disk_places
@@ -306,6 +310,10 @@ impl RestoreRequest {
 
     pub(crate) fn keeps_replaced_files(&self) -> bool {
         self.replacement.is_some_and(|replacement| replacement.keeps_files)
+    }
+
+    pub(crate) fn stores_way_back(&self) -> bool {
+        self.replacement.is_some_and(|replacement| replacement.stores_way_back)
     }
 
     /// The VM that the plan replaces. The restored VM takes the name that this one has by then.

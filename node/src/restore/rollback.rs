@@ -1,26 +1,20 @@
 //! Puts the disks of an existing VM back to a recovery point (docs/internals/rollback.md).
 //!
 //! ```text
-//! plan -> turn off -> compare -> redo logs -> new generation ID -> hide the disks
-//!     -> COMMIT -> apply the logs -> reveal the disks -> start
+//! plan -> way back -> turn off -> compare -> redo logs -> new generation ID -> COMMIT -> write -> start
 //! ```
-//! No byte of a disk changes before the commit, and nothing but the host is needed after it. So there is
-//! one rule for every interruption: a rollback that is not committed is reverted, and one that is
-//! committed is completed.
+//! [`in_place`](super::in_place) has the commit, and the rule for interruptions. This module adds what
+//! only a rollback has: it stops the VM, renews its generation ID, and starts it again.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `plan` | pairs the disks, and refuses what cannot succeed; a dry run ends here |
+//! | `old_state` | stores the way back |
 //! | `prepare` | everything up to the commit |
-//! | `settle` | reverts or completes a recorded rollback |
-//! | `record` | what an attempt writes down for the next one, on any host |
-//! | `hiding` | keeps the VM from starting while its disks are written |
 
-mod hiding;
+mod old_state;
 mod plan;
 mod prepare;
-mod record;
-mod settle;
 
 use std::sync::Arc;
 
@@ -29,7 +23,7 @@ use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, RollbackWork};
 
 pub(crate) use self::plan::preview;
-use self::record::{Phase, RecordFile, RollbackRecord};
+use super::in_place::{Phase, RecordFile, VmCommit, WriteRecord};
 use super::start::boot;
 use super::{RestoreContext, RestoreReader, request};
 use crate::backup::cleanup;
@@ -44,7 +38,7 @@ struct Rollback<'a> {
     work: &'a RollbackWork,
     vm: VmGuid,
     reader: RestoreReader,
-    file: RecordFile,
+    commit: VmCommit<'a>,
 }
 
 /// Runs one attempt of a rollback, or of its undo.
@@ -80,8 +74,7 @@ pub(crate) async fn forget(context: &JobContext, vm: VmGuid) {
     let Ok(context) = RestoreContext::new(context) else { return };
     let removed = async {
         let host = rollback_host(&*context.hypervisor)?;
-        let path = RecordFile::locate(host, &context.state_dir, vm).await?;
-        RecordFile::remove_if_settled(path).await
+        RecordFile::forget(host, &context.state_dir, vm).await
     };
 
     if let Err(error) = removed.await {
@@ -108,39 +101,91 @@ impl<'a> Rollback<'a> {
     ) -> Result<Self, JobError> {
         context.lease.wait_to_mutate().await?;
         let host = rollback_host(&*context.hypervisor)?;
-        let path = RecordFile::locate(host, &context.state_dir, vm).await?;
-        let file = RecordFile::lock(path, &context.lease).await?;
+        let commit = VmCommit::open(&*context.hypervisor, host, context, vm).await?;
 
         let reader = RestoreReader::of(context, stats);
-        Ok(Self { context, host, message, work, vm, reader, file })
+        Ok(Self { context, host, message, work, vm, reader, commit })
     }
 
     async fn carry_out(&self, outcome: &mut JobOutcome) -> Result<(), JobError> {
         let mut was_running = false;
 
-        if let Some(mut earlier) = self.file.read().await? {
+        if let Some(mut earlier) = self.commit.file.read().await? {
             self.settle(&mut earlier, &mut outcome.warnings).await?;
 
-            if earlier.phase == Phase::Preparing {
-                was_running = earlier.was_running;
-            } else if self.is_own(&earlier) {
-                return self.start(outcome).await;
+            match earlier.phase {
+                Phase::Preparing => was_running = earlier.was_running,
+                Phase::Abandoned if self.is_own(&earlier) => return Err(self.abandoned()),
+                _ if self.is_own(&earlier) => return self.start(outcome).await,
+                _ => {}
             }
         }
 
         let mut record = Box::pin(self.prepare(was_running)).await?;
-        self.complete(&mut record).await?;
+        self.context.phase("writing disks");
+        self.commit.complete(&mut record).await?;
+        self.repair(&mut record).await?;
         self.start(outcome).await
+    }
+
+    /// Makes the disks whole after an earlier attempt or job.
+    async fn settle(
+        &self,
+        record: &mut WriteRecord,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), JobError> {
+        let is_committed = matches!(record.phase, Phase::Committed | Phase::Mixed);
+        self.context.phase(if is_committed { "writing disks" } else { "cleaning up" });
+        Box::pin(self.commit.settle(record)).await?;
+
+        if record.phase == Phase::Preparing
+            && let Some(mark) = record.mark.take()
+        {
+            self.host.remove_mark(&self.context.lease, self.vm, &mark).await?;
+            self.commit.file.write(record).await?;
+        }
+        if self.is_own(record) || !self.work.undo {
+            self.repair(record).await?;
+        }
+
+        if is_committed && record.phase == Phase::Done && !self.is_own(record) {
+            warnings.push(format!(
+                "an interrupted {} of VM {:?} was completed first, with recovery point {}",
+                record.kind(),
+                self.message.vm_name,
+                record.point
+            ));
+        }
+        Ok(())
+    }
+
+    /// Compares and writes the disks again if their logs have not made them whole.
+    async fn repair(&self, record: &mut WriteRecord) -> Result<(), JobError> {
+        if record.phase != Phase::Mixed {
+            return Ok(());
+        }
+
+        let manifest = self.inputs().manifest().await?;
+        record.warnings.push(format!("the disks were compared again, because {}", record.doubt));
+        Box::pin(self.commit.repair(self.context, &self.reader, &manifest, record)).await
+    }
+
+    fn abandoned(&self) -> JobError {
+        JobError::Files(format!(
+            "VM {:?} got other disks, or its disks were renamed back, before its rollback was \
+             complete; disks that were renamed back may mix two states: repeat `outrider rollback`",
+            self.message.vm_name
+        ))
     }
 
     /// The job was cancelled, or has used up its attempts.
     async fn undo(&self, outcome: &mut JobOutcome) -> Result<(), JobError> {
-        let Some(mut record) = self.file.read().await? else { return Ok(()) };
+        let Some(mut record) = self.commit.file.read().await? else { return Ok(()) };
         self.settle(&mut record, &mut outcome.warnings).await?;
 
         if record.phase == Phase::Preparing {
             self.return_to_service(&record, &mut outcome.warnings).await?;
-        } else if self.is_own(&record) && record.starts {
+        } else if record.phase == Phase::Done && self.is_own(&record) && record.starts {
             self.start_if_possible(&mut outcome.warnings).await?;
         }
         Ok(())
@@ -152,11 +197,16 @@ impl<'a> Rollback<'a> {
         let has_moved = matches!(error, JobError::Hypervisor(_)) && !self.is_here().await;
         let error = if has_moved { error.restated(true) } else { error };
 
-        let Ok(Some(record)) = self.file.read().await else { return error };
+        let Ok(Some(record)) = self.commit.file.read().await else { return error };
         let name = &self.message.vm_name;
 
         match record.phase {
-            Phase::Done => error,
+            Phase::Done | Phase::Abandoned => error,
+            Phase::Mixed => JobError::Restated {
+                code: error.code(),
+                message: format!("{error}. {}", record.mixture(name)),
+                retry: error.retry(),
+            },
             Phase::Committed | Phase::Written => JobError::Restated {
                 code: error.code(),
                 message: format!(
@@ -185,17 +235,21 @@ impl<'a> Rollback<'a> {
         result: Result<(), JobError>,
         mut outcome: JobOutcome,
     ) -> JobOutcome {
-        let record = self.file.read().await;
+        let record = self.commit.file.read().await;
         // An outcome with the VM ends the job, so it waits for the last attempt.
         let is_final = !result.as_ref().is_err_and(JobError::retry);
         let is_settled = match &record {
             Ok(None) => true,
-            Ok(Some(record)) => record.phase == Phase::Done && is_final,
+            // An alarm reports mixed disks, and the job must not keep a restore from replacing them.
+            Ok(Some(record)) => {
+                (record.phase.is_final() || record.phase == Phase::Mixed) && is_final
+            }
             Err(_) => false,
         };
 
         if let Ok(Some(record)) = record
             && is_settled
+            && record.phase == Phase::Done
             && self.is_own(&record)
         {
             outcome.restored_vm = Some(vm.clone());
@@ -243,7 +297,7 @@ impl<'a> Rollback<'a> {
     /// The last step for a rollback that was reverted.
     async fn return_to_service(
         &self,
-        record: &RollbackRecord,
+        record: &WriteRecord,
         warnings: &mut Vec<String>,
     ) -> Result<(), JobError> {
         // A checkpoint that stays has its cleanup task, and must not keep the VM off.
@@ -256,7 +310,7 @@ impl<'a> Rollback<'a> {
         if record.was_running {
             self.start_if_possible(warnings).await?;
         }
-        self.file.remove().await
+        self.commit.file.remove().await
     }
 
     /// An undo is repeated until it succeeds, so a VM that cannot start is only a warning.
@@ -276,7 +330,7 @@ impl<'a> Rollback<'a> {
         !matches!(self.host.local_vm(self.vm).await, Err(HypervisorError::NoSuchVm { .. }))
     }
 
-    fn is_own(&self, record: &RollbackRecord) -> bool {
+    fn is_own(&self, record: &WriteRecord) -> bool {
         record.job == self.context.lease.job()
     }
 }

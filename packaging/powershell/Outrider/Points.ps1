@@ -4,13 +4,17 @@ function Get-OutriderPoint {
     <#
     .SYNOPSIS
     Gets the recovery points of VMs, newest first. Without First, it warns if there are more than 1000.
+    .PARAMETER WithWaysBack
+    Also the points with the states that rollbacks and replacements have discarded.
     .EXAMPLE
     Get-OutriderVM sql* | Get-OutriderPoint -First 1
     #>
     [CmdletBinding()]
-    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $VM, [ValidateRange(1, 1000)] [int] $First = 1000)
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $VM, [ValidateRange(1, 1000)] [int] $First = 1000, [switch] $WithWaysBack)
     process {
-        try { $page = Invoke-Api GET '/points' -Query @{ vm = Get-Key $VM vm; limit = $First } }
+        $query = @{ vm = Get-Key $VM vm; limit = $First }
+        if ($WithWaysBack) { $query.with_ways_back = 'true' }
+        try { $page = Invoke-Api GET '/points' -Query $query }
         catch { return $PSCmdlet.WriteError($_) }
         if ($page.total -gt $First -and -not $PSBoundParameters.ContainsKey('First')) {
             Write-Warning "$(Get-Key $VM name) has $($page.total) recovery points; these are the newest $First."
@@ -69,6 +73,8 @@ function Restore-OutriderVM {
     A recovery point; or a VM or its name, for its newest recovery point.
     .PARAMETER Overwrite
     Replace the VM of that name. It asks first, unless -Confirm:$false is given.
+    .PARAMETER Discard
+    Do not store the present state of the VM that is replaced. The restore cannot be undone.
     .PARAMETER Connect
     Connect a copy to the network of its original.
     .PARAMETER Again
@@ -85,6 +91,7 @@ function Restore-OutriderVM {
         [string] $HostName,
         [string] $Folder,
         [switch] $Overwrite,
+        [switch] $Discard,
         [switch] $KeepGuid,
         [switch] $HighlyAvailable,
         [switch] $Disconnect,
@@ -106,6 +113,7 @@ function Restore-OutriderVM {
             disconnect = $Disconnect.IsPresent; power_on = $PowerOn.IsPresent; instant = $Instant.IsPresent
             connect = $Connect.IsPresent; again = $Again.IsPresent
         }
+        if ($Discard) { $body.discard = $true }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
         $action = if ($Overwrite) { 'Restore, replacing the existing VM' } else { 'Restore' }
@@ -127,7 +135,9 @@ function Start-OutriderRollback {
     .PARAMETER Quick
     Compare only what change tracking names. The next backup then compares all data.
     .PARAMETER KeepReplaced
-    Keep the present state as a checkpoint of the VM.
+    Hold the recovery point with the VM's present state until it is released.
+    .PARAMETER Discard
+    Do not store the VM's present state first. The rollback cannot be undone.
     .PARAMETER Again
     Roll a VM back that has run since it was restored, and discard what it has written.
     .PARAMETER Setting
@@ -140,6 +150,7 @@ function Start-OutriderRollback {
         [Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Source,
         [switch] $Quick,
         [switch] $KeepReplaced,
+        [switch] $Discard,
         [switch] $Again,
         [switch] $PowerOn,
         [hashtable] $Setting = @{},
@@ -148,6 +159,7 @@ function Start-OutriderRollback {
     begin { $jobs = [Collections.Generic.List[object]]::new() }
     process {
         $body = @{ quick = $Quick.IsPresent; keep_replaced = $KeepReplaced.IsPresent; again = $Again.IsPresent; power_on = $PowerOn.IsPresent }
+        if ($Discard) { $body.discard = $true }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
         try {

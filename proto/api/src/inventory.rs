@@ -233,6 +233,8 @@ pub struct VmDetails {
     pub points: Vec<RecoveryPoint>,
     /// The one that a restore takes by default.
     pub latest_point_id: Option<String>,
+    /// The points with the states that rollbacks and replacements have discarded, newest first.
+    pub ways_back: Vec<RecoveryPoint>,
     /// Why a restore that names only the VM is refused.
     pub latest_point_doubt: Option<String>,
     /// The last point that is free of that doubt.

@@ -39,7 +39,7 @@ view! {
     /// A job of a host or of storage nodes, with its attempts, progress and results.
     Job from |job: rpc::Job| {
         job_id: String,
-        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore`, `file_restore`, `disk_restore` or `rollback`.
+        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore`, `file_restore`, `disk_restore`, `rollback` or `way_back`.
         /// Of storage nodes: `copy`, `retrieval`, `verification`, `maintenance` or `garbage_collection`.
         #[serde(rename = "type")]
         job_type: &'static str = text::job_type(job.job_type()),
@@ -93,6 +93,24 @@ view! {
         /// The plan of a restore of a VM, if this job alone was asked for.
         #[serde(skip_serializing_if = "Option::is_none")]
         outline: Option<crate::restores::RestoreOutline>,
+        /// How to undo a rollback or a replacement.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        way_back: Option<WayBack>,
+    }
+}
+
+view! {
+    /// The recovery point with the state that a restore has discarded.
+    WayBack from |way_back: rpc::WayBack| {
+        point_id: String,
+        /// The command that goes back to it.
+        command: String,
+        /// 0: it is held.
+        kept_until_unix_ms: u64,
+        /// GUID of a VM of another workload, which the way back replaces. Empty: none.
+        replaces: String,
+        /// Stored by earlier attempts of the job, oldest first.
+        earlier_point_ids: Vec<String>,
     }
 }
 

@@ -83,6 +83,8 @@ view! {
         change_warning: String,
         /// It is still being checked for unusual change, or waits for that.
         unassessed: bool,
+        /// Id of the restore that has discarded this state; empty for a backup. Such a point is never the latest one.
+        way_back_of: String,
         /// Who holds it, and why; empty if it is not held.
         hold: String = point.verdict.as_ref().map(|it| it.hold.clone()).unwrap_or_default(),
         omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),
@@ -142,6 +144,8 @@ pub struct PointQuery {
     pub vm: String,
     /// 100 unless given; at most 1000.
     pub limit: usize,
+    /// Also the points with the states that rollbacks and replacements have discarded.
+    pub with_ways_back: bool,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]

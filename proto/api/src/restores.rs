@@ -12,6 +12,9 @@ use crate::jobs::{Job, JobAnswer};
 use crate::points::RecoveryPoint;
 use crate::view::view;
 
+/// The longest time for which the plan of many VMs waits for its hosts.
+pub const MAX_PLAN_TIME: std::time::Duration = std::time::Duration::from_secs(120);
+
 calls! {
     restores::restore_calls;
 
@@ -81,7 +84,10 @@ pub struct RestoreRequest {
     pub with_checkpoints: bool,
     /// Restore the VM as of this user checkpoint.
     pub checkpoint: String,
+    /// Keep the files of the replaced VM, and hold the recovery point with its present state.
     pub keep_replaced: bool,
+    /// Do not store the present state of the replaced VM first. The restore cannot be undone.
+    pub discard: bool,
     /// Id of another VM of that name, which `overwrite` may replace.
     pub replace: String,
     pub power_on: bool,
@@ -126,6 +132,7 @@ impl From<RestoreRequest> for rpc::RestoreRequest {
             with_checkpoints: request.with_checkpoints,
             checkpoint: request.checkpoint,
             keep_replaced: request.keep_replaced,
+            discard: request.discard,
             replace: request.replace,
             power_on: request.power_on,
             instant: request.instant,
@@ -156,6 +163,8 @@ view! {
         outline: Option<RestoreOutline>,
         /// Null: the host has not checked the plan.
         effects: Option<RestoreEffects>,
+        /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
+        unchecked: String,
     }
 }
 
@@ -189,6 +198,20 @@ view! {
         quick: bool,
         /// Of a planned rollback. Null: the host has not checked the plan.
         estimate: Option<RollbackEstimate>,
+        /// Null: no present state is stored.
+        way_back: Option<WayBackPlan>,
+    }
+}
+
+view! {
+    /// How the present state of a VM is stored before a restore discards it.
+    WayBackPlan from |plan: rpc::WayBackPlan| {
+        /// The point stays until it is released, and not only for the delete delay.
+        is_held: bool,
+        /// New data since the last backup, at the VM's usual rate. Null: unknown.
+        expected_bytes: Option<u64> = plan.expected_bytes,
+        /// The size of the VM's disks.
+        max_bytes: u64,
     }
 }
 
@@ -375,6 +398,8 @@ view! {
         job: Option<Job>,
         /// Null: the host has not checked the plan.
         effects: Option<RestoreEffects>,
+        /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
+        unchecked: String,
     }
 }
 

@@ -32,8 +32,10 @@ pub struct RollbackRequest {
     pub vm: String,
     /// Compare only what change tracking names. The next backup compares all data.
     pub quick: bool,
-    /// Keep the present state as a checkpoint of the VM.
+    /// Hold the recovery point with the VM's present state until it is released.
     pub keep_replaced: bool,
+    /// Do not store the VM's present state first. The rollback cannot be undone.
+    pub discard: bool,
     /// Roll a VM back that has run since it was restored, and discard what it has written.
     pub again: bool,
     /// Roll back although the VM would exist twice or get no new generation ID, or a host cannot

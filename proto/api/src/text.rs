@@ -72,6 +72,7 @@ pub fn job_type(job_type: rpc::JobType) -> &'static str {
         rpc::JobType::FileRestore => "file_restore",
         rpc::JobType::DiskRestore => "disk_restore",
         rpc::JobType::Rollback => "rollback",
+        rpc::JobType::WayBack => "way_back",
         rpc::JobType::Copy => "copy",
         rpc::JobType::Retrieval => "retrieval",
         rpc::JobType::Verification => "verification",

@@ -25,6 +25,7 @@ const GUEST_OS: u16 = 14;
 const LOG: u16 = 20;
 const EARLIER_FILES: u16 = 21;
 const MOUNTS: u16 = 22;
+const WAY_BACK: u16 = 23;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +103,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if !manifest.machine.mounts.is_empty() {
         sections.push((MOUNTS, postcard::to_stdvec(&manifest.machine.mounts)?));
     }
+    if let Some(mark) = &manifest.way_back {
+        sections.push((WAY_BACK, postcard::to_stdvec(mark)?));
+    }
     Ok(sections)
 }
 
@@ -161,6 +165,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
             manifest.machine.guest_os = Some(postcard::from_bytes(content).map_err(failed)?);
         }
         MOUNTS => manifest.machine.mounts = postcard::from_bytes(content).map_err(failed)?,
+        WAY_BACK => manifest.way_back = Some(postcard::from_bytes(content).map_err(failed)?),
         LOG | EARLIER_FILES => {
             let stream =
                 manifest.stream.as_mut().ok_or(SectionError::Count { number, found: 1 })?;

@@ -39,11 +39,13 @@ pub enum HostFeature {
     Standbys,
     /// Puts the disks of an existing VM back to a recovery point.
     Rollback,
+    /// Stores the present state of a VM before it overwrites the VM.
+    WayBack,
 }
 
 impl HostFeature {
     /// All features.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::DiskAttachment,
         Self::GuestFileCopy,
         Self::CheckpointTrees,
@@ -51,6 +53,7 @@ impl HostFeature {
         Self::MachineRestore,
         Self::Standbys,
         Self::Rollback,
+        Self::WayBack,
     ];
 
     /// Whether a Hyper-V agent that reports no features has it.
@@ -73,6 +76,7 @@ impl HostFeature {
             Self::MachineRestore => "machine_restore",
             Self::Standbys => "standbys",
             Self::Rollback => "rollback",
+            Self::WayBack => "way_back",
         }
     }
 }

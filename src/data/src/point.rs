@@ -111,9 +111,10 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         return Ok(ExitCode::SUCCESS);
     }
+    let request = rpc::ListPointsRequest { vm: vm.clone(), with_ways_back: true };
     let points = match offline.open().await? {
-        Some(fabric) => fabric.points(&vm).await?,
-        None => connection.open()?.points(&vm).await?,
+        Some(fabric) => fabric.list(&request).await?,
+        None => connection.open()?.list_points(request).await?.points,
     };
     if json {
         output::result(true, &PointListOutput { points: outrider_api::list(&points) });
@@ -123,7 +124,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let is_log = |p: &rpc::Point| vm_key("Point", p.vm.as_ref()).is_ok_and(|key| key.is_log());
     let rows = points.iter().filter(|p| !vm.is_empty() || !is_log(p)).map(|p| {
         let stats = p.stats.unwrap_or_default();
-        let kind = text::backup_kind(p.kind());
+        let kind = if p.way_back_of.is_empty() { text::backup_kind(p.kind()) } else { "way back" };
         [
             p.point_id.clone(),
             p.vm_name.clone(),

@@ -15,6 +15,7 @@ use outrider_api::jobs::JobList;
 use outrider_api::restores::RestorePlanAnswer;
 use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_node::restore::ImageKind;
+use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_reader::CopyScope;
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
@@ -104,9 +105,13 @@ pub(super) struct Args {
     /// Restore the VM as it was at this checkpoint of the point (name or GUID)
     #[arg(long, value_name = "CHECKPOINT", conflicts_with = "with_checkpoints")]
     checkpoint: Option<String>,
-    /// Keep the files of the VM that --overwrite or --replace replaces
+    /// Keep the files of the VM that --overwrite or --replace replaces, and hold the recovery point
+    /// with its present state
     #[arg(long)]
     keep_replaced: bool,
+    /// Do not store the present state of the VM that is replaced. The restore cannot be undone
+    #[arg(long, conflicts_with = "keep_replaced")]
+    discard: bool,
     /// Start the VM at once: it reads from the recovery point while its disks are written
     #[arg(long, conflicts_with_all = ["with_checkpoints", "without_coordinators"])]
     instant: bool,
@@ -136,7 +141,7 @@ pub(super) struct Args {
     /// Show what would be done, and do nothing. With an obstacle, `ok` in the JSON is false
     #[arg(long, alias = "plan", conflicts_with_all = ["wait", "without_coordinators"])]
     dry_run: bool,
-    /// With --dry-run: exit with 3 if the plan has an obstacle
+    /// With --dry-run: exit with 3 if the plan has an obstacle, or a VM that its host has not checked
     #[arg(long, requires = "dry_run")]
     check: bool,
     #[command(flatten)]
@@ -235,12 +240,44 @@ impl Args {
             with_checkpoints: self.with_checkpoints,
             checkpoint: self.checkpoint.unwrap_or_default(),
             keep_replaced: self.keep_replaced,
+            discard: self.discard,
             replace: self.replace.unwrap_or_default(),
             boot_check,
             instant: self.instant,
             ..rpc::RestoreRequest::default()
         }
     }
+}
+
+impl Args {
+    /// Checks the options about the VM that is replaced. An older coordinator stores no way back, so
+    /// the files of that VM are kept instead.
+    async fn with_way_back(mut self) -> Result<Self, CommandError> {
+        let replaces = self.overwrite || self.replace.is_some();
+        let has_choice = self.keep_replaced || self.discard;
+
+        if has_choice && !replaces {
+            let option = if self.discard { "--discard" } else { "--keep-replaced" };
+            return Err(CommandError::usage(format!("{option} needs --overwrite or --replace ID")));
+        }
+        if has_choice || !replaces || self.offline.is_requested() {
+            return Ok(self);
+        }
+
+        let hosts = self.connection.open()?.hosts().await?;
+        if !hosts.is_empty() && !has_feature(&hosts, HostFeature::WayBack) {
+            output::note(
+                "the files of a replaced VM are kept, because this fabric cannot store its present \
+                 state yet; --discard deletes them",
+            );
+            self.keep_replaced = true;
+        }
+        Ok(self)
+    }
+}
+
+pub(super) fn has_feature(hosts: &[rpc::Host], feature: HostFeature) -> bool {
+    hosts.iter().flat_map(|host| &host.features).any(|name| name == feature.as_str())
 }
 
 pub(super) fn boot_timeout_ms(timeout: Duration) -> u64 {
@@ -265,9 +302,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if args.through.agent.is_some() {
         return Err(CommandError::usage("--agent needs --to -"));
     }
-    if args.keep_replaced && !args.overwrite && args.replace.is_none() {
-        return Err(CommandError::usage("--keep-replaced needs --overwrite or --replace ID"));
-    }
+    let args = args.with_way_back().await?;
 
     if args.is_for_many() {
         many::check(&args)?;
@@ -293,7 +328,7 @@ pub(super) async fn run_one(
         let plan =
             operator.plan_restore(request).await.map_err(|error| without_plan(check, error))?;
         show(&plan, json);
-        return Ok(exit_of_dry_run(check, !plan.obstacles.is_empty()));
+        return Ok(exit_of_dry_run(check, has_passed(&plan)));
     }
 
     let request = choose_point(operator, request).await?;
@@ -302,8 +337,12 @@ pub(super) async fn run_one(
     job::report(operator, started_jobs, wait, json).await
 }
 
-fn exit_of_dry_run(check: bool, has_obstacle: bool) -> ExitCode {
-    if check && has_obstacle { ExitCode::from(Exit::Refused as u8) } else { ExitCode::SUCCESS }
+fn has_passed(plan: &rpc::RestorePlan) -> bool {
+    plan.obstacles.is_empty() && plan.unchecked.is_empty()
+}
+
+fn exit_of_dry_run(check: bool, has_passed: bool) -> ExitCode {
+    if check && !has_passed { ExitCode::from(Exit::Refused as u8) } else { ExitCode::SUCCESS }
 }
 
 /// A refusal is the obstacle of a restore that has no plan at all.
@@ -321,6 +360,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
         return Box::pin(run(args, json)).await;
     }
 
+    let args = args.with_way_back().await?;
     let operator = args.connection.open()?;
     let request = args.request();
     let request = choose_point(&operator, request).await?;
@@ -435,7 +475,7 @@ async fn choose_point(
 
 fn show(plan: &rpc::RestorePlan, json: bool) {
     if json {
-        output::result(plan.obstacles.is_empty(), &RestorePlanAnswer { plan: plan.into() });
+        output::result(has_passed(plan), &RestorePlanAnswer { plan: plan.into() });
         return;
     }
 
@@ -465,7 +505,13 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
         show_effects(effects, "");
     }
     for remark in &plan.remarks {
-        let label = if plan.copy_warnings.contains(remark) { "warning" } else { "note" };
+        let label = if *remark == plan.unchecked {
+            "unchecked"
+        } else if plan.copy_warnings.contains(remark) {
+            "warning"
+        } else {
+            "note"
+        };
         println!("{label:<9} {remark}");
     }
     for obstacle in &plan.obstacles {

@@ -9,12 +9,12 @@ use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit};
 
 use crate::connect::Connection;
-use crate::restore::{RunMode, boot_timeout_ms, many, past, run_one};
+use crate::restore::{RunMode, boot_timeout_ms, has_feature, many, past, run_one};
 use crate::wait::WaitArgs;
 use crate::which::PointArgs;
 
 /// Turns VMs off, and writes what differs from a recovery point to their disks. They keep their
-/// GUIDs, configurations and cluster roles.
+/// GUIDs, configurations and cluster roles. Their present state is stored first, as the way back.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -30,9 +30,12 @@ pub(super) struct Args {
     /// Compare only what change tracking names. The next backup then compares all data
     #[arg(long)]
     quick: bool,
-    /// Keep the present state as a checkpoint of the VM
+    /// Hold the recovery point with the VM's present state until `point release`
     #[arg(long)]
     keep_replaced: bool,
+    /// Do not store the VM's present state first. The rollback cannot be undone
+    #[arg(long, conflicts_with = "keep_replaced")]
+    discard: bool,
     /// Roll a VM back that has run since it was restored, and discard what it has written
     #[arg(long)]
     again: bool,
@@ -62,7 +65,7 @@ pub(super) struct Args {
     /// Show what would be done, and do nothing. With an obstacle, `ok` in the JSON is false
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// With --dry-run: exit with 3 if the plan has an obstacle
+    /// With --dry-run: exit with 3 if the plan has an obstacle, or a VM that its host has not checked
     #[arg(long, requires = "dry_run")]
     check: bool,
     #[command(flatten)]
@@ -73,7 +76,7 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    check_support(&operator).await?;
+    check_support(&operator, args.discard).await?;
 
     let mode = RunMode { dry_run: args.dry_run, check: args.check, wait: args.wait };
     let boot_check = args.boot_check.map(|timeout| rpc::BootCheck {
@@ -86,6 +89,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         rollback: true,
         quick: args.quick,
         keep_replaced: args.keep_replaced,
+        discard: args.discard,
         again: args.again,
         force: args.force,
         power_on: args.power_on,
@@ -110,16 +114,23 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     many::run_request(&operator, request, mode, json).await
 }
 
-/// An older coordinator would take the request for that of a restore. It lists this feature for no
-/// host.
-async fn check_support(operator: &Operator) -> Result<(), CommandError> {
+/// An older coordinator would take the request for that of a restore, or store no way back. It lists
+/// these features for no host.
+async fn check_support(operator: &Operator, discards: bool) -> Result<(), CommandError> {
     let hosts = operator.hosts().await?;
-    let mut features = hosts.iter().flat_map(|host| &host.features);
-    if features.any(|feature| feature == HostFeature::Rollback.as_str()) {
-        return Ok(());
-    }
 
-    Err(CommandError::new("no host of this fabric can roll VMs back")
-        .hint("Upgrade the coordinators and the agents, or use `outrider restore --overwrite`.")
-        .with_exit(Exit::Refused))
+    if !has_feature(&hosts, HostFeature::Rollback) {
+        return Err(CommandError::new("no host of this fabric can roll VMs back")
+            .hint("Upgrade the coordinators and the agents, or use `outrider restore --overwrite`.")
+            .with_exit(Exit::Refused));
+    }
+    if !discards && !has_feature(&hosts, HostFeature::WayBack) {
+        return Err(CommandError::new(
+            "the rollback could not be undone, because this fabric cannot store the VM's present \
+             state yet",
+        )
+        .hint("Upgrade the coordinators and the agents, or add --discard.")
+        .with_exit(Exit::Refused));
+    }
+    Ok(())
 }

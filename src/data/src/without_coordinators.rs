@@ -113,11 +113,18 @@ impl OfflineAccess {
 }
 
 impl Fabric {
-    /// Recovery points of one VM, or of all if `vm` is empty.
+    /// The backups of one VM, or of all if `vm` is empty. Ways back are left out.
     pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
+        self.list(&rpc::ListPointsRequest { vm: vm.to_owned(), with_ways_back: false }).await
+    }
+
+    pub(super) async fn list(
+        &self,
+        request: &rpc::ListPointsRequest,
+    ) -> Result<Vec<rpc::Point>, CommandError> {
         match self {
-            Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Copy { copy, .. } => Ok(copy.list(vm).await?),
+            Self::Nodes { found, .. } => Ok(found.list_points(request)?),
+            Self::Copy { copy, .. } => Ok(copy.list(&request.vm).await?),
         }
     }
 

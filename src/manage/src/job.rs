@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+pub use details::way_back as way_back_lines;
 use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
 use outrider_api::text;
 use outrider_client::has_ended;

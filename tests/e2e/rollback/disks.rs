@@ -16,7 +16,11 @@ const DISK_BYTES: u64 = 32 * MIB;
 
 /// A running, clustered VM with two disks, and its first recovery point.
 pub(super) async fn backed_up_vm() -> (Fabric, rpc::Point) {
-    let fabric = Fabric::start(Plan::default()).await;
+    backed_up_vm_in(Plan::default()).await
+}
+
+pub(super) async fn backed_up_vm_in(plan: Plan) -> (Fabric, rpc::Point) {
+    let fabric = Fabric::start(plan).await;
     let disks = [DISK_BYTES, 4 * MIB].map(|size| DiskSource::Empty { size, block_size: 0 });
     fabric.vm_with(VM, "alpha", disks.into()).await;
 
@@ -150,21 +154,6 @@ async fn the_default_repairs_what_change_tracking_has_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_replaced_state_is_kept_as_a_checkpoint_that_can_be_applied() {
-    let (fabric, point) = backed_up_vm().await;
-    spoil(&fabric, 2).await;
-    let spoilt = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-
-    let job = roll_back(&fabric, &point, &["--keep-replaced"]).await;
-    let [kept] = &fabric.seen(VM).await.checkpoints[..] else { panic!("one checkpoint") };
-    assert!(job.reason.contains(&kept.name), "{job:?}");
-
-    fabric.lab.stop_vm(VM).await.expect("stopped");
-    fabric.lab.apply_checkpoint(VM, kept.id).await.expect("applied");
-    fabric.assert_disks_are(&fabric.seen(VM).await, &spoilt).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_that_no_longer_matches_is_refused_and_goes_on_running() {
     let (fabric, _) = backed_up_vm().await;
     let restore = "restore --overwrite";
@@ -203,8 +192,6 @@ async fn disks_outside_the_point_stay_as_they_are_with_a_warning() {
     let before = surroundings(&fabric).await;
     let new_file = fabric.seen(VM).await.disks[2].chain[0].clone();
     let content = std::fs::read(&new_file).expect("read");
-    assert_refused(&fabric, &["--keep-replaced"], "cannot be kept").await;
-
     assert_refused(&fabric, &[], "--force accepts this").await;
 
     let answer = done(&fabric, &["rollback", "--vm", VM, "--force", "--wait"]).to_string();

@@ -133,11 +133,11 @@ async fn mutating_calls(fabric: &Fabric) -> Vec<String> {
     methods.filter(|method| !method.starts_with("Get")).collect()
 }
 
-async fn hold_next_call(fabric: &Fabric, method: &str, when: When) -> u64 {
+pub(super) async fn hold_next_call(fabric: &Fabric, method: &str, when: When) -> u64 {
     let spec = HoldSpec { method: method.into(), vm: None, host: None, when };
     fabric.lab.hold(spec).await.expect("a hold")
 }
 
-async fn wait_until_held(fabric: &Fabric, hold: u64) {
+pub(super) async fn wait_until_held(fabric: &Fabric, hold: u64) {
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the job gets there");
 }

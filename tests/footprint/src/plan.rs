@@ -48,8 +48,6 @@ pub struct Plan {
     pub starts: bool,
     /// Whether the plan says that the host lacks something without which the VM cannot start.
     pub prevents_start: bool,
-    /// Whether a rollback keeps the VM's present state in a checkpoint.
-    pub keeps_state: bool,
     /// What happens to existing files and folders.
     pub files: BTreeMap<PathBuf, FileAction>,
     /// Its warnings, and its lines about changed or missing resources. An operator need not read

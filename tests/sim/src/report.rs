@@ -68,6 +68,7 @@ pub(crate) const YEAR_STATES: &[&str] = &[
     "a VM returned without its changes",
     "a VM stayed at its second site",
     "a VM was rolled back",
+    "a way back was stored",
     "an agent was killed in a restore",
     "an attack was undone",
     "an instant recovery was discarded",

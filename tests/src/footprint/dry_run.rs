@@ -56,7 +56,6 @@ fn plan(restore: &Value, is_instant: bool) -> Plan {
         role,
         starts: outline["starts"] == true,
         prevents_start: items(&effects["missing"]).any(|line| line["prevents_start"] == true),
-        keeps_state: outline["keeps_replaced_disks"] == true,
         files: items(&effects["files"]).map(file_line).collect(),
         warnings: warnings(restore),
     }

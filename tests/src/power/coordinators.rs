@@ -199,7 +199,7 @@ impl Subject for Coordinators {
             .map(|g| (g.name.as_str(), g.policy.as_ref().map_or(0, |p| p.every_ms)))
             .collect();
         let ask = async |channel| {
-            let all = rpc::ListPointsRequest { vm: String::new() };
+            let all = rpc::ListPointsRequest::default();
             OperatorClient::new(channel).list_points(all).await
         };
         let points = match leader.call(LEADER_TIMEOUT, ask).await {

@@ -6,6 +6,7 @@ mod maintenance;
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
@@ -65,7 +66,7 @@ pub(super) struct BenchFabric {
     pub(super) configs: FabricFiles,
     /// The folder of the running restore.
     restore_target: Option<tempfile::TempDir>,
-    pub(super) lab: LabControl,
+    pub(super) lab: Arc<LabControl>,
     pub(super) operator: Operator,
     /// Names of the VMs, in the order of their disks.
     pub(super) vms: Vec<String>,
@@ -141,7 +142,7 @@ impl BenchFabric {
             plan.write_with_coordinators(dir.path(), coordinators.unwrap_or(replicas).into())?;
         let mut processes = vec![configs.lab.start(dir.path(), Attachment::Supervised)?];
         processes[0].wait_ready(WAIT_TIMEOUT).await?;
-        let lab = LabControl::connect(configs.lab_address).await?;
+        let lab = Arc::new(LabControl::connect(configs.lab_address).await?);
         let (mut vms, mut keys) = (Vec::new(), Vec::new());
         for (index, disk) in disks.iter().enumerate() {
             let name = disk.file_stem().unwrap_or_default().to_string_lossy();

@@ -344,6 +344,7 @@ fn of_one(disk: DiskManifest) -> Manifest {
         content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
+        way_back: None,
         tracking_unproven: false,
         config: vec![],
         disks: vec![disk],

@@ -1,13 +1,15 @@
 //! `outrider bench rollback`: rollbacks beside restores in place, on the simulated hypervisor, and
-//! beside other programs that restore over the changed files.
+//! beside other programs that restore over the changed files. No other program stores the state that it
+//! overwrites, so all of that runs with `--discard`. The cost of the way back is measured apart.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 use outrider_disk::open_disk;
-use outrider_lab::GuestWrite;
+use outrider_lab::{GuestWrite, LabControl};
 use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
@@ -19,8 +21,10 @@ use crate::peers::{Peer, Repository};
 use crate::{cost, files, standby};
 
 const MIB: u64 = 1 << 20;
-/// Interval at which the files on the volume are measured.
-const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval at which the files on the volume and the state of a VM are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// `EnabledState` of a VM that runs.
+const RUNNING: u16 = 2;
 /// The day of the data set whose changes are undone.
 const SPOILT_DAY: u64 = 2;
 
@@ -52,6 +56,9 @@ enum Method {
     Rollback,
     QuickRollback,
     Overwrite,
+    RollbackWithWayBack,
+    QuickRollbackWithWayBack,
+    OverwriteWithWayBack,
 }
 
 #[derive(Serialize)]
@@ -66,6 +73,8 @@ struct Measurement {
     data_bytes: u64,
     /// Until the disks are durable, and Outrider's VMs run again.
     seconds: f64,
+    /// For how long the first VM did not run. `None` for other programs.
+    downtime_seconds: Option<f64>,
     /// By the agents. `None` for other programs.
     written_bytes: Option<u64>,
     /// The most by which the files on the volume have grown. `None` for other programs.
@@ -89,9 +98,15 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let mut rows = undo_day(&args, files::scratch(dir)?.path()).await?;
 
+    let one_percent = |method| ("1% of a small disk", small_mib.div_ceil(100), method);
     let small_cases = [
-        ("1% of a small disk", small_mib.div_ceil(100), Method::Rollback),
+        one_percent(Method::Rollback),
+        one_percent(Method::RollbackWithWayBack),
+        one_percent(Method::QuickRollback),
+        one_percent(Method::QuickRollbackWithWayBack),
         ("the change of the large disk on the small one", changed_mib, Method::QuickRollback),
+        one_percent(Method::Overwrite),
+        one_percent(Method::OverwriteWithWayBack),
     ];
     rows.extend(undo_writes(files::scratch(dir)?.path(), small_mib, &small_cases).await?);
 
@@ -139,6 +154,7 @@ async fn undo_day(args: &Args, dir: &Path) -> Result<Vec<Measurement>, CommandEr
             data_bytes,
             seconds,
             written_bytes: None,
+            downtime_seconds: None,
             extra_space_bytes: None,
         });
     }
@@ -170,11 +186,13 @@ async fn undo_writes(
     let mut site = Site::start(dir, volume, &[disk], data_mib * MIB).await?;
 
     let mut rows = Vec::new();
-    for &(work, changed_mib, method) in cases {
+    for (case, &(work, changed_mib, method)) in (0..).zip(cases) {
         site.fabric.back_up(1).await?;
         for run in 0..changed_mib {
             let offset = data_mib * run / changed_mib * MIB;
-            site.fabric.lab.guest_write(GuestWrite::at("vm", 0, offset, MIB, run)).await?;
+            // The storage nodes must not have this data from an earlier way back.
+            let seed = (case << 32) + run;
+            site.fabric.lab.guest_write(GuestWrite::at("vm", 0, offset, MIB, seed)).await?;
         }
         rows.push(site.put_back(work, method).await?);
     }
@@ -187,17 +205,23 @@ impl Method {
 
     fn name(self) -> &'static str {
         match self {
-            Self::Rollback => "rollback",
-            Self::QuickRollback => "rollback --quick",
-            Self::Overwrite => "restore --overwrite",
+            Self::Rollback => "rollback --discard",
+            Self::QuickRollback => "rollback --quick --discard",
+            Self::Overwrite => "restore --overwrite --discard",
+            Self::RollbackWithWayBack => "rollback",
+            Self::QuickRollbackWithWayBack => "rollback --quick",
+            Self::OverwriteWithWayBack => "restore --overwrite",
         }
     }
 
     fn options(self) -> rpc::RestoreRequest {
+        let overwrite = matches!(self, Self::Overwrite | Self::OverwriteWithWayBack);
+
         rpc::RestoreRequest {
-            rollback: !matches!(self, Self::Overwrite),
-            quick: matches!(self, Self::QuickRollback),
-            overwrite: matches!(self, Self::Overwrite),
+            rollback: !overwrite,
+            quick: matches!(self, Self::QuickRollback | Self::QuickRollbackWithWayBack),
+            overwrite,
+            discard: matches!(self, Self::Rollback | Self::QuickRollback | Self::Overwrite),
             again: true,
             power_on: true,
             ..rpc::RestoreRequest::default()
@@ -233,11 +257,15 @@ impl Site {
         let written_before = self.fabric.written_by_agents();
         let size_before = files::size_of(&self.volume);
 
+        let lab = Arc::clone(&self.fabric.lab);
+        let first_vm = self.fabric.vms[0].clone();
         let options = method.options();
         let mut peak_size = size_before;
+        let mut downtime = Duration::ZERO;
         let seconds = tokio::select! {
             seconds = self.fabric.put_back(&options) => seconds?,
             never = watch_size(&self.volume, &mut peak_size) => match never {},
+            never = watch_downtime(&lab, &first_vm, &mut downtime) => match never {},
         };
         let written_bytes = self.fabric.written_by_agents() - written_before;
 
@@ -254,6 +282,7 @@ impl Site {
             data_bytes: self.data_bytes,
             seconds,
             written_bytes: Some(written_bytes),
+            downtime_seconds: Some(downtime.as_secs_f64()),
             extra_space_bytes: Some(peak_size - size_before),
         })
     }
@@ -272,12 +301,13 @@ impl Report {
                 bytes(row.data_bytes),
                 row.program.to_owned(),
                 cost::time(row.seconds),
+                row.downtime_seconds.map_or_else(|| "-".to_owned(), cost::time),
                 row.share(row.written_bytes),
                 row.share(row.extra_space_bytes),
             ]
         });
-        let headers = ["undone", "data", "by", "time", "written", "extra space"];
-        println!("{}", output::right(output::table(headers, rows.collect()), &[1, 3, 4, 5]));
+        let headers = ["undone", "data", "by", "time", "downtime", "written", "extra space"];
+        println!("{}", output::right(output::table(headers, rows.collect()), &[1, 3, 4, 5, 6]));
     }
 }
 
@@ -294,7 +324,27 @@ impl Measurement {
 async fn watch_size(folder: &Path, peak_bytes: &mut u64) -> std::convert::Infallible {
     loop {
         *peak_bytes = files::size_of(folder).max(*peak_bytes);
-        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Adds up the time in which a VM does not run, or does not exist.
+async fn watch_downtime(
+    lab: &LabControl,
+    name: &str,
+    downtime: &mut Duration,
+) -> std::convert::Infallible {
+    let mut last_look = Instant::now();
+
+    loop {
+        let vm = lab.vm(name).await;
+        let now = Instant::now();
+        if !vm.is_ok_and(|vm| vm.enabled_state == RUNNING) {
+            *downtime += now - last_look;
+        }
+
+        last_look = now;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -113,7 +113,11 @@ impl Console {
             ("jobs", !ended.is_empty() || has_storage_jobs),
             ("failures", failed),
             ("vms", !old.vms.ptr_eq(&new.vms) || conditions != seen.conditions),
-            ("points", old.points.len() != new.points.len()),
+            (
+                "points",
+                old.points.len() != new.points.len()
+                    || old.points.ways_back().count() != new.points.ways_back().count(),
+            ),
             ("groups", old.groups != new.groups),
             ("hosts", old.hosts != new.hosts),
             ("people", old.access != new.access),

@@ -18,8 +18,10 @@ pub(super) fn routes() -> Vec<Route> {
     outrider_api::point_calls!(Route)
 }
 
-async fn list(call: Call, PointQuery { vm, limit }: PointQuery) -> ApiResult<PointPage> {
-    let points = call.operator().list_points(rpc::ListPointsRequest { vm }).await?.points;
+async fn list(call: Call, query: PointQuery) -> ApiResult<PointPage> {
+    let PointQuery { vm, limit, with_ways_back } = query;
+    let request = rpc::ListPointsRequest { vm, with_ways_back };
+    let points = call.operator().list_points(request).await?.points;
     Ok(PointPage {
         points: outrider_api::list(points.iter().rev().take(page_size(limit))),
         total: points.len(),

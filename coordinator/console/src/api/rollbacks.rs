@@ -62,6 +62,7 @@ fn shared_options(request: RollbackRequest) -> RestoreRequest {
         point_id: request.point_id,
         vm: request.vm,
         keep_replaced: request.keep_replaced,
+        discard: request.discard,
         again: request.again,
         force: request.force,
         power_on: request.power_on,

@@ -122,7 +122,7 @@ export function kindTag({ kind = "", is_failed_over: isFailedOver = false }) {
 
 /** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
 export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
-  const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), shortId(point.point_id), point.change_warning && t("mayBeEncrypted"), point.damage && (point.damage_unconfirmed ? t("unreadable") : t("damaged")), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
+  const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), shortId(point.point_id), point.way_back_of && t("wayBack"), point.change_warning && t("mayBeEncrypted"), point.damage && (point.damage_unconfirmed ? t("unreadable") : t("damaged")), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
   const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
   return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
 }

@@ -19,18 +19,28 @@ export function restoreOutline(/** @type {Api.RestoreOutline} */ outline) {
     outline.cluster_role === "keep" && t("restore.keepsRole"),
     outline.cluster_role === "create" && t("restore.getsRole"),
     outline.replaces && (outline.keeps_replaced_disks ? t("restore.stopsAndKeeps") : t("restore.stopsAndDeletes")),
+    outline.replaces && storedState(outline),
     outline.intent !== "test" && (outline.continues ? t("restore.continues") : t("restore.ownHistory")),
   ];
   return h("ul", null, lines.filter(Boolean).map((text) => h("li", null, text)));
 }
 
-function rollbackOutline(/** @type {Api.RestoreOutline} */ { estimate, quick, keeps_replaced_disks: keeps }) {
+function rollbackOutline(/** @type {Api.RestoreOutline} */ outline) {
+  const { estimate, quick } = outline;
   const lines = [
     estimate && t("rollback.estimate", { read: bytes(estimate.read_bytes), written: bytes(estimate.write_bytes), time: duration(estimate.downtime_ms) }),
     quick ? t("rollback.comparesTracked") : t("rollback.comparesAll"),
-    keeps ? t("rollback.keepsState") : t("rollback.losesState"),
+    storedState(outline),
   ];
   return h("ul", null, lines.filter(Boolean).map((text) => h("li", null, text)));
+}
+
+/** What becomes of the present state of the VM that is overwritten. */
+function storedState(/** @type {Api.RestoreOutline} */ { way_back: plan, keeps_replaced_disks: keepsFiles }) {
+  if (!plan) return !keepsFiles && t("rollback.losesState");
+
+  const expected = plan.expected_bytes === null ? "" : ` ${t("wayBack.expected", { size: bytes(plan.expected_bytes) })}`;
+  return t("wayBack.plan", { max: bytes(plan.max_bytes) }) + expected;
 }
 
 export function restoreEffects(/** @type {Api.RestoreEffects} */ effects) {

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { option, optionLabel, problem } from "./parts.js";
-import { word } from "./texts.js";
+import { t, word } from "./texts.js";
 import "./texts/restore.js";
 
 const RISK_OPTIONS = ["again", "connect", "decrypt", "force"];
@@ -24,6 +24,17 @@ export function riskChoices() {
       }
     },
   };
+}
+
+/** The box that skips the way back. It excludes `keep`, the box that holds the way back. */
+export function discardChoice(/** @type {HTMLInputElement} */ keep = null) {
+  const box = h("input", { type: "checkbox", name: "discard-present" });
+  if (keep) {
+    box.addEventListener("input", () => (keep.checked &&= !box.checked));
+    keep.addEventListener("input", () => (box.checked &&= !keep.checked));
+  }
+
+  return { box, label: option(box, optionLabel(t("wayBack.discard"), "--discard"), t("wayBack.discardHint")) };
 }
 
 /** Says why the newest point is not the one that is chosen at first. An unusual change has a notice of its own. */

@@ -7,7 +7,7 @@ import { latest } from "./form.js";
 import { jobPage } from "./job-parts.js";
 import { failure, field, folded, option, pointSelect, problem, prose } from "./parts.js";
 import { restoreEffects, restoreOutline } from "./restore-effects.js";
-import { pointDoubt, riskChoices } from "./restore-risks.js";
+import { discardChoice, pointDoubt, riskChoices } from "./restore-risks.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
 
@@ -20,15 +20,17 @@ export async function rollBack(wanted, pointId = null) {
   if (points.length === 0) throw new Error(t("noPoints"));
   const name = vm?.name ?? points[0].vm_name;
 
-  const point = pointSelect(points, pointId ?? details.safer_point_id ?? details.latest_point_id);
+  const point = pointSelect([...points, ...details.ways_back], pointId ?? details.safer_point_id ?? details.latest_point_id);
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
     h("input", { type: "checkbox", name: key }),
   );
   const risks = riskChoices();
+  const discard = discardChoice(keep);
   const request = () => ({
     point_id: point.value,
     power_on: start.checked,
     keep_replaced: keep.checked,
+    discard: discard.box.checked,
     quick: quick.checked,
     boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
     ...risks.accepted(),
@@ -67,6 +69,7 @@ export async function rollBack(wanted, pointId = null) {
     field(t("pointToUse"), point),
     option(start, t("powerOn")),
     option(keep, t("rollback.keep"), t("rollback.keepHint")),
+    discard.label,
     risks.labels,
     advanced,
   );
@@ -83,10 +86,10 @@ export async function rollBack(wanted, pointId = null) {
 }
 
 function planned(/** @type {Api.RestorePlan} */ plan) {
-  const remarks = plan.remarks.filter((remark) => !plan.warnings.includes(remark));
+  const remarks = plan.remarks.filter((remark) => !plan.warnings.includes(remark) && remark !== plan.unchecked);
   return [
     plan.obstacles.map((what) => problem({ level: "bad", what })),
-    plan.warnings.map((what) => problem({ level: "warn", what })),
+    [plan.unchecked, ...plan.warnings].filter(Boolean).map((what) => problem({ level: "warn", what })),
     restoreOutline(plan.outline),
     remarks.length > 0 &&
       h(

@@ -124,7 +124,10 @@ impl Timers {
 fn event_dates(state: &State) -> impl Iterator<Item = u64> {
     let of_copies = copy_policies(state)
         .flat_map(|policy| policy.due().map(|(_, due_ms)| due_ms).chain(policy.weakened_ms));
-    state.retention.deleted.values().map(|deleted| deleted.at_ms).chain(of_copies)
+    let of_ways_back = state.points.ways_back().filter_map(|point| Some(point.way_back?.since_ms));
+
+    let of_deletions = state.retention.deleted.values().map(|deleted| deleted.at_ms);
+    of_deletions.chain(of_ways_back).chain(of_copies)
 }
 
 fn copy_policies(state: &State) -> impl Iterator<Item = &CopyPolicy> {

@@ -106,7 +106,7 @@ fn source_vm(state: &State, job: &Job) -> VmGuid {
     let point = match &job.work {
         Work::Restore(restore) => state.points.get(&restore.point),
         Work::Standby(job) => job.point().and_then(|id| state.points.get(&id)),
-        Work::Backup { .. } | Work::Cleanup { .. } => None,
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => None,
     };
     point.map_or(job.vm.guid, |point| point.origin().guid)
 }
@@ -117,7 +117,7 @@ fn operations(work: &Work) -> Operations {
         Work::Backup { kind: BackupKind::Full | BackupKind::ConsistencyCheck, .. } => {
             Operations::BACKUP.and(Operations::COMPARE)
         }
-        Work::Backup { .. } => Operations::BACKUP,
+        Work::Backup { .. } | Work::WayBack(_) => Operations::BACKUP,
         Work::Restore(_) if work.relayed().is_some() => Operations(0),
         Work::Restore(_) => Operations::RESTORE,
         Work::Standby(job) if job.point().is_some() => Operations::RESTORE,

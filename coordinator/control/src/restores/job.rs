@@ -4,13 +4,14 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{
-    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, RunConfirmation, Work,
+    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, RunConfirmation,
+    WayBackChoice, Work,
 };
 use outrider_state::points::test_restores::test_vm_name;
 use outrider_state::{State, levels};
 
 use super::intent::{RestoreIntent, Selection, is_vm};
-use super::{PlanRefusal, PlannedVm, identity, network, rollback};
+use super::{PlanRefusal, PlannedVm, identity, network, rollback, way_back};
 use crate::ids::IdSource;
 use crate::test_restores::{only_reads, recovery_plan};
 use crate::wire;
@@ -148,6 +149,10 @@ impl PlannedVm {
             selection.clear();
         }
 
+        if state.members.level < levels::WAYS_BACK {
+            restore.options.way_back = WayBackChoice::default();
+        }
+
         let confirmation =
             if intent.spec.will_confirm && state.members.level >= levels::CONFIRMED_RESTORES {
                 RunConfirmation::Expected
@@ -219,6 +224,7 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         keeps_replaced_disks: replaced.is_some() && options.keep_replaced,
         starts: starts_vm(restore),
         continues,
+        way_back: way_back::outline(state, restore),
         ..rpc::RestoreOutline::default()
     })
 }
@@ -232,6 +238,6 @@ pub(super) fn replaces_other_without_role(state: &State, restore: &Restore) -> b
         && state.vms.get(replaced).is_some_and(|vm| !vm.clustered)
 }
 
-pub(super) fn starts_vm(restore: &Restore) -> bool {
+pub(crate) fn starts_vm(restore: &Restore) -> bool {
     restore.options.power_on || restore.options.boot_check.is_some()
 }

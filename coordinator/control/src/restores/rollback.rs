@@ -127,6 +127,7 @@ pub(super) fn outline(state: &State, restore: &Restore, vm: &VmKey) -> rpc::Rest
         starts: starts_vm(restore),
         continues: state.workload_id(vm).to_string(),
         quick: restore.is_quick_rollback(),
+        way_back: super::way_back::outline(state, restore),
         ..rpc::RestoreOutline::default()
     }
 }

@@ -459,7 +459,10 @@ fn claims_of_job(live: &LeaderFacts, job: &Job) -> Vec<rpc::SpaceClaim> {
         (Work::Restore(restore), _) if restore.only_discards() => Vec::new(),
         (_, Some(reported)) => reported.clone(),
         (Work::Restore(restore), None) => claims_of(&wire::disk_places(restore, None)),
-        (Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_), None) => Vec::new(),
+        (
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_),
+            None,
+        ) => Vec::new(),
     }
 }
 

@@ -6,8 +6,10 @@ mod identity;
 mod repetition;
 mod rollback;
 mod space;
+mod way_back;
 
 use outrider_proto::ids::{CleanupTaskId, PointId};
+use outrider_proto::model::{Capabilities, HostFeature};
 use outrider_state::facts::DiskInfo;
 use outrider_state::jobs::{AttemptReport, Continuation, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::test_restores::TestRestore;
@@ -77,6 +79,12 @@ impl Site {
     fn new(free_gib: [u64; 2]) -> Self {
         let mut world = World::new();
         world.apply(Change::RaiseLevel { level: levels::LEVEL });
+
+        for host in world.state.hosts.values_mut() {
+            let mut capabilities = Capabilities::of_legacy_agent("hyperv");
+            capabilities.features = HostFeature::ALL.map(|feature| feature.as_str().into()).into();
+            host.capabilities = Some(capabilities);
+        }
 
         let hosts = ["hv1", "hv2"].map(str::to_owned);
         let volumes = vec![room("V1", free_gib[0]), room("V2", free_gib[1])];

@@ -35,6 +35,26 @@ pub fn expected(state: &State, vm: &VmKey) -> u64 {
     tracked.filter_map(changed).max().map_or(0, |bytes| bytes.max(1))
 }
 
+/// Bytes that the guest has changed since the VM's last backup, at the mean rate between its latest
+/// points. `None` if nothing was measured yet.
+pub fn since_last_backup(state: &State, vm: &VmKey, now_ms: u64) -> Option<u64> {
+    let history = state.history(vm);
+    let latest = &history[history.len().saturating_sub(MAX_SAMPLE_POINTS)..];
+
+    let mut changed_bytes = 0;
+    let mut measured_ms = 0;
+    for pair in latest.windows(2).filter(|pair| pair[1].kind == BackupKind::Incremental) {
+        changed_bytes += u128::from(pair[1].stats.changed_bytes);
+        measured_ms += pair[1].taken_ms.saturating_sub(pair[0].taken_ms);
+    }
+    if measured_ms < MIN_POINT_DISTANCE_MS {
+        return None;
+    }
+
+    let passed_ms = now_ms.saturating_sub(latest.last()?.taken_ms);
+    u64::try_from(changed_bytes.saturating_mul(passed_ms.into()) / u128::from(measured_ms)).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use outrider_state::facts::RunStats;

@@ -104,6 +104,6 @@ fn change(decision: ScheduleDecision, cx: &Context<'_>) -> Option<Change> {
 
 /// A backup writes with the fabric's keys, so it waits until they are durable on the storage nodes.
 fn may_lease(job: JobId, cx: &Context<'_>) -> bool {
-    let is_backup = cx.state.jobs.get(job).is_some_and(|j| matches!(j.work, Work::Backup { .. }));
+    let is_backup = cx.state.jobs.get(job).is_some_and(|job| job.work.stores_point());
     !is_backup || cx.state.keys.as_ref().is_some_and(|keys| cx.backups.cover_keys(keys))
 }

@@ -141,7 +141,7 @@ impl<'s> Load<'s> {
 
 /// The volumes that a backup reads from.
 pub(super) fn volumes<'s>(state: &'s State, job: &Job) -> impl Iterator<Item = Volume<'s>> {
-    let reads = matches!(job.work, Work::Backup { .. });
+    let reads = job.work.stores_point();
     let found = state.vms.get_key_value(&job.vm).filter(|_| reads);
     found.into_iter().flat_map(|(key, vm)| {
         let holder = holder(&key.realm, vm);
@@ -163,7 +163,7 @@ fn is_test(job: &Job) -> bool {
 
 fn uses_storage(job: &Job) -> bool {
     match &job.work {
-        Work::Backup { .. } => true,
+        Work::Backup { .. } | Work::WayBack(_) => true,
         Work::Restore(restore) => !restore.only_discards(),
         Work::Cleanup { .. } => false,
         Work::Standby(job) => job.point().is_some(),

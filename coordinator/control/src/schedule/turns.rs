@@ -45,7 +45,7 @@ pub(super) fn waits(
 fn turn_of(job: &Job) -> Option<&RestoreOrder> {
     match &job.work {
         Work::Restore(restore) => restore.turn.as_ref(),
-        Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => None,
     }
 }
 

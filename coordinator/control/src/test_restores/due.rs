@@ -189,7 +189,7 @@ fn is_complete(state: &State, live: &LeaderFacts, host: &str) -> bool {
 fn is_read_in_full(state: &State, vm: &VmKey) -> bool {
     state.jobs.active(vm).is_some_and(|job| match job.work {
         Work::Backup { kind, .. } => kind != BackupKind::Incremental,
-        Work::Restore(_) | Work::Cleanup { .. } | Work::Standby(_) => false,
+        Work::Restore(_) | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => false,
     })
 }
 

@@ -71,12 +71,13 @@ impl AgentService {
         let Some(job) = self.read(|state| state.jobs.get(id).cloned()) else { return };
         let change = match job.work {
             Work::Restore(_) | Work::Standby(_) => FileChange::Replace,
-            Work::Backup { .. } if !files.is_empty() => FileChange::Merge,
-            Work::Backup { .. } | Work::Cleanup { .. } => return,
+            Work::Backup { .. } | Work::WayBack(_) if !files.is_empty() => FileChange::Merge,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => return,
         };
 
         let deadline = Instant::now() + FILE_USERS_TIMEOUT;
-        let used_files = self.leader.files_used_elsewhere(host, files, change, deadline).await;
+        let used_files =
+            self.leader.files_used_elsewhere(host, files, change, None, deadline).await;
         if change == FileChange::Merge {
             reply.restore = Some(with_only(used_files));
             return;
@@ -172,6 +173,6 @@ pub(super) fn restored_manifest(state: &State, job: JobId) -> Option<ChunkId> {
     match &state.jobs.get(job)?.work {
         Work::Restore(restore) => Some(restore.manifest),
         Work::Standby(job) => job.work.manifest_id.parse().ok(),
-        Work::Backup { .. } | Work::Cleanup { .. } => None,
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => None,
     }
 }

@@ -179,7 +179,9 @@ impl OperatorService {
         });
         let outline = self.read(|state| match &state.jobs.get(id)?.work {
             Work::Restore(restore) => outrider_control::restores::outline(state, restore),
-            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
+                None
+            }
         });
         Ok(rpc::Job { steps: steps.collect(), outline, ..self.job(id)? })
     }

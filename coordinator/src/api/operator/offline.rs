@@ -19,8 +19,8 @@ impl DiscoveredFabric {
     ///
     /// # Errors
     /// The VM is unknown.
-    pub fn list_points(&self, vm: &str) -> Result<Vec<rpc::Point>, Status> {
-        list_points(&self.state, vm)
+    pub fn list_points(&self, request: &rpc::ListPointsRequest) -> Result<Vec<rpc::Point>, Status> {
+        list_points(&self.state, request)
     }
 
     /// What a request means.

@@ -311,7 +311,7 @@ impl OperatorService {
             let mut wanted = None;
             let vms: Vec<VmKey> = if !r.point_id.is_empty() {
                 let id = names::point_id(state, &r.point_id).map_err(named)?;
-                match state.points.get(&id) {
+                match state.points.get(&id).filter(|point| point.way_back.is_none()) {
                     Some(point) => {
                         wanted = Some(id.to_string());
                         vec![point.vm.clone()]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use outrider_control::protection::flaws::change_warning;
 use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule::{LeaderFacts, WaitReason};
-use outrider_control::{job_messages, schedule};
+use outrider_control::{job_messages, schedule, way_back};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::{HostFeature, legacy};
 use outrider_proto::{error_code, rpc};
@@ -321,6 +321,10 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         Work::Backup { kind, .. } => {
             (job.committed.map(|p| p.to_string()).unwrap_or_default(), wire::backup_kind(*kind))
         }
+        Work::WayBack(_) => (
+            job.committed.map(|id| id.to_string()).unwrap_or_default(),
+            rpc::BackupKind::Incremental,
+        ),
         Work::Restore(restore) => (restore.point.to_string(), rpc::BackupKind::Unspecified),
         Work::Standby(job) => (job.work.point_id.clone(), rpc::BackupKind::Unspecified),
         Work::Cleanup { .. } => (String::new(), rpc::BackupKind::Unspecified),
@@ -333,11 +337,14 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
             RestoreKind::Instant => state.instant_vm_name(job).unwrap_or(&restore.name).clone(),
             RestoreKind::Files(_) | RestoreKind::Disk(_) => restore.folder.clone(),
         },
-        Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => String::new(),
+        Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
+            String::new()
+        }
     };
     let point = job.committed.and_then(|id| state.points.get(&id));
     let why = match &job.work {
         Work::Backup { why, .. } | Work::Cleanup { why } => why.clone(),
+        Work::WayBack(work) => way_back::cause(work),
         Work::Standby(job) => job.step.describe().to_owned(),
         Work::Restore(restore) => match (&restore.kind, restore.only_discards()) {
             (RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Rollback(_), false) => {
@@ -404,6 +411,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
         job_type: job_type(job.work.kind()).into(),
         steps: Vec::new(),
         outline: None,
+        way_back: way_back::describe(state, job, outlook.delete_delay_ms),
     }
 }
 
@@ -419,6 +427,7 @@ pub(super) fn job_type(kind: JobKind) -> rpc::JobType {
         JobKind::Rollback => rpc::JobType::Rollback,
         JobKind::Standby => rpc::JobType::Standby,
         JobKind::Failover => rpc::JobType::Failover,
+        JobKind::WayBack => rpc::JobType::WayBack,
     }
 }
 
@@ -470,6 +479,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         suspicion: state.suspicion(point).unwrap_or_default(),
         change_warning: change_warning(state, point).unwrap_or_default(),
         unassessed: state.is_unassessed(point),
+        way_back_of: point.way_back.map(|mark| mark.restore.to_string()).unwrap_or_default(),
         damage,
         remedy,
         point_id: point.id.to_string(),

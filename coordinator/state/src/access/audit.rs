@@ -144,6 +144,7 @@ impl State {
         self.jobs.end(id, end, word, now);
         self.release_group_after(id);
         self.drop_if_discarded_by(id, now);
+        self.drop_preliminary_ways_back(id, now);
     }
 }
 

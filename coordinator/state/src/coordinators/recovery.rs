@@ -148,9 +148,15 @@ impl State {
                 self.unread_since_recovery.insert(point.vm.clone());
             }
         }
-        self.recover_ancestry(&mut point);
+        if point.way_back.is_none() {
+            self.recover_ancestry(&mut point);
+        }
         self.assign_to_branch(&mut point);
         self.workloads.place_point(&mut point);
+        if point.way_back.is_some() && point.job != job_of(point.id) {
+            return self.list_way_back(point);
+        }
+
         let (id, vm, at_ms) = (point.id, point.vm.clone(), point.committed_ms);
         let imported = point.job == job_of(id);
         let group = self.group_for_new_point(&vm);

@@ -82,12 +82,14 @@ impl State {
         // Its test VM must be removed before the host leaves.
         let discards = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && restore.only_discards(),
-            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => false,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
+                false
+            }
         };
         let is_pending = |job: &&Job| matches!(job.stage, JobStage::Pending { .. });
         let waits_for_host = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && !restore.only_discards(),
-            Work::Backup { .. } => here(&job.vm),
+            Work::Backup { .. } | Work::WayBack(_) => here(&job.vm),
             Work::Standby(job) => job.host == host,
             Work::Cleanup { .. } => false,
         };

@@ -48,6 +48,7 @@ impl State {
         let active_job = self.jobs.active(&new.vm);
         let blocking_job = match &new.work {
             Work::Restore(restore) => self.job_blocking(&new.vm, restore),
+            Work::WayBack(work) => return self.admit_way_back(new, work, now),
             Work::Cleanup { .. } => active_job,
             Work::Backup { .. } | Work::Standby(_) => {
                 active_job.filter(|job| !is_waiting_cleanup(job))

@@ -5,8 +5,8 @@ mod stored;
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use super::JobEnd;
 use super::takeover::TakeoverOffer;
+use super::{JobEnd, WayBackChoice};
 use crate::points::test_restores::TestRestore;
 use crate::workloads::WorkloadId;
 
@@ -80,7 +80,9 @@ pub struct RestoreOptions {
     pub with_checkpoints: bool,
     /// The checkpoint of the point to restore. Empty: the point itself.
     pub checkpoint: String,
+    /// The files of a VM that is replaced stay.
     pub keep_replaced: bool,
+    pub way_back: WayBackChoice,
     /// GUID of the VM that may be replaced although it is another one than that of the point.
     pub replace: String,
     pub boot_check: Option<BootCheck>,

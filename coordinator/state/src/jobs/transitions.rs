@@ -48,7 +48,7 @@ impl State {
                 return Refusal::UnknownHost(restore.host.clone()).into();
             }
         }
-        if let (Work::Backup { .. }, Some(refusal)) = (&new.work, self.torn_refusal(&new.vm)) {
+        if let Some(refusal) = self.overwritten_refusal(&new.vm).filter(|_| new.work.stores_point()) {
             return refusal.into();
         }
         if let Err(refusal) = self.make_way_for(&new, now) {
@@ -60,7 +60,7 @@ impl State {
         }
         let id = new.id;
         let domain = match &new.work {
-            Work::Backup { .. } => {
+            Work::Backup { .. } | Work::WayBack(_) => {
                 let domain = self.domain_of(&new.vm);
                 self.leave_domain(&new.vm, domain);
                 domain
@@ -76,6 +76,7 @@ impl State {
         let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
         let newest = self.points.of(&new.vm).map(|point| point.taken_ms).max();
         let supersedes = self.instance_to_supersede(&new);
+        let is_urgent = matches!(new.work, Work::WayBack(_));
         self.jobs.insert(Job {
             id,
             number,
@@ -106,7 +107,8 @@ impl State {
             registered_vm: None,
             hooks: Vec::new(),
             scheduled: new.scheduled,
-            is_urgent: false,
+            is_urgent,
+            way_back_job: None,
             domain,
         });
         Outcome::Jobs(vec![id])
@@ -128,7 +130,7 @@ impl State {
         let fits = match &job.work {
             Work::Restore(restore) => self.host_of_restore(job, restore) == host,
             Work::Standby(job) => job.host == host,
-            Work::Backup { .. } | Work::Cleanup { .. } => {
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => {
                 vm.is_some_and(|vm| vm.host.as_deref() == Some(host) && vm.placement == placement)
             }
         };
@@ -271,7 +273,7 @@ impl State {
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
         // For a backup, the commit decides whether data is safe, not the agent's report.
         job.data_safe = match job.work {
-            Work::Backup { .. } => job.committed.is_some(),
+            Work::Backup { .. } | Work::WayBack(_) => job.committed.is_some(),
             Work::Restore(_) | Work::Standby(_) => report.data_safe,
             Work::Cleanup { .. } => true,
         };
@@ -311,7 +313,9 @@ impl State {
     pub(crate) fn confirm_restores(&mut self, ids: &[JobId]) -> Outcome {
         let run_of = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.turn.as_ref().map(|turn| turn.run),
-            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
+                None
+            }
         };
         let runs = BTreeSet::from_iter(ids.iter().filter_map(|id| run_of(self.jobs.get(*id)?)));
         let members =

@@ -13,7 +13,9 @@ impl Job {
     fn undone_as(&self) -> Option<JobEnd> {
         match &self.work {
             Work::Restore(restore) => restore.undo,
-            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) => None,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
+                None
+            }
         }
     }
 

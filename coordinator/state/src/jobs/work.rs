@@ -6,7 +6,7 @@
 use outrider_proto::ids::PointId;
 use serde::{Deserialize, Serialize};
 
-use super::{Restore, RestoreKind};
+use super::{Restore, RestoreKind, WayBackJob};
 use crate::facts::BackupKind;
 use crate::standby::StandbyJob;
 
@@ -21,6 +21,8 @@ pub enum Work {
     Cleanup { why: String },
     /// A step of an operation on the VM's standby.
     Standby(Box<StandbyJob>),
+    /// Stores the present state of a VM for the restore that discards it.
+    WayBack(WayBackJob),
 }
 
 /// The kind of a job, without its parameters.
@@ -36,6 +38,7 @@ pub enum JobKind {
     Rollback,
     Standby,
     Failover,
+    WayBack,
 }
 
 impl Work {
@@ -49,6 +52,7 @@ impl Work {
         match self {
             Self::Backup { .. } => JobKind::Backup,
             Self::Cleanup { .. } => JobKind::Cleanup,
+            Self::WayBack(_) => JobKind::WayBack,
             Self::Standby(job) if job.work.is_urgent => JobKind::Failover,
             Self::Standby(_) => JobKind::Standby,
             Self::Restore(restore) => match restore.kind {
@@ -62,20 +66,30 @@ impl Work {
         }
     }
 
-    /// `backup`, `restore`, `cleanup` or `standby`: the value of `kind` in the API and in metrics.
+    /// `backup`, `restore`, `cleanup`, `standby` or `way back`: the value of `kind` in the API and in
+    /// metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Backup { .. } => "backup",
             Self::Restore(_) => "restore",
             Self::Cleanup { .. } => "cleanup",
             Self::Standby(_) => "standby",
+            Self::WayBack(_) => "way back",
+        }
+    }
+
+    /// Whether the job reads its VM into a recovery point.
+    pub fn stores_point(&self) -> bool {
+        match self {
+            Self::Backup { .. } | Self::WayBack(_) => true,
+            Self::Restore(_) | Self::Cleanup { .. } | Self::Standby(_) => false,
         }
     }
 
     /// Whether the job works on the VM itself. Such a job excludes others and moves with the VM.
     pub fn follows_vm(&self) -> bool {
         match self {
-            Self::Backup { .. } | Self::Cleanup { .. } => true,
+            Self::Backup { .. } | Self::Cleanup { .. } | Self::WayBack(_) => true,
             Self::Restore(_) | Self::Standby(_) => false,
         }
     }
@@ -83,7 +97,7 @@ impl Work {
     /// Whether the job excludes other jobs on the VM.
     pub fn occupies_vm(&self) -> bool {
         match self {
-            Self::Backup { .. } | Self::Cleanup { .. } => true,
+            Self::Backup { .. } | Self::Cleanup { .. } | Self::WayBack(_) => true,
             Self::Restore(restore) => restore.options.overwrite,
             Self::Standby(_) => false,
         }
@@ -103,7 +117,7 @@ impl JobKind {
             | Self::DiskRestore
             | Self::Rollback
             | Self::Standby => true,
-            Self::InstantRecovery | Self::Failover => false,
+            Self::InstantRecovery | Self::Failover | Self::WayBack => false,
         }
     }
 
@@ -117,7 +131,8 @@ impl JobKind {
             | Self::DiskRestore
             | Self::Rollback
             | Self::Standby
-            | Self::Failover => false,
+            | Self::Failover
+            | Self::WayBack => false,
         }
     }
 
@@ -129,9 +144,12 @@ impl JobKind {
             | Self::FileRestore
             | Self::DiskRestore
             | Self::Rollback => true,
-            Self::Backup | Self::Cleanup | Self::TestRestore | Self::Standby | Self::Failover => {
-                false
-            }
+            Self::Backup
+            | Self::Cleanup
+            | Self::TestRestore
+            | Self::Standby
+            | Self::Failover
+            | Self::WayBack => false,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -16,6 +16,8 @@ pub struct PointCatalogue {
     by_id: OrdMap<PointId, Arc<Point>>,
     /// The same points by VM. Not stored, but rebuilt from `by_id`.
     by_vm: OrdMap<VmKey, Vec<Arc<Point>>>,
+    /// The points with [`Point::way_back`]. Not stored either.
+    ways_back: OrdSet<PointId>,
 }
 
 impl PointCatalogue {
@@ -27,8 +29,9 @@ impl PointCatalogue {
         self.by_id.contains_key(id)
     }
 
+    /// The number of backups. Ways back do not count.
     pub fn len(&self) -> usize {
-        self.by_id.len()
+        self.by_id.len() - self.ways_back.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -40,9 +43,21 @@ impl PointCatalogue {
         self.by_id.values().map(Arc::as_ref)
     }
 
-    /// The points of one VM, in no particular order.
+    /// All points but the ways back, ordered by id.
+    pub fn backups(&self) -> impl Iterator<Item = &Point> {
+        self.values().filter(|point| point.way_back.is_none())
+    }
+
+    /// The points with the states that restores have discarded, ordered by id.
+    pub fn ways_back(&self) -> impl Iterator<Item = &Point> {
+        self.ways_back.iter().filter_map(|id| self.get(id))
+    }
+
+    /// The backups of one VM, in no particular order. Its ways back are not among them.
     pub fn of(&self, vm: &VmKey) -> impl Iterator<Item = &Point> {
-        self.by_vm.get(vm).into_iter().flatten().map(Arc::as_ref)
+        let points = self.by_vm.get(vm).into_iter().flatten().map(Arc::as_ref);
+
+        points.filter(|point| point.way_back.is_none())
     }
 
     /// The points of some VMs, shared with this catalogue.
@@ -51,6 +66,7 @@ impl PointCatalogue {
         for (vm, points) in vms.filter_map(|vm| self.by_vm.get_key_value(vm)) {
             only.by_id.extend(points.iter().map(|point| (point.id, Arc::clone(point))));
             only.by_vm.insert(vm.clone(), points.clone());
+            only.ways_back.extend(points.iter().filter(|it| it.way_back.is_some()).map(|it| it.id));
         }
         only
     }
@@ -61,6 +77,9 @@ impl PointCatalogue {
             let of_vm = self.by_vm.entry(point.vm.clone()).or_default();
             if let Some(other) = of_vm.last() {
                 share(&mut point, other);
+            }
+            if point.way_back.is_some() {
+                self.ways_back.insert(id);
             }
             let point = Arc::new(point);
             of_vm.push(Arc::clone(&point));
@@ -78,9 +97,9 @@ impl PointCatalogue {
         }
     }
 
-    /// The VMs that have points.
+    /// The VMs that have backups.
     pub(crate) fn vms(&self) -> impl Iterator<Item = &VmKey> {
-        self.by_vm.keys()
+        self.by_vm.keys().filter(|vm| self.of(vm).next().is_some())
     }
 
     /// Assigns the chosen points of a VM to a protection group.
@@ -90,7 +109,8 @@ impl PointCatalogue {
         group: Option<GroupId>,
         chosen: impl Fn(&Point) -> bool,
     ) {
-        let changes = |point: &Point| point.group != group && chosen(point);
+        let changes =
+            |point: &Point| point.way_back.is_none() && point.group != group && chosen(point);
         if !self.of(vm).any(changes) {
             return;
         }
@@ -103,6 +123,7 @@ impl PointCatalogue {
     /// Removes a point.
     pub fn remove(&mut self, id: &PointId) -> Option<Point> {
         let point = self.by_id.remove(id)?;
+        self.ways_back.remove(id);
         if let Some(others) = self.by_vm.get_mut(&point.vm) {
             others.retain(|other| other.id != *id);
             if others.is_empty() {

@@ -112,7 +112,7 @@ impl State {
             return vms;
         }
         let is_damaged = |id: &PointId| self.missing(id) > 0 && !self.is_damage_unconfirmed(id);
-        for point in self.points.values().filter(|point| is_damaged(&point.id)) {
+        for point in self.points.backups().filter(|point| is_damaged(&point.id)) {
             *vms.entry(&point.vm).or_default() += 1;
         }
         vms

@@ -197,7 +197,9 @@ impl State {
                 // An import holds the log, too. It stays for as long as its base backup.
                 let log = if self.keeps_logs() { self.log_of(&points) } else { Vec::new() };
                 for point in points.into_iter().chain(log) {
-                    self.retention.holds.remove(&point);
+                    if self.retention.holds.remove(&point).is_some() {
+                        self.restart_delete_delay(point, now);
+                    }
                 }
                 Outcome::Done
             }

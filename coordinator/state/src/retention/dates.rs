@@ -66,7 +66,7 @@ impl State {
     pub fn date_conflicts(&self, now: u64) -> DateConflicts {
         let mut found = DateConflicts::default();
         let mut points: Vec<_> =
-            self.points.values().filter(|p| !self.is_misdated(&p.id)).collect();
+            self.points.backups().filter(|p| !self.is_misdated(&p.id)).collect();
         let copies = self.repositories().flat_map(|repository| &repository.copies);
         let copies =
             copies.filter(|(id, c)| !c.deleted && !c.policies.is_empty() && !self.is_misdated(id));

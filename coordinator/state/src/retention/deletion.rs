@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::locks::PointLock;
 use super::policy::MIN_POINTS;
 use super::{DeletedPoint, Hold, PendingRemoval, PointProtection, RETENTION, UNDELETED};
-use crate::jobs::Work;
 use crate::points::Point;
 use crate::{Outcome, Refusal, State};
 
@@ -96,14 +95,19 @@ impl State {
             Some(protection) => return Err(kept(protection.to_string())),
             None => {}
         }
+        if let Some(restore) = point.way_back.and_then(|mark| self.jobs.get(mark.restore))
+            && !restore.has_ended()
+        {
+            return Err(Refusal::Busy { vm: point.vm.clone(), job: restore.id });
+        }
         // A running backup reuses pages of its base.
-        let works = self.jobs.active(&point.vm).filter(|_| self.is_base(point));
-        if let Some(job) = works.filter(|job| matches!(job.work, Work::Backup { .. })) {
+        if let Some(job) = self.jobs.backup_of(&point.vm).filter(|_| self.is_base(point)) {
             return Err(Refusal::Busy { vm: point.vm.clone(), job: job.id });
         }
         let left =
             || self.points.of(&point.vm).filter(|p| p.id != *id && !going.contains_key(&p.id));
         match mode {
+            _ if point.way_back.is_some() => Ok(()),
             DeleteMode::Expired
                 if left().count() < MIN_POINTS || !left().any(|point| self.is_good(point)) =>
             {
@@ -122,7 +126,7 @@ impl State {
         self.vms.get(vm).is_some_and(|vm| vm.gone_since_ms.is_none())
     }
 
-    pub(super) fn lose_base(&mut self, point: &Point, duty: Option<CleanupTaskId>) {
+    pub(crate) fn lose_base(&mut self, point: &Point, duty: Option<CleanupTaskId>) {
         if self.is_base(point) {
             let why = "the recovery point that it would start from was deleted";
             self.give_up_base(&point.vm, duty, why);
@@ -181,6 +185,8 @@ impl State {
             let expired = deleted.by == RETENTION;
             let Point { vm, vm_name, .. } = deleted.point;
             self.retention.removing.insert(id, PendingRemoval { vm, vm_name, at_ms: now, expired });
+        } else if self.points.get(&id).is_some_and(|point| self.may_end_way_back(point, now)) {
+            self.remove_way_back(id, now);
         }
     }
 

@@ -35,7 +35,7 @@ impl State {
             }
         }
 
-        let points = self.points.values().map(|point| point.id);
+        let points = self.points.backups().map(|point| point.id);
         let copies = self.offsite.own_copies().map(|(id, _)| *id);
         self.retention.inherited.extend(points.chain(copies));
         self.state_backups.has_lost_backup = !self.retention.inherited.is_empty();

@@ -114,7 +114,7 @@ impl State {
         self.retention.holds.get(id).cloned().or_else(|| self.hold_for_unusual_change(id))
     }
 
-    pub(super) fn is_base(&self, point: &Point) -> bool {
+    pub(crate) fn is_base(&self, point: &Point) -> bool {
         self.bases.get(&point.vm).is_some_and(|base| base.binding.point == point.id)
     }
 
@@ -125,7 +125,7 @@ impl State {
                 restore.point == *point && (!restore.only_discards() || restore.is_rollback())
             }
             Work::Standby(job) => job.point() == Some(*point),
-            Work::Backup { .. } | Work::Cleanup { .. } => false,
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => false,
         };
         self.jobs.restores().find(|job| reads(&job.work)).map(|job| job.id)
     }

@@ -103,6 +103,7 @@ fn manifest(layer: Layer) -> Manifest {
         content: Default::default(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
+        way_back: None,
         tracking_unproven: false,
         config: Vec::new(),
         disks: vec![DiskManifest {

@@ -28,6 +28,7 @@ fn in_place(commit: &CommitRequest) -> Work {
         manifest_id: commit.manifest_id.clone(),
         keep_guid: true,
         overwrite: true,
+        skips_way_back: true,
         power_on: true,
         ..RestoreWork::default()
     })
@@ -65,6 +66,26 @@ async fn a_vm_whose_image_is_no_more_what_it_was_started_with_is_reported_so_and
     assert!(!ended.data_safe && ended.message.contains("Restore the disks alone"), "{ended:?}");
     assert_eq!(vm.ask("query-status", Value::Null).await["status"], "running", "untouched");
     assert!(!host.folder.join("web.json").exists() && !host.folder.join("web").exists());
+    vm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_with_an_encrypted_disk_is_not_restored_in_the_clear_without_consent() {
+    if qemu_is_missing() {
+        return;
+    }
+    let world = World::new();
+    let host = world.host("h");
+    let vm = Vm::start_with_luks(&host, world.guid, &world.image(MIB), &world.path("b.raw")).await;
+    let agent = host.agent().await;
+    let (_, commit) = world.backed_up(&agent, 1).await;
+
+    let restore = world.attempt_at(&agent, JobId::random(), 2, in_place(&commit));
+    let _ = restore.task.await.expect("no panic");
+
+    let ended = last_end(&world);
+    assert!(!ended.data_safe && ended.message.contains("--decrypt"), "{ended:?}");
+    assert!(!host.folder.join("web").exists());
     vm.end().await;
 }
 

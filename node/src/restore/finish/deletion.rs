@@ -227,14 +227,24 @@ impl DeletionPlan {
 
     /// Keeps the disks that VMs of other hosts may use. Each comes with the coordinators' reason.
     pub(crate) fn keep_used_files(&mut self, used_files: &BTreeMap<String, String>) {
+        self.keep_where(|image| used_files.get(&image.path).cloned().map(KeepReason::OtherHost));
+    }
+
+    /// Keeps all disks, because no recovery point has their present data.
+    pub(crate) fn keep_unstored(&mut self, cause: String) {
+        let reason = KeepReason::NotStored(cause);
+
+        self.keep_where(|_| Some(reason.clone()));
+    }
+
+    fn keep_where(&mut self, reason_of: impl Fn(&ImageFile) -> Option<KeepReason>) {
         for image in std::mem::take(&mut self.delete) {
-            let Some(reason) = used_files.get(&image.path) else {
+            let Some(reason) = reason_of(&image) else {
                 self.delete.push(image);
                 continue;
             };
 
-            let kept_files =
-                self.kept_with_children(&image, &KeepReason::OtherHost(reason.clone()));
+            let kept_files = self.kept_with_children(&image, &reason);
             self.keep.extend(kept_files);
             self.children.retain(|(base, _)| *base != image.path);
             self.folders.retain(|folder| !is_within(Path::new(&image.path), folder));

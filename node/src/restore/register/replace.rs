@@ -2,8 +2,8 @@
 //! recover one of them:
 //!
 //! ```text
-//! rehearse the new VM -> record `stopped` and `deletions` -> turn the old VM off
-//!     -> copy its definition, record `replaced` -> remove it
+//! rehearse the new VM -> record `stopped` and `deletions` -> halt the old VM, and store its state
+//!     -> turn it off -> copy its definition, record `replaced` -> remove it
 //!     -> record `renames`, and give the new disks the old paths
 //!     -> register the new VM, record `made` -> start it -> delete the old files
 //! ```
@@ -13,33 +13,37 @@
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::{DefinedVm, DiskToReplace, NewVm, PowerState, VmToReplace};
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{VmGuid, VmKey};
 
 use super::{planned_vms, recovery};
 use crate::job::JobError;
 use crate::restore::check::belongings::Belongings;
 use crate::restore::finish::deletion;
 use crate::restore::progress::file::{REPLACED_FOLDER, ReplacedVm, StoppedVm};
+use crate::restore::way_back::NotStored;
 use crate::restore::{VmRestore, blocking};
 
 impl VmRestore<'_> {
-    /// Replaces `old_vm` with the new VM.
+    /// Replaces `old_vm` with the new VM. `way_back_failure` says why the running VM was not stored.
     pub(crate) async fn replace(
         &mut self,
         old_vm: VmGuid,
         new: NewVm,
+        original: &VmKey,
+        way_back_failure: Option<NotStored>,
     ) -> Result<DefinedVm, JobError> {
         self.claim_replacement().await?;
 
-        let replaced = match self.remove_old_vm(old_vm, &new).await {
-            Ok(replaced) => replaced,
-            Err(error) => {
-                if !error.is_superseded() {
-                    self.keep_old_vm(old_vm).await;
+        let replaced =
+            match Box::pin(self.remove_old_vm(old_vm, &new, original, way_back_failure)).await {
+                Ok(replaced) => replaced,
+                Err(error) => {
+                    if !error.is_superseded() {
+                        self.keep_old_vm(old_vm).await;
+                    }
+                    return Err(error);
                 }
-                return Err(error);
-            }
-        };
+            };
 
         let error = match self.define_successor(new).await {
             Ok(defined) => return Ok(defined),
@@ -62,7 +66,13 @@ impl VmRestore<'_> {
         Ok(defined.inspect_err(|error| self.import_failed(error))?)
     }
 
-    async fn remove_old_vm(&mut self, old_vm: VmGuid, new: &NewVm) -> Result<ReplacedVm, JobError> {
+    async fn remove_old_vm(
+        &mut self,
+        old_vm: VmGuid,
+        new: &NewVm,
+        original: &VmKey,
+        way_back_failure: Option<NotStored>,
+    ) -> Result<ReplacedVm, JobError> {
         let hypervisor = &self.context.hypervisor;
         let lease = &self.context.lease;
 
@@ -71,6 +81,10 @@ impl VmRestore<'_> {
             let vms = hypervisor.inventory().await?.vms;
             if vms.iter().any(|vm| vm.guid == old_vm && vm.realized && vm.power != PowerState::Off)
             {
+                if self.request.stores_way_back() {
+                    self.keep_old_files(&NotStored::new("the VM was started after its backup"))
+                        .await?;
+                }
                 hypervisor.stop_vm(lease, old_vm).await?;
             }
             replaced
@@ -85,7 +99,7 @@ impl VmRestore<'_> {
                 .rehearse_vm(lease, &new)
                 .await
                 .inspect_err(|error| self.import_failed(error))?;
-            self.take_out_of_service(old_vm, belongings).await?
+            self.take_out_of_service(old_vm, belongings, original, way_back_failure).await?
         };
 
         hypervisor.remove_vm(lease, old_vm).await?;
@@ -97,6 +111,8 @@ impl VmRestore<'_> {
         &mut self,
         old_vm: VmGuid,
         belongings: Belongings,
+        original: &VmKey,
+        way_back_failure: Option<NotStored>,
     ) -> Result<ReplacedVm, JobError> {
         let hypervisor = &self.context.hypervisor;
         if let Some(planned_vms) = hypervisor.planned_vms() {
@@ -104,6 +120,9 @@ impl VmRestore<'_> {
         }
 
         let ran = self.record_stop(old_vm).await?;
+        Box::pin(self.complete_way_back(way_back_failure)).await?;
+        self.end_change_tracking(original).await?;
+
         let lease = &self.context.lease;
         let stopped = hypervisor.prepare_replacement(lease, old_vm, &mut self.warnings).await?;
 

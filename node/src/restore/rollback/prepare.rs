@@ -1,32 +1,33 @@
 //! Everything up to the commit. None of it changes the data of a disk.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::{Hypervisor, PowerState, RollbackMark};
+use outrider_proto::ids::ChunkId;
 use outrider_proto::model::Binding;
 
 use super::Rollback;
 use super::plan::{DiskPair, RollbackInputs, RollbackPlan, WAYS_OUT};
-use super::record::{Phase, RecordedDisk, RollbackRecord};
 use crate::backup::changed_ranges::{self, DiskChanges};
 use crate::backup::cleanup;
 use crate::job::JobError;
 use crate::pipeline::JobCounters;
-use crate::restore::difference::{DiskDifference, KnownContent};
+use crate::restore::blocking;
 use crate::restore::files::{Stamp, file_stamp};
-use crate::restore::redo::{RedoChecksum, RedoWriter};
-use crate::restore::space::{SpaceGuard, SpaceNeed, reserve};
+use crate::restore::in_place::{
+    DiskChange, DiskDifference, KnownContent, WriteRecord, damage_at_rest, when_free,
+};
+use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::takeover;
-use crate::restore::{RestoreError, blocking};
 
 /// No guest boots and writes in less time.
 const POWER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Rollback<'_> {
     /// Returns the committed record. `was_running`: an earlier attempt has turned the VM off.
-    pub(super) async fn prepare(&self, was_running: bool) -> Result<RollbackRecord, JobError> {
+    pub(super) async fn prepare(&self, was_running: bool) -> Result<WriteRecord, JobError> {
         self.context.phase("planning");
         cleanup::settle_disks(self.context, self.message, self.vm).await?;
         let plan = self.inputs().plan().await?;
@@ -37,33 +38,33 @@ impl Rollback<'_> {
             let used_elsewhere = status.used_files.into_iter().collect();
             self.inputs().require_unshared(&plan, &used_elsewhere, &status.unchecked_files).await?;
         }
-        let estimate = self.inputs().estimate(&plan).await;
-        self.admit(estimate.space_needs).await?;
+        let read_bytes = self.prove(&plan, self.work.newest_manifest_id.parse().ok()).await?;
+
+        // That point has the guest's latest writes, which need room in the logs too.
+        if let Some(preliminary) = Box::pin(self.store_running_vm(&plan)).await? {
+            self.prove(&self.inputs().plan().await?, Some(preliminary)).await?;
+        }
 
         let power = self.inputs().power().await?;
-        let mut record = RollbackRecord {
-            job: self.context.lease.job(),
-            point: plan.manifest.point,
-            phase: Phase::Preparing,
+        let job = self.context.lease.job();
+        let mut record = WriteRecord {
             was_running: was_running || power == PowerState::Running,
             starts: self.work.power_on || self.work.boot_check.is_some(),
-            disks: Vec::new(),
-            mark: None,
-            data_bytes: 0,
-            summary: String::new(),
             warnings: plan.warnings.clone(),
+            ..WriteRecord::new(job, plan.manifest.point, &self.message.vm_name)
         };
-        self.file.write(&record).await?;
+        self.commit.file.write(&record).await?;
 
         self.context.phase("turning the VM off");
-        let changes = self.tracked_changes(&plan, &mut record.warnings).await?;
+        let way_back = Box::pin(self.store_halted_vm(&plan)).await?;
+        let changes = self.tracked_changes(&plan, way_back, &mut record.warnings).await?;
         self.host.power_off(&self.context.lease, self.vm).await?;
 
         // From here on, no guest changes the disks.
         let plan = self.inputs().plan().await?;
         let stamps = self.stamps_while_off(&plan).await?;
         if changes.is_empty() {
-            JobCounters::set(&self.reader.stats.changed_bytes, estimate.read_bytes);
+            JobCounters::set(&self.reader.stats.changed_bytes, read_bytes);
         }
         Box::pin(self.write_logs(&plan, &changes, &mut record)).await?;
         if self.stamps_while_off(&plan).await? != stamps {
@@ -71,12 +72,13 @@ impl Rollback<'_> {
         }
 
         self.context.phase("renewing the generation ID");
-        self.while_off(Box::pin(self.mark(&plan, &mut record))).await?;
-        self.commit(&mut record).await?;
+        self.while_off(Box::pin(self.mark(&mut record))).await?;
+        self.require_same_files(&record).await?;
+        self.commit.commit(&mut record).await?;
         Ok(record)
     }
 
-    fn inputs(&self) -> RollbackInputs<'_> {
+    pub(super) fn inputs(&self) -> RollbackInputs<'_> {
         RollbackInputs {
             hypervisor: &self.context.hypervisor,
             host: self.host,
@@ -87,10 +89,20 @@ impl Rollback<'_> {
         }
     }
 
+    /// Refuses damaged images and a lack of space. Returns how much a full comparison reads.
+    async fn prove(&self, plan: &RollbackPlan, newest: Option<ChunkId>) -> Result<u64, JobError> {
+        let estimate = self.inputs().estimate(plan, newest).await?;
+        let read_bytes = estimate.read_bytes;
+
+        estimate.require_space(&HostVolumes::of_job(self.context).await?).await?;
+        Ok(read_bytes)
+    }
+
     /// For `--quick`. Empty, with a warning, if change tracking cannot be used.
     async fn tracked_changes(
         &self,
         plan: &RollbackPlan,
+        way_back: Option<ChunkId>,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<DiskChanges>, JobError> {
         if !self.work.quick {
@@ -102,11 +114,16 @@ impl Rollback<'_> {
             return Ok(Vec::new());
         };
 
-        self.host.halt(&self.context.lease, self.vm).await?;
-        let chunk_size = plan.manifest.chunk_size;
-        let query =
-            changed_ranges::query(self.context, self.message, self.vm, &binding, chunk_size);
-        let mut changes = match Box::pin(query).await {
+        let answer = if let Some(way_back) = way_back {
+            self.changes_since_way_back(plan, way_back).await
+        } else {
+            self.host.halt(&self.context.lease, self.vm).await?;
+            let chunk_size = plan.manifest.chunk_size;
+            let query =
+                changed_ranges::query(self.context, self.message, self.vm, &binding, chunk_size);
+            Box::pin(query).await
+        };
+        let mut changes = match answer {
             Ok(changes) => changes,
             Err(error) if error.is_superseded() => return Err(error),
             Err(error) => {
@@ -133,62 +150,49 @@ impl Rollback<'_> {
         &self,
         plan: &RollbackPlan,
         changes: &[DiskChanges],
-        record: &mut RollbackRecord,
+        record: &mut WriteRecord,
     ) -> Result<(), JobError> {
         self.context.phase("comparing disks");
-        let mut differences = Vec::new();
-        let mut needs = Vec::new();
+        let lease = &self.context.lease;
+        let mut disk_changes = Vec::new();
 
         for pair in &plan.disks {
-            let known = known_content(pair, changes);
-            let chunk_size = plan.manifest.chunk_size;
-            let found =
-                DiskDifference::find(&self.reader, &pair.wanted, chunk_size, &pair.own, known);
-            let difference = found.await.map_err(|error| pair.unreadable(error))?;
+            let access = &pair.own.access;
+            let damage = damage_at_rest(lease, access, &pair.own.path).await;
+            if let Some(damage) = damage.map_err(|error| pair.unreadable(error))? {
+                return Err(pair.damaged(&damage));
+            }
 
-            let copies_on_write = pair.own.copies_on_write || self.work.keep_replaced;
-            let growth_bytes = difference.growth_bytes(copies_on_write);
-            needs.push(pair.space_need(difference.data_bytes(), growth_bytes));
-            differences.push(difference);
+            let find = || {
+                let known = known_content(pair, changes);
+                let chunk_size = plan.manifest.chunk_size;
+                DiskDifference::find(&self.reader, &pair.wanted, chunk_size, access, known)
+            };
+            let difference =
+                when_free(lease, find).await.map_err(|error| pair.unreadable(error))?;
+            disk_changes.push(DiskChange::new(difference, access, pair.log.clone()).await?);
         }
-        let space = self.admit(needs).await?;
 
-        let data_bytes = differences.iter().map(DiskDifference::data_bytes).sum();
-        let zeroed_bytes: u64 = differences.iter().map(DiskDifference::zeroed_bytes).sum();
+        let differences = disk_changes.iter().map(|change| &change.difference);
+        let data_bytes = differences.clone().map(DiskDifference::data_bytes).sum();
+        let zeroed_bytes = differences.map(DiskDifference::zeroed_bytes).sum();
         let compared_bytes = self.reader.stats.snapshot().read_bytes;
         JobCounters::set(&self.reader.stats.changed_bytes, compared_bytes + data_bytes);
+
         record.data_bytes = data_bytes;
         record.summary = summary(data_bytes, zeroed_bytes);
         record.disks = plan.disks.iter().map(DiskPair::recorded).collect();
-        self.file.write(record).await?;
-
-        self.context.phase("fetching the changes");
-        for (disk, difference) in record.disks.iter_mut().zip(&differences) {
-            let log = disk.log.clone();
-            let checksum = RedoChecksum::default();
-            let hasher = checksum.clone();
-            let create = move || {
-                let writer = RedoWriter::create(log.clone())?.with_checksum(hasher);
-                Ok(reserve::guard(Box::new(writer), &log))
-            };
-
-            space.report_while(self.context, Box::pin(difference.write(&disk.log, create))).await?;
-            disk.log_checksum = checksum.text();
-            disk.log_bytes = durable_length(disk.log.clone()).await?;
-        }
-        Ok(())
+        self.commit.stage(self.context, record, disk_changes, WAYS_OUT).await
     }
 
     /// Comes before the commit, so that no guest ever sees the new data under the old generation ID.
-    async fn mark(&self, plan: &RollbackPlan, record: &mut RollbackRecord) -> Result<(), JobError> {
-        let kept_disks = plan.disks.iter().filter(|_| self.work.keep_replaced);
+    async fn mark(&self, record: &mut WriteRecord) -> Result<(), JobError> {
         let mark = RollbackMark {
             name: format!("before-rollback-{}", record.job),
-            kept_slots: kept_disks.map(|pair| pair.own.slot.clone()).collect(),
             state_before: self.host.state_before_mark(self.vm).await?,
         };
         record.mark = Some(mark.clone());
-        self.file.write(record).await?;
+        self.commit.file.write(record).await?;
 
         // Dirty bitmaps record the rollback's writes. Hyper-V's change tracking would miss them.
         if self.context.source.feature(Hypervisor::dirty_bitmaps).is_none()
@@ -200,50 +204,20 @@ impl Rollback<'_> {
                 self.message.vm_name
             ));
         }
-        self.host.mark(&self.context.lease, self.vm, &mark).await?;
+        Ok(self.host.mark(&self.context.lease, self.vm, &mark).await?)
+    }
 
-        if self.work.keep_replaced {
-            record.summary =
-                format!("{}; the replaced state is kept as {:?}", record.summary, mark.name);
+    /// A checkpoint that an administrator has made meanwhile gives the VM other files than were proven.
+    async fn require_same_files(&self, record: &WriteRecord) -> Result<(), JobError> {
+        let present_disks = self.host.disks_at_rest(self.vm).await?;
+
+        for disk in &record.disks {
+            let present = present_disks.iter().find(|present| present.slot == disk.slot);
+            if !present.is_some_and(|present| is_same(&present.path, &disk.path)) {
+                return Err(self.disturbed());
+            }
         }
         Ok(())
-    }
-
-    async fn commit(&self, record: &mut RollbackRecord) -> Result<(), JobError> {
-        // A checkpoint that is kept has given the VM other files.
-        let present_disks = self.host.disks_at_rest(self.vm).await?;
-        for disk in &mut record.disks {
-            let present = present_disks.iter().find(|present| present.slot == disk.slot);
-            disk.path.clone_from(&present.ok_or_else(|| self.disturbed())?.path);
-        }
-        self.file.write(record).await?;
-
-        for disk in &record.disks {
-            self.hide(disk).await?;
-        }
-        if self.inputs().power().await? != PowerState::Off {
-            return Err(self.disturbed());
-        }
-        for disk in &record.disks {
-            self.require_writable(disk).await?;
-        }
-
-        self.context.lease.may_mutate()?;
-        record.phase = Phase::Committed;
-        self.file.write(record).await
-    }
-
-    async fn require_writable(&self, disk: &RecordedDisk) -> Result<(), JobError> {
-        let access = self.host.hidden_disk(self.vm, &disk.slot, &disk.hidden_path()).await?;
-        let open_and_close = move || {
-            let closed = access.write().and_then(outrider_hypervisor::NewDisk::finish);
-            Ok(closed.map_err(RestoreError::Disk)?)
-        };
-        self.file.lock.hold_during(open_and_close).await
-    }
-
-    async fn admit(&self, needs: Vec<SpaceNeed>) -> Result<SpaceGuard, JobError> {
-        SpaceGuard::admit(self.context, needs, WAYS_OUT).await
     }
 
     /// Runs `work` to its end, and fails if the VM was seen running meanwhile. The hypervisor itself
@@ -284,7 +258,7 @@ impl Rollback<'_> {
         .await?
     }
 
-    fn disturbed(&self) -> JobError {
+    pub(super) fn disturbed(&self) -> JobError {
         JobError::TargetTaken(format!(
             "VM {:?} was started or changed while its disks were compared: leave it alone, and \
              repeat the rollback",
@@ -312,14 +286,4 @@ fn summary(data_bytes: u64, zeroed_bytes: u64) -> String {
             ByteSize(zeroed_bytes)
         ),
     }
-}
-
-/// Makes the name of a log durable, too.
-async fn durable_length(log: PathBuf) -> Result<u64, JobError> {
-    blocking(move || {
-        let synced = log.parent().map_or(Ok(()), outrider_process::io::fs::sync_dir);
-        let metadata = synced.map_err(std::io::Error::other).and_then(|()| log.metadata());
-        Ok(metadata.map_err(JobError::file("sync", &log))?.len())
-    })
-    .await?
 }

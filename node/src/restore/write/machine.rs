@@ -232,6 +232,7 @@ impl MachinePoint {
             tree: CheckpointTree::default(),
             excluded_disks: Vec::new(),
             guardian_keys: Vec::new(),
+            way_back: None,
             ..manifest.clone()
         })
     }

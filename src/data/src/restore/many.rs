@@ -19,7 +19,7 @@ use crate::warnings::using;
 /// Number of VMs that are named in a remark about several.
 const NAMED: usize = 3;
 /// The lines of a single VM's plan that the plan of many VMs has for each.
-const REPEATED_LINES: [&str; 3] = ["disk", "stops", "expected"];
+const REPEATED_LINES: [&str; 4] = ["disk", "stops", "stores", "expected"];
 
 /// Restores or tests the VMs, or shows the plan.
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -64,7 +64,7 @@ pub(crate) async fn run_request(
         let plan = operator.plan_restores(request).await;
         let plan = plan.map_err(|error| super::without_plan(check, error))?;
         show(&plan, json);
-        return Ok(super::exit_of_dry_run(check, plan.restores.iter().any(is_blocked)));
+        return Ok(super::exit_of_dry_run(check, has_passed(&plan)));
     }
 
     if !request.test {
@@ -143,10 +143,17 @@ fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
     restore.state == "blocked"
 }
 
+fn is_unchecked(restore: &rpc::PlannedRestore) -> bool {
+    !restore.unchecked.is_empty()
+}
+
+fn has_passed(plan: &rpc::RestoresPlan) -> bool {
+    !plan.restores.iter().any(|restore| is_blocked(restore) || is_unchecked(restore))
+}
+
 fn show(plan: &rpc::RestoresPlan, json: bool) {
     if json {
-        let ok = !plan.restores.iter().any(is_blocked);
-        output::result(ok, &BulkRestorePlanAnswer::from(plan));
+        output::result(has_passed(plan), &BulkRestorePlanAnswer::from(plan));
         return;
     }
 
@@ -156,6 +163,10 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
             (folder, _) => folder.to_owned(),
         };
         let taken = restore.point.as_ref().map_or(0, |point| point.taken_unix_ms);
+        let mut state = restore.state.clone();
+        if is_unchecked(restore) {
+            state.push_str(", unchecked");
+        }
         [
             restore.order.map_or_else(|| "-".to_owned(), |order| order.to_string()),
             restore.vm_name.clone(),
@@ -165,7 +176,7 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
             restore.name.clone(),
             output::bytes(restore.needed_bytes),
             restore.outline.as_ref().map_or("-", |outline| &outline.intent).to_owned(),
-            restore.state.clone(),
+            state,
         ]
     });
     let headers = ["order", "vm", "point", "host", "place", "name", "up to", "intent", "what"];
@@ -209,7 +220,9 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
 fn remarks(plan: &rpc::RestoresPlan) {
     let warnings = by_text(plan, |restore| &restore.warnings);
     for (text, vms) in by_text(plan, |restore| &restore.remarks) {
-        if !warnings.contains_key(text) {
+        if plan.restores.iter().any(|restore| restore.unchecked == text) {
+            println!("unchecked {}: {text}", listed(&vms));
+        } else if !warnings.contains_key(text) {
             println!("note      {}: {text}", listed(&vms));
         }
     }
@@ -220,6 +233,10 @@ fn remarks(plan: &rpc::RestoresPlan) {
     let blocked = plan.restores.iter().filter(|restore| is_blocked(restore)).count();
     if blocked > 0 {
         println!("{blocked} of {} VMs need a decision and are not restored", plan.restores.len());
+    }
+    let unchecked = plan.restores.iter().filter(|restore| is_unchecked(restore)).count();
+    if unchecked > 0 {
+        println!("{unchecked} of {} VMs were not checked", plan.restores.len());
     }
 }
 
@@ -310,6 +327,11 @@ async fn follow(
             "{}",
             output::table(["vm", "name", "host", "result", "took", "why"], results(&plan))
         );
+        for job in plan.restores.iter().flat_map(|restore| &restore.job) {
+            for (label, text) in job::way_back_lines(job) {
+                println!("{}", output::plain(&format!("{label:<9} {}: {text}", job.vm_name)));
+            }
+        }
     }
 
     Ok(match watched.stopped {

@@ -41,6 +41,9 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
         line("point", point(job));
         line("damage", job.point_damage.clone());
     }
+    for (label, text) in way_back(job) {
+        line(label, text);
+    }
     let omitted = job.omitted_disks();
     for reason in &job.reasons {
         let is_omitted = omitted.iter().any(|disk| disk.message == *reason);
@@ -127,6 +130,7 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
     if job.kind == "restore" && !job.reason.is_empty() {
         lines.push(format!("  {}", output::plain(&job.reason)));
     }
+    lines.extend(way_back(job).into_iter().map(|(label, text)| format!("  {label}: {text}")));
     if !job.point_damage.is_empty() {
         let label = if job.damage_unconfirmed { "UNREADABLE" } else { "DAMAGED" };
         lines.push(format!("  {label}: {}", job.point_damage));
@@ -139,6 +143,27 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
     let labels = std::iter::once("because").chain(std::iter::repeat("note"));
     lines.extend(labels.zip(reasons).map(|(label, reason)| format!("  {label}: {reason}")));
     lines.extend(job.warnings.iter().map(|warning| format!("  warning: {warning}")));
+    lines
+}
+
+/// How to undo a rollback or a replacement, in labelled lines.
+pub fn way_back(job: &rpc::Job) -> Vec<(&'static str, String)> {
+    let Some(way_back) = &job.way_back else { return Vec::new() };
+    let keeping = match way_back.kept_until_unix_ms {
+        0 => "held".to_owned(),
+        until_ms => format!("kept until {}", output::time(until_ms)),
+    };
+
+    let mut lines = vec![
+        ("way back", format!("recovery point {}, {keeping}", way_back.point_id)),
+        ("to undo", way_back.command.clone()),
+    ];
+    for id in &way_back.earlier_point_ids {
+        lines.push((
+            "earlier",
+            format!("recovery point {id} has the state before an earlier attempt"),
+        ));
+    }
     lines
 }
 

@@ -33,6 +33,7 @@ pub fn outline_lines(
     }
     if !outline.replaces.is_empty() {
         lines.push(("stops", replaced_vm(outline, &shown(&outline.replaces))));
+        lines.push(("stores", stored_state(outline)));
     }
 
     lines.push(("power", if outline.starts { "is started" } else { "stays off" }.to_owned()));
@@ -46,19 +47,35 @@ pub fn outline_lines(
 
 fn rollback_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> {
     let compared = if outline.quick { "what change tracking names" } else { "all data" };
-    let present_state =
-        if outline.keeps_replaced_disks { "kept as a checkpoint" } else { "discarded" };
     let power = if outline.starts { "is started" } else { "stays off" };
 
     let mut lines = vec![
         ("intent", "roll the disks back; the VM keeps its configuration".to_owned()),
         ("guid", outline.guid.clone()),
         ("compares", compared.to_owned()),
-        ("stops", format!("the VM is turned off; its present state is {present_state}")),
+        ("stops", "the VM is turned off".to_owned()),
+        ("stores", stored_state(outline)),
         ("power", power.to_owned()),
     ];
     lines.extend(outline.estimate.map(|estimate| ("expected", rollback_work(estimate))));
     lines
+}
+
+/// What becomes of the present state of the VM that is overwritten.
+fn stored_state(outline: &rpc::RestoreOutline) -> String {
+    let Some(plan) = outline.way_back else {
+        let fate = if outline.keeps_replaced_disks { "stays in its files" } else { "is discarded" };
+        return format!("nothing; the VM's present state {fate}");
+    };
+
+    let expected =
+        plan.expected_bytes.map(|size| format!("about {} at its usual rate, ", bytes(size)));
+    format!(
+        "the VM's present state, as a {}way back: what has changed since its last backup, {}at most {}",
+        if plan.is_held { "held " } else { "" },
+        expected.unwrap_or_default(),
+        bytes(plan.max_bytes)
+    )
 }
 
 /// What a rollback reads and writes, and its downtime.

@@ -2,9 +2,7 @@
 
 use super::vms::{START_OBSTACLE, describe};
 use super::{Outcome, differences};
-use crate::ViolationKind::{
-    CannotStart, GenerationIdKept, NoVm, PlanNotFollowed, RolledBackVmChanged,
-};
+use crate::ViolationKind::{CannotStart, GenerationIdKept, NoVm, RolledBackVmChanged};
 use crate::{Violation, Vm};
 
 pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
@@ -28,14 +26,6 @@ pub(super) fn check(outcome: &Outcome) -> Vec<Violation> {
     } else {
         new.is_running && (old.is_running || plan.starts)
     };
-
-    if plan.keeps_state {
-        let kept = new.checkpoints.iter().find(|made| !old.checkpoints.contains(made));
-        if kept.is_none() && has_happened {
-            violations.push(PlanNotFollowed.with(format!("{name} has no new checkpoint")));
-        }
-        expected.checkpoints.extend(kept.cloned());
-    }
 
     for (subject, change) in differences(&describe(&sorted(&expected)), &describe(&sorted(new))) {
         let kind = if subject == START_OBSTACLE { CannotStart } else { RolledBackVmChanged };

@@ -237,8 +237,6 @@ fn a_rollback_keeps_its_vm_and_the_files_of_its_disks() {
     let mut case = Case::rolled_back();
     case.web().checkpoints.push("before".into());
     assert_eq!(case.kinds(), [RolledBackVmChanged]);
-    case.restore.plan.keeps_state = true;
-    assert_eq!(case.kinds(), []);
 }
 
 #[test]

@@ -133,6 +133,7 @@ pub(crate) fn manifest(point: PointId, vm: &VmKey, taken_unix_ms: u64, root: Chu
         tracking: Vec::new(),
         excluded_disks: Vec::new(),
         guardian_keys: Vec::new(),
+        way_back: None,
         stream: None,
     }
 }

@@ -339,6 +339,10 @@ impl Claims {
         for (id, removing) in &after.retention.removing {
             if !is_takeover && !before.retention.removing.contains_key(id) {
                 self.check_removal(ledger, *id);
+                if before.points.get(id).is_some_and(|point| point.way_back.is_some()) {
+                    ledger.history(*id).is_deleted = true;
+                    self.oracle.deleted(id.to_bytes());
+                }
                 if let Some(deleted) = before.retention.deleted.get(id) {
                     self.check_removal_date(ledger, deleted, removing.at_ms);
                 }
@@ -400,6 +404,10 @@ impl Claims {
         ledger.committed.push(id);
         ledger.expiry.backup_seen(id, self.clocks.true_ms());
         ledger.history(id).job = Some(point.job);
+        // The delete delay of a way back begins with its commit.
+        if point.way_back.is_some_and(|mark| mark.is_halted) {
+            ledger.history(id).deleted_ms = Some(self.clocks.true_ms());
+        }
         self.recorder.backup(&ledger.label(id), &point.vm_name);
         self.oracle.completed(id.to_bytes(), point.manifest.0);
         if point.hosts.len() > 1 {

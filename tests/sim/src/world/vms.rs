@@ -101,8 +101,6 @@ pub(super) struct Instance {
     pub(super) layout: ImageLayout,
     /// The differencing disk above `image`, if the VM has a checkpoint that stays.
     pub(super) checkpoint_file: Option<PathBuf>,
-    /// What the disk held at that checkpoint, if a rollback has made it.
-    pub(super) kept_disk: Option<Vec<u64>>,
     /// The checkpoint that a rollback makes for a moment.
     pub(super) rollback_checkpoint: Option<String>,
     /// Changes when a checkpoint is applied.
@@ -167,7 +165,6 @@ impl Instance {
             image,
             layout,
             checkpoint_file: None,
-            kept_disk: None,
             rollback_checkpoint: None,
             generation_id: 0,
             disk,
@@ -210,7 +207,6 @@ impl Instance {
 
     /// Hyper-V does this when it removes the checkpoint, or the whole VM.
     pub(super) fn merge_checkpoint(&mut self) {
-        self.kept_disk = None;
         if let Some(file) = self.checkpoint_file.take() {
             std::fs::remove_file(file).expect("a checkpoint has its file");
         }

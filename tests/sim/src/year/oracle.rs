@@ -51,8 +51,6 @@ pub(crate) struct Instance {
     /// The path of its disk.
     pub(crate) image: String,
     pub(crate) data: u64,
-    /// The data of the checkpoint that a rollback has kept.
-    pub(crate) kept_data: Option<u64>,
     pub(crate) is_running: bool,
     /// Whether it is on the switch of production.
     pub(crate) is_connected: bool,

@@ -10,6 +10,7 @@ use outrider_api::inventory::{
 use outrider_coordinator::api::operator::{JobFilter, host_features};
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::points::order;
 
 use super::map::show as map;
 use crate::api::jobs;
@@ -73,12 +74,18 @@ async fn show(call: Call) -> ApiResult<VmDetails> {
     let points = visible.state.history(&key).into_iter().rev().enumerate();
     let points = points
         .filter(|(at, point)| *at < MAX_PAGE_SIZE || [latest, safer].contains(&Some(point.id)));
+    let ways_back = order::sorted(visible.state.points.ways_back().filter(|point| point.vm == key));
     let own_jobs = JobFilter { vms: Some([key.clone()].into()), ..JobFilter::default() };
     let host =
         visible.state.vms.get(&key).and_then(|vm| visible.state.hosts.get(vm.host.as_ref()?));
     Ok(VmDetails {
         vm: visible.show_vms([&key]).first().map(Into::into),
         points: points.map(|(_, point)| (&visible.show_point(point)).into()).collect(),
+        ways_back: ways_back
+            .into_iter()
+            .rev()
+            .map(|point| (&visible.show_point(point)).into())
+            .collect(),
         latest_point_id: latest.map(|id| id.to_string()),
         latest_point_doubt: doubt.map(|doubt| doubt.to_string()),
         safer_point_id: safer.map(|id| id.to_string()),

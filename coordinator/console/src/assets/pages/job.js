@@ -4,8 +4,8 @@ import { ask } from "../api.js";
 import { rateChart } from "../charts.js";
 import { confirm } from "../dialog.js";
 import { h, svg } from "../dom.js";
-import { bytes, clock, duration, exact, instant } from "../format.js";
-import { followed, isOpen, jobButton, jobDuration, jobFailure, jobHosts, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
+import { bytes, clock, duration, exact, instant, moment } from "../format.js";
+import { followed, isOpen, jobButton, jobDuration, jobFailure, jobHosts, jobPage, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
 import { action, badge, card, causeAndRemedy, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage } from "../parts.js";
 import { restoreOutline } from "../restore-effects.js";
 import { definePage, frame } from "../routes.js";
@@ -95,7 +95,26 @@ function notices(/** @type {Api.Job} */ job) {
     job.kind === "restore" && job.why,
     job.runs_from_point && !job.reason && t("job.runsFromPoint", { vm: name, host: job.host }),
     isRestored && [t("restoredAs"), " ", h("a", { href: vmPage(job.restored_vm) }, `${name} · ${job.host}`)],
+    job.way_back && wayBack(job),
   ].filter(Boolean);
+}
+
+/** Names the point with the state that the job has discarded, and goes back to it. */
+function wayBack(/** @type {Api.Job} */ job) {
+  const { point_id: point, command, replaces, kept_until_unix_ms: until, earlier_point_ids: earlier } = job.way_back;
+  const name = job.target_name || job.vm_name;
+
+  const request = { point_id: point, power_on: command.endsWith("--power-on") };
+  const start = () => (job.type === "rollback" ? ask("POST", "/rollbacks", request) : ask("POST", "/restores", { ...request, overwrite: true, replace: replaces }));
+  const submit = async () => (location.hash = jobPage((await start()).job));
+  const goBack = () => confirm({ title: t("job.goBackVm", { vm: name }), text: t("job.goBackNote"), name, yes: t("job.goBack"), submit });
+
+  return [
+    until > 0 ? t("job.wayBackUntil", { point, time: moment(until) }) : t("job.wayBackHeld", { point }),
+    " ",
+    earlier.length > 0 && `${t("job.wayBackEarlier", { points: earlier.join(", ") })} `,
+    !isOpen(job) && may("restore-operator") && action(t("job.goBack"), goBack),
+  ];
 }
 
 function discardButton(/** @type {Api.Job} */ job) {

@@ -8,7 +8,7 @@ import { bytes, moment, relative } from "../format.js";
 import { badge, failure, field, folded, may, option, optionLabel, pageTitle, problem, runsVms, say } from "../parts.js";
 import { definePage } from "../routes.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
-import { riskChoices } from "../restore-risks.js";
+import { discardChoice, riskChoices } from "../restore-risks.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
 import { vmTree } from "../vm-tree.js";
@@ -37,6 +37,7 @@ export const restoreMany = definePage({
     const button = h("button", { type: "submit", disabled: true });
     const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
     const risks = riskChoices();
+    const discard = discardChoice();
 
     const request = () => ({
       vms: [...ticked].map((vm) => ({ vm })),
@@ -47,7 +48,7 @@ export const restoreMany = definePage({
         power_on: start.checked,
         folder: folder.value.trim(),
         switches: network.value.trim() ? { "*": network.value.trim() } : {},
-        ...{ lost: {}, copy: { name: t("copyOf", { vm: "*" }), disconnect: true }, replace: { overwrite: true } }[mode()],
+        ...{ lost: {}, copy: { name: t("copyOf", { vm: "*" }), disconnect: true }, replace: { overwrite: true, discard: discard.box.checked } }[mode()],
         ...risks.accepted(),
       },
     });
@@ -96,7 +97,7 @@ export const restoreMany = definePage({
       button.disabled = true;
       replan(TYPING_PAUSE_MS);
     };
-    const advanced = [h("fieldset", null, h("legend", null, t("restore.hosts")), h("div", { class: "chips" }, targets.map((box) => h("label", null, box, box.value)))), field(t("restore.folder"), folder), field(t("restore.switch"), network)];
+    const advanced = [h("fieldset", null, h("legend", null, t("restore.hosts")), h("div", { class: "chips" }, targets.map((box) => h("label", null, box, box.value)))), field(t("restore.folder"), folder), field(t("restore.switch"), network), discard.label];
     replan();
     return [
       title,
@@ -130,15 +131,16 @@ function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
     h(
       "li",
       null,
-      h("div", { class: "spread" }, h("strong", null, one.name || one.vm_name), badge(level[one.state] ?? "plain", word("planned", one.state))),
+      h("div", { class: "spread" }, h("strong", null, one.name || one.vm_name), one.unchecked ? badge("warn", t("restore.unchecked")) : badge(level[one.state] ?? "plain", word("planned", one.state))),
       one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
       one.obstacles.map((what) => problem({ level: "bad", what })),
       ["restore", "left out"].includes(one.state) && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
       one.state === "restore" && one.outline && folded(t("plan"), restoreOutline(one.outline)),
       restoreEffects(one.effects),
     );
-  const rank = (one) => ["restore", "blocked"].indexOf(one.state);
+  const rank = (one) => ["restore", "unchecked", "blocked"].indexOf(one.unchecked ? "unchecked" : one.state);
   const blockedFirst = restores.toSorted((a, b) => rank(b) - rank(a));
   const room = (volume) => h("p", { class: "quiet" }, t("restore.volume", { path: volume.path, needed: bytes(volume.needed_bytes), free: bytes(volume.free_bytes) }));
-  return [h("ul", { class: "rows", tabindex: 0 }, blockedFirst.slice(0, MAX_LISTED).map(row)), restores.length > MAX_LISTED && h("p", null, t("andMore", { n: restores.length - MAX_LISTED })), volumes.filter((volume) => volume.vms > 0).map(room)];
+  const unchecked = restores.filter((one) => one.unchecked).length;
+  return [unchecked > 0 && problem({ level: "warn", what: t("restore.uncheckedVms", { count: unchecked, total: restores.length }) }), h("ul", { class: "rows", tabindex: 0 }, blockedFirst.slice(0, MAX_LISTED).map(row)), restores.length > MAX_LISTED && h("p", null, t("andMore", { n: restores.length - MAX_LISTED })), volumes.filter((volume) => volume.vms > 0).map(room)];
 }

@@ -9,7 +9,7 @@ import { badge, diskName, failure, field, folded, may, me, option, pageTitle, po
 import { definePage } from "../routes.js";
 import { mayRollBack, rollbackButton } from "../remedies.js";
 import { restoreEffects, restoreOutline } from "../restore-effects.js";
-import { pointDoubt, riskChoices } from "../restore-risks.js";
+import { discardChoice, pointDoubt, riskChoices } from "../restore-risks.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
 
@@ -21,7 +21,8 @@ const BOOT_CHECK_SECONDS = 300;
 export const restore = definePage({
   async load({ vm }) {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
-    return { ...found, ...hosts };
+    // A way back comes last, so that it is never chosen by default.
+    return { ...found, ...hosts, points: [...found.points, ...found.ways_back] };
   },
   render(data, { vm: wanted, mode = "" }, query) {
     const name = data.vm?.name ?? data.points[0]?.vm_name ?? wanted;
@@ -86,6 +87,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const button = h("button", { type: "submit" }, instant ? t("restore.startNow") : t("startRestore"));
   const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
   const risks = riskChoices();
+  const skip = discardChoice(keep);
   const inPlace = () => original.checked && !lost;
   // A VM is replaced where it is, unless its host is down.
   const staysOnItsHost = () => inPlace() && hosts.some((one) => one.name === vm.host && one.state.startsWith("up"));
@@ -101,11 +103,11 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
     checkpoint: checkpoint.value.trim(),
     discard_saved_state: discard.checked,
     boot_check_seconds: boot.checked ? BOOT_CHECK_SECONDS : 0,
-    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, connect: connect.checked, highly_available: role.checked } : { overwrite: inPlace(), keep_replaced: inPlace() && keep.checked }),
+    ...(copy.checked ? { name: newName.value, disconnect: !connect.checked, connect: connect.checked, highly_available: role.checked } : { overwrite: inPlace(), keep_replaced: inPlace() && keep.checked, discard: inPlace() && skip.box.checked }),
     ...risks.accepted(),
   });
   const forCopy = h("div", { class: "more" }, field(t("copyName"), newName), option(connect, t("connect"), t("restore.connectHint")), option(role, t("restore.role")));
-  const forReplace = h("div", { class: "more" }, h("p", null, badge("warn", t("restore.inPlaceNote", { vm: name }))), field(t("typeName", { name }), typed), option(keep, t("restore.keepReplaced")));
+  const forReplace = h("div", { class: "more" }, h("p", null, badge("warn", t("restore.inPlaceNote", { vm: name }))), field(t("typeName", { name }), typed), option(keep, t("restore.keepReplaced")), skip.label);
   const hostField = field(t("host"), host);
   let blocked = true;
   const show = () => {
@@ -173,12 +175,12 @@ function planned(/** @type {Api.RestorePlan} */ plan, instant) {
     plan.replaces ? t("planReplaces", { name: plan.replaces, host: plan.host }) : t("planFor", { name: plan.name, host: plan.host, bytes: bytes(plan.disk_bytes) }),
     instant && t("restore.planInstant"),
     plan.expected_ms > 0 && t("planTime", { time: duration(plan.expected_ms) }),
-    ...plan.remarks.filter((remark) => !plan.warnings.includes(remark)),
+    ...plan.remarks.filter((remark) => !plan.warnings.includes(remark) && remark !== plan.unchecked),
     t("planChecks"),
   ];
   return [
     plan.obstacles.map((what) => problem({ level: "bad", what })),
-    plan.warnings.map((what) => problem({ level: "warn", what })),
+    [plan.unchecked, ...plan.warnings].filter(Boolean).map((what) => problem({ level: "warn", what })),
     h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))),
     restoreOutline(plan.outline),
     restoreEffects(plan.effects),

@@ -76,6 +76,7 @@ export const vm = definePage({
       found && windowCard(found),
       h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
+      data.ways_back.length > 0 && waysBackCard(data, wanted),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
       statistics(data),
@@ -185,6 +186,20 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: (point) => moment(point.taken_unix_ms), actions: may("operator") && actions }),
     listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter({ day: "", all: true }) }, t("showAll", { n: points.length }))),
   );
+}
+
+/** The states that rollbacks and replacements have discarded. */
+function waysBackCard(/** @type {Api.VmDetails} */ { vm: found, ways_back: points }, wanted) {
+  const holding = (/** @type {Api.RecoveryPoint} */ point) => (point.hold ? action(t("remedy.release"), () => release([point])) : action(t("action.hold"), () => hold([point])));
+  /** @type {Column<Api.RecoveryPoint>[]} */
+  const columns = [
+    { title: t("taken"), main: true, cell: (point) => h("a", { class: "whole", href: `#/jobs/${point.way_back_of}` }, moment(point.taken_unix_ms)) },
+    { title: t("state"), text: true, cell: (point) => [pointState(point, null), point.hold && h("span", { class: "tag", title: point.hold }, t("vm.held"))] },
+    { title: "Id", minor: true, cell: (point) => id(point.point_id) },
+    { title: "", cell: (point) => h("span", { class: "buttons" }, mayRollBack(found) && rollbackButton(wanted, point.point_id), restoreLink(wanted, point.point_id), filesLink(wanted, point.point_id), may("admin") && holding(point)) },
+  ];
+
+  return card(t("vm.waysBack"), h("p", { class: "quiet" }, t("vm.waysBackHint")), table(columns, points, { label: t("vm.waysBack") }));
 }
 
 /** What is wrong with a point, what protects it, where its off-site copies are, and which checks it passed. */

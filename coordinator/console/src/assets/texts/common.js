@@ -101,6 +101,7 @@ addTexts({
   read: ["Read", "Gelesen", "读取"],
   sent: ["Sent", "Gesendet", "发送"],
   noPoints: ["No recovery point yet", "Noch kein Wiederherstellungspunkt", "还没有恢复点"],
+  wayBack: ["Way back", "Rückweg", "回退点"],
   mayBeEncrypted: ["May be encrypted", "Möglicherweise verschlüsselt", "可能已被加密"],
   suspect: ["Suspect", "Verdächtig", "可疑"],
   latestJobs: ["Latest jobs", "Letzte Aufträge", "最近的任务"],

@@ -14,6 +14,8 @@ addTexts({
   "vm.passed": ["Passed", "Bestanden", "已通过"],
   "vm.testNow": ["Test now", "Jetzt testen", "立即测试"],
   "vm.points": ["Recovery points", "Wiederherstellungspunkte", "恢复点"],
+  "vm.waysBack": ["Ways back", "Rückwege", "回退点"],
+  "vm.waysBackHint": ["These are the states that rollbacks and replacements have discarded. They are no backups, and are removed after the delete delay unless they are held.", "Diese Zustände wurden beim Zurücksetzen oder Ersetzen verworfen. Sie sind keine Sicherungen und werden nach der Löschfrist entfernt, sofern sie nicht aufbewahrt werden.", "这些是回滚或替换时被丢弃的状态。它们不是备份，除非被保留，否则会在删除延迟期后移除。"],
   "vm.pointsHint": ["Tick recovery points to verify, test, hold, lock or delete them.", "Punkte ankreuzen, um sie zu prüfen, zu testen, aufzubewahren, zu sperren oder zu löschen.", "勾选恢复点即可校验、测试、保留、锁定或删除。"],
   "vm.held": ["On hold", "Wird aufbewahrt", "已保留"],
   "vm.replayLog": ["To recover the database to a point in time, run this on its server:", "Um die Datenbank auf einen Zeitpunkt wiederherzustellen, führen Sie dies auf ihrem Server aus:", "要恢复到某一时刻，请在其服务器上运行："],

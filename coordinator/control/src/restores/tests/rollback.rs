@@ -1,11 +1,10 @@
 //! A rollback is a restore in place that makes no VM.
 
-use outrider_proto::model::HostFeature;
 use outrider_state::jobs::RollbackScope;
 
 use super::*;
 
-fn rollback(scope: RollbackScope) -> RestoreSpec {
+pub(super) fn rollback(scope: RollbackScope) -> RestoreSpec {
     RestoreSpec { kind: RestoreKind::Rollback(scope), ..in_place() }
 }
 
@@ -13,11 +12,6 @@ fn rollback(scope: RollbackScope) -> RestoreSpec {
 fn crowded_site() -> (Site, VmKey, PointId) {
     let mut site = Site::new([3, 3]);
     let (vm, point) = site.vm(1, &["V1"]);
-
-    let host = site.world.state.hosts.get_mut("hv1").expect("known");
-    let mut capabilities = outrider_proto::model::Capabilities::of_legacy_agent("hyperv");
-    capabilities.features.push(HostFeature::Rollback.as_str().into());
-    host.capabilities = Some(capabilities);
     (site, vm, point)
 }
 

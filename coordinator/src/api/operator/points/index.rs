@@ -175,6 +175,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         parent: None,
         log: LogEntry::from_json(&point.log).map(Into::into),
         taken_of: None,
+        way_back: None,
         domain: None,
         omitted: point.omitted_disks(),
         content: point.content(),
@@ -247,7 +248,11 @@ mod tests {
             let named = names::point(state, "", &name).map(|point| point.id).ok();
             assert_eq!(named, (mark == marked).then_some(sound), "a suspect one needs its id");
             assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
-            let listed = crate::api::operator::list_points(state, &name).expect("a VM");
+            let listed = crate::api::operator::list_points(
+                state,
+                &rpc::ListPointsRequest { vm: name.clone(), with_ways_back: false },
+            )
+            .expect("a VM");
             assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());
         }
     }

@@ -46,6 +46,11 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
     let flags = findings.risks.iter().map(|risk| risk.option.trim_start_matches('-').to_owned());
     let risk_options = BTreeSet::from_iter(flags);
 
+    let mut outline = vm.restore.as_ref().and_then(|restore| outline(state, restore));
+    if let Some(way_back) = outline.as_mut().and_then(|outline| outline.way_back.as_mut()) {
+        way_back.expected_bytes = vm.way_back_bytes;
+    }
+
     rpc::PlannedRestore {
         vm_name: name_of(&intent.instance).unwrap_or_else(|| intent.point.vm_name.clone()),
         vm: Some((&intent.instance).into()),
@@ -65,9 +70,10 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
         // Released clients show only the remarks.
         remarks: [&warnings[..], &findings.remarks[..]].concat(),
         warnings,
-        outline: vm.restore.as_ref().and_then(|restore| outline(state, restore)),
+        outline,
         job: None,
         effects: None,
+        unchecked: String::new(),
     }
 }
 
@@ -128,6 +134,7 @@ pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::Res
         copy_warnings: row.warnings,
         outline: row.outline,
         effects: row.effects,
+        unchecked: row.unchecked,
     }
 }
 

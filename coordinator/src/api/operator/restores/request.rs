@@ -14,7 +14,7 @@ use outrider_proto::rpc;
 use outrider_proto::standby::is_standby_name;
 use outrider_proto::test_vms::is_ignored_in;
 use outrider_state::State;
-use outrider_state::jobs::{RestoreKind, RestoreOptions, RollbackScope};
+use outrider_state::jobs::{RestoreKind, RestoreOptions, RollbackScope, WayBackChoice};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestore;
 use tonic::Status;
@@ -317,6 +317,17 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
         check.port.parse::<GuestPort>().map_err(Status::invalid_argument)?;
     }
 
+    let way_back = match (request.discard, request.keep_replaced) {
+        (true, true) => {
+            return Err(Status::invalid_argument(
+                "the present state of a VM is kept or discarded: choose one",
+            ));
+        }
+        (true, false) => WayBackChoice::Skip,
+        (false, true) => WayBackChoice::Hold,
+        (false, false) => WayBackChoice::Store,
+    };
+
     let switches = request.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
     let options = RestoreOptions {
         keep_guid: request.keep_guid,
@@ -332,6 +343,7 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
         with_checkpoints: request.with_checkpoints,
         checkpoint: request.checkpoint.clone(),
         keep_replaced: request.keep_replaced,
+        way_back,
         boot_check: request.boot_check.clone().map(Into::into),
         ..RestoreOptions::default()
     };
@@ -360,6 +372,7 @@ fn check_rollback_options(request: &rpc::RestoreRequest) -> Result<(), Status> {
         again: request.again,
         force: request.force,
         keep_replaced: request.keep_replaced,
+        discard: request.discard,
         power_on: request.power_on,
         boot_check: request.boot_check.clone(),
         skip_preview: request.skip_preview,

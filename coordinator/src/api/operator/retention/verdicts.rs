@@ -7,6 +7,7 @@ use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::retention::DeletedPoint;
 use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::retention::moment;
 use outrider_state::retention::policy::RetentionVerdict;
 
 use crate::api::operator::{OperatorService, view};
@@ -67,6 +68,17 @@ impl RetentionContext {
                 let name = &target.settings.name;
                 reasons.push(format!("its copy on {name:?} was deleted before, and is not kept"));
             }
+        }
+        if let Some(mark) = point.way_back {
+            let end = if hold.is_some() {
+                "its hold is released, and then for the delete delay".to_owned()
+            } else {
+                moment(self.timers.end_ms(mark.since_ms, self.delay_ms))
+            };
+            reasons.push(format!(
+                "it is the way back from restore {}, and stays until {end}",
+                mark.restore
+            ));
         }
         rpc::KeptPoint {
             point: Some(view::point(state, point)),

@@ -8,8 +8,8 @@ use super::{
     BootCheck, Continuation, DiskPlace, DiskRestore, FileSelection, Restore, RestoreKind,
     RestoreOptions, RestoreOrder, RestorePurpose, RollbackScope,
 };
-use crate::jobs::JobEnd;
 use crate::jobs::takeover::TakeoverOffer;
+use crate::jobs::{JobEnd, WayBackChoice};
 use crate::points::test_restores::TestRestore;
 
 /// At most one of `instant`, `test`, `files`, `disk` and `rollback` is set.
@@ -44,6 +44,8 @@ pub(super) struct StoredRestore {
     checkpoint: String,
     #[serde(default)]
     keep_replaced: bool,
+    #[serde(default, skip_serializing_if = "WayBackChoice::is_default")]
+    way_back: WayBackChoice,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     replace: String,
     #[serde(default)]
@@ -102,6 +104,7 @@ impl From<StoredRestore> for Restore {
             with_checkpoints: stored.with_checkpoints,
             checkpoint: stored.checkpoint,
             keep_replaced: stored.keep_replaced,
+            way_back: stored.way_back,
             replace: stored.replace,
             boot_check: stored.boot_check,
             volume: stored.volume,
@@ -165,6 +168,7 @@ impl From<Restore> for StoredRestore {
             with_checkpoints: options.with_checkpoints,
             checkpoint: options.checkpoint,
             keep_replaced: options.keep_replaced,
+            way_back: options.way_back,
             replace: options.replace,
             boot_check: options.boot_check,
             volume: options.volume,

@@ -28,6 +28,11 @@ pub(super) enum KeepReason {
     #[error("--keep-replaced was given")]
     Requested,
     #[error(
+        "its present data could not be stored as a recovery point ({0}); delete it if you no \
+         longer need that data"
+    )]
+    NotStored(String),
+    #[error(
         "it is not a regular file of this host, and a restore never writes to or deletes a device, a link or a network disk"
     )]
     NotAFile,

@@ -200,6 +200,13 @@ impl Coordinator for Link {
         self.call(method!(AgentClient::offer_restore), request).await.map(drop)
     }
 
+    async fn store_way_back(
+        &self,
+        request: rpc::StoreWayBackRequest,
+    ) -> Result<rpc::StoreWayBackReply, CoordinatorError> {
+        self.call(method!(AgentClient::store_way_back), request).await
+    }
+
     async fn finish(&self, request: rpc::FinishRequest) -> Result<(), CoordinatorError> {
         let request = self.observe(request, |agent, request| agent.observe_finish(request)).await;
         self.call(method!(AgentClient::finish), request).await.map(drop)

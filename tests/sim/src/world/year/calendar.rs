@@ -138,7 +138,7 @@ impl Staff {
         let can_progress = |job: &Job| match &job.work {
             Work::Restore(_) => true,
             Work::Standby(step) => !self.world.vms.is_down(&step.host),
-            Work::Backup { .. } | Work::Cleanup { .. } => {
+            Work::Backup { .. } | Work::Cleanup { .. } | Work::WayBack(_) => {
                 let id = job.vm.to_string();
                 self.instances().iter().any(|instance| instance.is_reachable && instance.id == id)
             }

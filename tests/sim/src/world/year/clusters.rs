@@ -299,7 +299,6 @@ impl Staff {
             notes: vm.definition.notes.clone(),
             image: vm.image.display().to_string(),
             data: data_of(&vm.disk),
-            kept_data: vm.kept_disk.as_deref().map(data_of),
             is_running: vm.is_running,
             is_connected: !vm.definition.is_disconnected,
             has_checkpoint: !vm.checkpoints.is_empty(),

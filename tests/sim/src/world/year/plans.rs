@@ -112,7 +112,6 @@ impl VmPlan {
             disks: disks.collect(),
             role,
             starts: outline.starts,
-            keeps_state: outline.keeps_replaced_disks,
             files: files.collect(),
             warnings: self.warnings.clone(),
             ..footprint::Plan::default()

@@ -14,7 +14,7 @@ use super::footprints::{ending, id_of_key};
 use super::plans::{Plan, VmPlan, command_line, single_request};
 use crate::world::rpc::method;
 use crate::year::oracle::{
-    Instance, Intent, Interruption, RestoreResult, RollbackReport, Wish, is_encrypted,
+    Instance, Intent, Interruption, Point, RestoreResult, RollbackReport, Wish, is_encrypted,
 };
 use crate::year::story::{Course, PointChoice, Purpose, Restore, YEAR_HOSTS};
 
@@ -355,6 +355,14 @@ impl Staff {
             job_failure: started.refusal.filter(|_| plan.obstacles.is_empty()),
             before,
             after: self.instances(),
+            ways_back: self.ways_back(&planned_jobs).await,
+            keeps_unstored_files: planned_jobs
+                .iter()
+                .flat_map(|(_, job)| &job.warnings)
+                .chain(&plan.warnings())
+                .any(|warning| {
+                    warning.contains(" be stored") || warning.contains("in no recovery point")
+                }),
             was_volume_full: self.world.vms.cluster_facts().are_volumes_full,
             is_for_one_vm: command.vms.len() == 1,
             has_new_guid: command.options.as_ref().is_some_and(|options| options.new_guid),
@@ -378,6 +386,20 @@ impl Staff {
         self.tell(format!("  the command {outcome}"));
         self.judge_footprint(snapshot, &planned_jobs, restore.agent_killed_after.is_some()).await;
         Some(result)
+    }
+
+    /// The points to which these jobs offer to go back.
+    async fn ways_back(&self, jobs: &[(VmPlan, rpc::Job)]) -> Vec<Point> {
+        let request = rpc::ListPointsRequest { vm: String::new(), with_ways_back: true };
+        let listing = self.world.ask(method!(OperatorClient::list_points), request).await;
+        let mut points = listing.expect("the coordinator runs").points;
+
+        let offers = Vec::from_iter(jobs.iter().filter_map(|(_, job)| job.way_back.as_ref()));
+        points.retain(|point| offers.iter().any(|offer| offer.point_id == point.point_id));
+        if !points.is_empty() {
+            self.world.recorder.reach("a way back was stored");
+        }
+        points.into_iter().map(|point| self.with_content(point)).collect()
     }
 
     async fn confirm(&self, jobs: &[rpc::Job]) {
@@ -412,11 +434,7 @@ impl Staff {
         if command.before_change && !command.group.is_empty() && !points.is_empty() {
             self.world.recorder.reach("a group's attack was rolled back");
         }
-        RollbackReport {
-            points,
-            keeps_state: options.keep_replaced,
-            undoes_attack: command.before_change,
-        }
+        RollbackReport { points, undoes_attack: command.before_change }
     }
 
     fn add_job_result(&self, job: &rpc::Job, is_new: bool, result: &mut RestoreResult) {

@@ -44,6 +44,10 @@ pub(crate) struct RestoreResult {
     pub(crate) job_failure: Option<String>,
     pub(crate) before: Vec<Instance>,
     pub(crate) after: Vec<Instance>,
+    /// The points that its jobs name as their ways back.
+    pub(crate) ways_back: Vec<Point>,
+    /// Whether a plan or a job has said that the files of a replaced VM stay, as nothing was stored.
+    pub(crate) keeps_unstored_files: bool,
     pub(crate) was_volume_full: bool,
     /// Whether the command has named one VM or one point.
     pub(crate) is_for_one_vm: bool,
@@ -133,6 +137,7 @@ impl Oracle {
         }
 
         self.see_instances(&result.after);
+        self.judge_ways_back(result);
         if let Some(report) = &result.rollback {
             return self.judge_rollback(wishes, result, report);
         }
@@ -183,10 +188,7 @@ impl Oracle {
 
         if self.violations.len() == harmless {
             let mut others = result.before.iter().filter(|old| !replaced.contains(&old.serial));
-            let is_unchanged = |old: &Instance| {
-                result.after.contains(old) || self.is_brought_back(old, intent, wishes, result)
-            };
-            if let Some(old) = others.find(|old| !is_unchanged(old)) {
+            if let Some(old) = others.find(|old| !result.after.contains(old)) {
                 let text = format!("{} ({}) was removed, stopped or changed", old.name, old.id);
                 let kind = match result.interruption {
                     None => "restore-changes-other-vm",
@@ -213,18 +215,27 @@ impl Oracle {
         self.violations.len() == harmless
     }
 
-    /// A VM that was already removed comes back without its checkpoints, as its plan has said.
-    fn is_brought_back(
-        &self,
-        old: &Instance,
-        intent: &Intent,
-        wishes: &[Wish],
-        result: &RestoreResult,
-    ) -> bool {
-        let is_wished = wishes.iter().any(|wish| self.vms[&wish.vm].current().serial == old.serial);
-        let without_checkpoint = Instance { kept_data: None, ..old.clone() };
+    /// Whatever an instance has held must be in it, in a way back, or in files that have stayed.
+    fn judge_ways_back(&mut self, result: &RestoreResult) {
+        if result.keeps_unstored_files || result.interruption == Some(Interruption::Discard) {
+            return;
+        }
 
-        *intent == Intent::Overwrite && is_wished && result.after.contains(&without_checkpoint)
+        for old in &result.before {
+            let is_unchanged =
+                result.after.iter().any(|new| (&new.id, new.data) == (&old.id, old.data));
+            let is_stored = result
+                .ways_back
+                .iter()
+                .any(|point| (point.serial, point.data) == (old.serial, old.data));
+
+            if !is_unchanged && !is_stored {
+                self.violate(
+                    "overwrite-has-no-way-back",
+                    format!("{} ({}) has lost its data", old.name, old.id),
+                );
+            }
+        }
     }
 
     pub(super) fn note_command(&mut self, wishes: &[Wish], result: &RestoreResult) {

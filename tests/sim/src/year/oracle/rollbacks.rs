@@ -8,8 +8,6 @@ use super::{Instance, Oracle, RestoreResult, Wish};
 pub(crate) struct RollbackReport {
     /// By the id of each instance that was rolled back, the id of its point.
     pub(crate) points: BTreeMap<String, String>,
-    /// Whether the command has asked to keep the replaced state.
-    pub(crate) keeps_state: bool,
     /// Whether it had `--before-change`.
     pub(crate) undoes_attack: bool,
 }
@@ -31,7 +29,7 @@ impl Oracle {
             let new = result.after.iter().find(|new| new.serial == old.serial);
             let fault = match (new, report.points.get(&old.id)) {
                 (None, _) => Some(("rollback-removes-vm", "is gone")),
-                (Some(new), Some(point)) => self.fault_of_rolled_back(old, new, point, report),
+                (Some(new), Some(point)) => self.fault_of_rolled_back(old, new, point),
                 (Some(new), None) if new.data != old.data => {
                     Some(("rollback-is-not-reported", "has other data, and no job says so"))
                 }
@@ -66,10 +64,8 @@ impl Oracle {
         old: &Instance,
         new: &Instance,
         point_id: &str,
-        report: &RollbackReport,
     ) -> Option<(&'static str, &'static str)> {
         let point = self.points.iter().find(|known| known.point.id == point_id);
-        let kept_data = if report.keeps_state { Some(old.data) } else { old.kept_data };
 
         let runs_elsewhere = self.vms.values().any(|vm| {
             let current = vm.current();
@@ -80,8 +76,6 @@ impl Oracle {
 
         if point.is_none_or(|known| known.point.data != new.data) {
             Some(("rollback-leaves-other-data", "lacks the data of the point that its job names"))
-        } else if new.kept_data != kept_data {
-            Some(("rollback-loses-kept-state", "has a checkpoint with other data, or none"))
         } else if runs_elsewhere && new.is_running && !old.is_running {
             Some(("rollback-starts-running-vm", "was started, although its VM runs elsewhere"))
         } else {

@@ -1,0 +1,96 @@
+//! Stores the state that a rollback discards. If that fails, the rollback is refused.
+
+use outrider_disk::{ByteRange, RangeSet};
+use outrider_hypervisor::PowerState;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::manifest::Manifest;
+
+use super::Rollback;
+use super::plan::{DiskPair, RollbackPlan};
+use crate::backup::changed_ranges::DiskChanges;
+use crate::backup::cleanup;
+use crate::job::JobError;
+use crate::restore::fetch_manifest;
+use crate::restore::in_place::root_of;
+use crate::restore::way_back::{self, GuestState};
+
+impl Rollback<'_> {
+    /// Returns the manifest of a preliminary point, unless the VM is at rest or needs no way back.
+    pub(super) async fn store_running_vm(
+        &self,
+        plan: &RollbackPlan,
+    ) -> Result<Option<ChunkId>, JobError> {
+        if self.work.skips_way_back || self.is_at_rest().await? {
+            return Ok(None);
+        }
+        self.store(plan, GuestState::Running).await.map(Some)
+    }
+
+    /// Halts the VM, and returns the manifest of the way back. The stop must be recorded.
+    pub(super) async fn store_halted_vm(
+        &self,
+        plan: &RollbackPlan,
+    ) -> Result<Option<ChunkId>, JobError> {
+        if self.work.skips_way_back {
+            return Ok(None);
+        }
+        if !self.is_at_rest().await? {
+            self.host.halt(&self.context.lease, self.vm).await?;
+        }
+
+        let manifest = self.store(plan, GuestState::Halted).await?;
+        if self.inputs().power().await? == PowerState::Running {
+            return Err(self.disturbed());
+        }
+
+        self.context.phase("turning the VM off");
+        Ok(Some(manifest))
+    }
+
+    /// The halted VM holds the trees of its way back, so `--quick` need not ask change tracking again.
+    pub(super) async fn changes_since_way_back(
+        &self,
+        plan: &RollbackPlan,
+        way_back: ChunkId,
+    ) -> Result<Vec<DiskChanges>, JobError> {
+        let manifest = fetch_manifest(&self.reader, way_back).await?;
+
+        let changes = plan.disks.iter().map(|pair| DiskChanges {
+            slot: pair.own.slot.clone(),
+            since_base: stored_tree(&manifest, pair, plan.manifest.chunk_size)
+                .ok_or_else(|| "its last backup has another size or chunk size".to_owned()),
+        });
+        Ok(changes.collect())
+    }
+
+    async fn store(&self, plan: &RollbackPlan, guest: GuestState) -> Result<ChunkId, JobError> {
+        let slots = plan.disks.iter().map(|pair| &pair.own.slot);
+        let stored = way_back::store(self.context, self.vm, guest).await?;
+        let settled = cleanup::settle_disks(self.context, self.message, self.vm).await;
+
+        match stored.and_then(|state| state.with_disks(slots)) {
+            Ok(state) => settled.map(|()| state.manifest),
+            Err(failure) => Err(failure.refuse_rollback(&self.message.vm_name)),
+        }
+    }
+
+    /// A saved VM writes nothing, and its memory belongs to its state.
+    async fn is_at_rest(&self) -> Result<bool, JobError> {
+        Ok(matches!(self.inputs().power().await?, PowerState::Off | PowerState::Saved))
+    }
+}
+
+/// The tree of a disk, and the ranges that the backup has left out of it.
+fn stored_tree(
+    manifest: &Manifest,
+    pair: &DiskPair,
+    chunk_size: u32,
+) -> Option<(ChunkId, RangeSet)> {
+    let disk = manifest.disks.iter().find(|disk| disk.slot == pair.own.slot)?;
+    if disk.size != pair.wanted.size || manifest.chunk_size != chunk_size {
+        return None;
+    }
+
+    let excluded = disk.excluded.iter().map(|&(start, len)| ByteRange::new(start, len));
+    Some((root_of(disk).ok()?, excluded.collect()))
+}
