@@ -299,8 +299,10 @@ async fn survived(lease: &Lease, attempt: impl Future<Output = ()>) -> bool {
 }
 
 async fn run_attempt(agent: &Agent, context: JobContext, message: rpc::JobLease, lease: &Lease) {
+    let writes_in_place = message.work.as_ref().is_some_and(writes_into_existing_vm);
     let mut attempt = attempt::run(context, message).boxed();
-    tokio::select! {
+
+    let is_good = tokio::select! {
         lost = lease.lost() => {
             agent.metrics.leases_lost.inc();
             tracing::warn!(reason = %lost, "job stopped on this host");
@@ -310,6 +312,7 @@ async fn run_attempt(agent: &Agent, context: JobContext, message: rpc::JobLease,
                 _ = &mut attempt => {}
                 () = lease.calls_ended() => {}
             }
+            false
         }
         good = &mut attempt => {
             // The job may notice the loss first, at its next step.
@@ -319,7 +322,22 @@ async fn run_attempt(agent: &Agent, context: JobContext, message: rpc::JobLease,
                 (false, true) => agent.metrics.leases_lost.inc(),
                 (false, false) => agent.metrics.jobs_bad.inc(),
             };
+            good
         }
+    };
+
+    if writes_in_place && !is_good {
+        agent.write_interrupted.notify_one();
+    }
+}
+
+fn writes_into_existing_vm(work: &Work) -> bool {
+    use rpc::StandbyAction::{CheckReturn, WriteAhead, WriteBack};
+
+    match work {
+        Work::Rollback(_) => true,
+        Work::Standby(work) => matches!(work.action(), CheckReturn | WriteAhead | WriteBack),
+        _ => false,
     }
 }
 
@@ -342,15 +360,7 @@ fn context(
     if matches!(message.work, Some(Work::Backup(_) | Work::ExtendedBackup(_))) {
         store = store.for_backup();
     }
-    // A VM that runs from its recovery point must not wait for the end of a pause.
-    let restores = match &message.work {
-        Some(Work::Restore(work)) => RestoreMode::parse(work) != RestoreMode::Instant,
-        Some(Work::Standby(work)) => !work.is_urgent,
-        work => matches!(
-            work,
-            Some(Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_))
-        ),
-    };
+    let restores = message.work.as_ref().is_some_and(is_under_restore_limit);
     let pool = if restores && agent.bandwidth.is_limited() {
         &agent.restore_pool
     } else if agent.bandwidth.has_share(lease.job()) {
@@ -385,6 +395,24 @@ fn context(
         streams: agent.streams.clone(),
         command_reports: HookReports::default(),
     })
+}
+
+/// Every job that reads a recovery point onto this host is limited, unless a VM that runs from its
+/// point or is failing over would have to wait for the end of a pause.
+fn is_under_restore_limit(work: &Work) -> bool {
+    match work {
+        Work::Restore(work) | Work::ExtendedRestore(work) => {
+            RestoreMode::parse(work) != RestoreMode::Instant
+        }
+        Work::Standby(work) => !work.is_urgent,
+        Work::Rollback(work) => !work.undo,
+        Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_) => true,
+        Work::Backup(_)
+        | Work::ExtendedBackup(_)
+        | Work::Cleanup(_)
+        | Work::UndoRestore(_)
+        | Work::DiscardRestore(_) => false,
+    }
 }
 
 #[cfg(test)]
