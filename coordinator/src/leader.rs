@@ -12,7 +12,7 @@ pub(crate) mod primaries;
 mod protection;
 mod queries;
 mod requests;
-mod restore_previews;
+pub(crate) mod restore_previews;
 mod runner;
 mod screenshots;
 mod settings;

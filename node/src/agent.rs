@@ -7,8 +7,10 @@
 //! | `watcher` | what the hypervisor reports: a full inventory, then differences |
 //! | `free_space` | free space for restored VMs, when the leader asks |
 //! | `restore_preview` | what a restore would do here, when the leader asks |
+//! | `plans` | the readings of this host that the questions of each plan share |
 //! | `survey` | backup artifacts on this host, when the leader asks |
 //! | `support` | this host's support bundle, when the leader asks |
+//! | `unfinished_writes` | settles interrupted rollbacks and failbacks, also without a leader |
 //! | `standbys` | surveys the standby VMs, also without a leader, and reports them |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
@@ -22,6 +24,7 @@ mod jobs;
 mod late_hooks;
 mod leader_link;
 mod messages;
+mod plans;
 mod queries;
 mod restore_preview;
 mod session;
@@ -29,6 +32,7 @@ mod standbys;
 pub mod status;
 mod support;
 mod survey;
+mod unfinished_writes;
 mod watcher;
 
 use std::sync::Arc;
@@ -96,10 +100,11 @@ pub struct Agent {
     pub(crate) commands: Arc<hooks::HostHooks>,
     /// Where its jobs get their streams.
     pub streams: Arc<StreamSources>,
-    /// Dry runs of restores share one folder for their trial imports.
-    pub(crate) trial_lock: tokio::sync::Mutex<()>,
+    pub(crate) trials: crate::restore::PreviewTrials,
     /// The last survey of this host's standbys.
     pub(crate) standbys: watch::Sender<StandbyReports>,
+    /// A rollback or a failback may have left work on this host.
+    pub(crate) write_interrupted: tokio::sync::Notify,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -136,6 +141,7 @@ impl Agent {
             environment;
         let bandwidth = Arc::new(Bandwidth::new(&config.bandwidth, clock.clone(), &metrics));
         let pool = config.limits.pool();
+        let trials = crate::restore::PreviewTrials::new(config.scratch_dir.clone());
         Ok(Arc::new(Self {
             fabric: fabric_of(&config)?,
             generation: Generation::open(&config.identity_dir)?,
@@ -153,8 +159,9 @@ impl Agent {
             metrics,
             network,
             boot_id: rand::random(),
-            trial_lock: tokio::sync::Mutex::default(),
+            trials,
             standbys: watch::Sender::default(),
+            write_interrupted: tokio::sync::Notify::new(),
             commands: Arc::new(hooks::HostHooks::new(config.commands.clone())),
             streams: Arc::new(StreamSources {
                 configured: config.streams.clone(),

@@ -8,6 +8,7 @@ pub(crate) mod failures;
 pub(crate) mod files;
 pub(crate) mod files_by_hosts;
 mod footprint;
+mod group_plans;
 pub(crate) mod guardians;
 pub(crate) mod instant_recovery;
 mod kept_disks;

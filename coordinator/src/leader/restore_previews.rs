@@ -1,5 +1,6 @@
 //! Asks a host what a restore, or an operation on a standby, would do there.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_control::leases::preview_request;
@@ -18,8 +19,36 @@ use super::Leader;
 
 /// A host that has just been cut off still counts as attached.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// However much time a large plan has left. An agent ends all checks of a VM after 30 seconds.
+const MAX_TRIAL_TIME: Duration = Duration::from_secs(15);
+
+/// Marks the questions of one plan, for all of which a host reads its VMs and disks once. Such a
+/// reading grows old, so the question of a job must not have a number.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlanNumber(u64);
+
+impl PlanNumber {
+    pub(crate) fn mark(self, questions: &mut BTreeMap<String, rpc::RoomQuestion>) {
+        for question in questions.values_mut() {
+            question.plan = self.0;
+        }
+    }
+}
+
+/// What a host is to check of a planned job.
+#[derive(Clone, Copy)]
+pub(crate) struct PreviewOptions<'a> {
+    pub(crate) plan: PlanNumber,
+    pub(crate) ignore_conflicts: bool,
+    pub(crate) with_trial: bool,
+    pub(crate) used_files: &'a UsedFiles,
+}
 
 impl Leader {
+    pub(crate) fn begin_plan(&self) -> PlanNumber {
+        PlanNumber(self.next_serial())
+    }
+
     /// The plan of an operation on the standby of `vm`, with what the hosts of both sides find.
     pub(crate) async fn plan_switch(
         &self,
@@ -47,6 +76,10 @@ impl Leader {
             items.extend(
                 preview.remarks.iter().map(|remark| PlanItem::new(PlanItem::WARNING, remark)),
             );
+            if !preview.unchecked.is_empty() {
+                let text = format!("The host's checks failed: {}", preview.unchecked);
+                items.push(PlanItem::new(PlanItem::WARNING, &text));
+            }
             items.extend(preview.obstacles.into_iter().map(obstacle));
         }
         items
@@ -93,16 +126,18 @@ impl Leader {
     pub(crate) async fn preview_restore(
         &self,
         job: &NewJob,
-        ignore_conflicts: bool,
+        options: PreviewOptions<'_>,
         deadline: Instant,
-        with_trial: bool,
-        used_files: &UsedFiles,
     ) -> Option<rpc::RestorePreview> {
+        let PreviewOptions { plan, ignore_conflicts, with_trial, used_files } = options;
+
         // The rest of the time is for the answer.
         let trial_time = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let trial_time = trial_time.clamp(Duration::from_millis(1), MAX_TRIAL_TIME);
         let trial_ms = if with_trial { trial_time.as_millis() as u64 } else { 0 };
 
         self.ask_for_preview(job, deadline, |request| {
+            request.plan = plan.0;
             request.ignore_conflicts = ignore_conflicts;
             request.trial_ms = trial_ms;
             request.used_files.extend(used_files.reasons.clone());
@@ -118,14 +153,18 @@ impl Leader {
         host: &str,
         files: &[String],
         change: FileChange,
+        plan: Option<PlanNumber>,
         deadline: Instant,
     ) -> UsedFiles {
         if files.is_empty() {
             return UsedFiles::default();
         }
 
-        let questions =
+        let mut questions =
             self.member().replica().read(|state| used_files::questions(state, host, files, change));
+        if let Some(plan) = plan {
+            plan.mark(&mut questions);
+        }
         let answers = self.free_space(questions, deadline).await;
 
         self.member().replica().read(|state| used_files::find(state, host, files, &answers))
@@ -136,11 +175,15 @@ impl Leader {
         &self,
         job: &NewJob,
         question: PointQuestion,
+        plan: PlanNumber,
         deadline: Instant,
     ) -> PointFacts {
-        let answer = self.ask_for_preview(job, deadline, |request| match question {
-            PointQuestion::Network => request.network_only = true,
-            PointQuestion::Sizes => request.sizes_only = true,
+        let answer = self.ask_for_preview(job, deadline, |request| {
+            request.plan = plan.0;
+            match question {
+                PointQuestion::Network => request.network_only = true,
+                PointQuestion::Sizes => request.sizes_only = true,
+            }
         });
 
         let rpc::RestorePreview { disks, kept_disks, keeps_a_switch, .. } =

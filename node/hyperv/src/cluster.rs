@@ -162,6 +162,13 @@ impl Cluster {
         }
     }
 
+    /// The same cluster for a plan. Its answers grow old, so they must not enter the host's cache.
+    pub(crate) fn for_plan(&self, provider: Provider) -> Self {
+        let cache = Arc::new(parking_lot::Mutex::new(self.cache.lock().clone()));
+
+        Self { provider, cache, ..self.cached() }
+    }
+
     /// The name of this host in Windows and its cluster.
     pub(crate) async fn this_host(&self) -> Result<NodeName, HypervisorError> {
         let doing = "read the name of this host";

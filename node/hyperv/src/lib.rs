@@ -35,7 +35,7 @@ use std::sync::Arc;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{
     BootTest, CheckpointTrees, DiskAttachment, FailoverCluster, GuardianStore, GuestFileCopy,
-    Hypervisor, InstantRecovery, PlannedVms, RollbackHost, SavedState, StandbyHost,
+    Hypervisor, InstantRecovery, PlannedVms, RollbackHost, SavedState, SharedReading, StandbyHost,
 };
 use outrider_proto::windows_names::ClusterName;
 use outrider_wmi::Wmi;
@@ -51,6 +51,7 @@ pub struct HyperV {
     config: HyperVConfig,
     realm: Option<ClusterName>,
     disk_cache: Arc<inventory::disks::DiskCache>,
+    disk_users: Arc<SharedReading<inventory::parents::DiskUsersReading>>,
     exports: Arc<instant_recovery::Exports>,
     history: Option<Arc<CallHistory>>,
 }
@@ -67,6 +68,7 @@ impl HyperV {
             config: HyperVConfig::default(),
             realm: None,
             disk_cache: Arc::default(),
+            disk_users: Arc::default(),
             exports: Arc::default(),
             history: None,
         }
@@ -143,6 +145,19 @@ impl Hypervisor for HyperV {
 
     fn cached(&self) -> Option<Arc<dyn Hypervisor>> {
         Some(Arc::new(self.with_cached_cluster()))
+    }
+
+    fn for_plan(&self) -> Option<Arc<dyn Hypervisor>> {
+        let wmi = Arc::new(provider::PlanWmi::new(self.provider.wmi.clone()));
+        let provider = provider::Provider { wmi, ..self.provider.clone() };
+
+        Some(Arc::new(Self {
+            cluster: self.cluster.for_plan(provider.clone()),
+            provider,
+            disk_cache: Arc::new(self.disk_cache.copy()),
+            disk_users: Arc::new(SharedReading::kept()),
+            ..self.clone()
+        }))
     }
 
     fn cluster(&self) -> Option<&dyn FailoverCluster> {

@@ -4,6 +4,7 @@ mod call;
 mod confirm;
 mod failure;
 mod job;
+mod plan;
 mod settings;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use outrider_wmi::{NS_VIRTUALIZATION, Object, Wmi, WmiError};
 pub(crate) use call::{Call, JOB_STARTED};
 pub(crate) use confirm::{Unconfirmed, poll};
 pub(crate) use failure::OUTAGE_TIMEOUT;
+pub(crate) use plan::PlanWmi;
 pub(crate) use settings::{differences, is_same_path};
 
 use crate::error::wmi_error;

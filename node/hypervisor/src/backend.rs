@@ -31,6 +31,13 @@ impl Backend {
         self.feature(Hypervisor::cached).map_or_else(|| self.clone(), Self::Hypervisor)
     }
 
+    /// For the checks of one plan: like [`Self::cached`], and it reads each fact about the host only
+    /// once, when it is first asked for. Nothing may be changed through it, or by its answers.
+    #[must_use]
+    pub fn for_plan(&self) -> Self {
+        self.feature(Hypervisor::for_plan).map_or_else(|| self.clone(), Self::Hypervisor)
+    }
+
     /// An optional trait of the hypervisor, by its accessor, such as [`Hypervisor::cluster`].
     pub fn feature<'a, T>(
         &'a self,

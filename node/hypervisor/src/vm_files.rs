@@ -1,11 +1,12 @@
 //! The files of an existing VM. Backends only report them; the agent decides what a restore deletes.
 
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use outrider_proto::ids::DiskId;
+use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::windows_names::WindowsPath;
 
 use crate::VmDisk;
-use crate::paths::is_same;
 
 /// The files of a VM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,14 +56,36 @@ impl From<&VmDisk> for DiskFiles {
     }
 }
 
+/// The VMs that use each file, under any name.
+#[derive(Debug, Default)]
+pub struct FileUsers(HashMap<WindowsPath, BTreeSet<VmGuid>>);
+
+impl FileUsers {
+    /// Blocks.
+    pub fn new(uses: impl IntoIterator<Item = (VmGuid, PathBuf)>) -> Self {
+        let mut users = Self::default();
+        for (vm, file) in uses {
+            users.0.entry(real_path(&file)).or_default().insert(vm);
+        }
+        users
+    }
+
+    /// Whether a VM other than `except` uses the file. Blocks.
+    #[must_use]
+    pub fn is_used(&self, file: &Path, except: Option<VmGuid>) -> bool {
+        self.0.get(&real_path(file)).into_iter().flatten().any(|vm| Some(*vm) != except)
+    }
+}
+
 /// Those of `files` that are among `used`, under any name. Blocks.
 #[must_use]
 pub fn files_among(files: &[PathBuf], used: &[PathBuf]) -> Vec<PathBuf> {
-    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let used: Vec<PathBuf> = used.iter().map(|path| real(path)).collect();
-    let is_used = |file: &&PathBuf| {
-        let file = real(file);
-        used.iter().any(|other| is_same(other, &file))
-    };
-    files.iter().filter(is_used).cloned().collect()
+    let used: HashSet<WindowsPath> = used.iter().map(|path| real_path(path)).collect();
+
+    files.iter().filter(|file| used.contains(&real_path(file))).cloned().collect()
+}
+
+/// Blocks.
+fn real_path(path: &Path) -> WindowsPath {
+    WindowsPath::new(path.canonicalize().as_deref().unwrap_or(path))
 }

@@ -49,6 +49,7 @@ use crate::backup::Checkpoints;
 use crate::backup::contention::AdminClient;
 use crate::client::Client;
 use crate::inventory::DomainTable;
+use crate::restore::files::HostReadings;
 
 /// Where libvirt keeps its state.
 const STATE_DIR: &str = "/var/lib/libvirt";
@@ -60,12 +61,14 @@ pub fn is_available() -> bool {
 }
 
 /// The domains of this host's libvirt.
+#[derive(Clone)]
 pub struct Libvirt {
     host: Arc<Host>,
     /// Lets the threads that read disks call libvirt.
     runtime: tokio::runtime::Handle,
     /// Dropping this value ends the tasks.
-    _tasks: TaskGroup,
+    _tasks: Arc<TaskGroup>,
+    readings: HostReadings,
 }
 
 /// What the backend shares with its tasks.
@@ -118,7 +121,12 @@ impl Libvirt {
             tasks: tasks.spawner(),
         });
 
-        Self { host, runtime: tokio::runtime::Handle::current(), _tasks: tasks }
+        Self {
+            host,
+            runtime: tokio::runtime::Handle::current(),
+            _tasks: Arc::new(tasks),
+            readings: HostReadings::default(),
+        }
     }
 }
 
@@ -153,6 +161,10 @@ impl Hypervisor for Libvirt {
 
     fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
         Some(self)
+    }
+
+    fn for_plan(&self) -> Option<Arc<dyn Hypervisor>> {
+        Some(Arc::new(Self { readings: HostReadings::kept(), ..self.clone() }))
     }
 }
 

@@ -3,7 +3,7 @@
 mod attachment;
 mod boot;
 mod encryption;
-mod files;
+pub(crate) mod files;
 mod in_place;
 mod instant_recovery;
 mod interrupted;
@@ -30,6 +30,7 @@ use outrider_proto::rpc::{PlannedFile, RestoreEffects};
 use outrider_qemu::disk_id;
 use outrider_qemu::image::{reader, writer};
 
+use self::files::own_nvram;
 use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
 use crate::definition::files::{DOMAIN_XML, NVRAM, install_state, set_tpm_state_aside, tpm_files};
 use crate::definition::rewrite::{RewriteRequest, rewrite};
@@ -124,7 +125,7 @@ impl Host {
 
     async fn undefine(&self, vm: VmGuid) -> Result<(), LibvirtError> {
         let domain = self.read_domain(vm).await?;
-        if self.own_nvram(&domain).await? == domain.nvram {
+        if domain.nvram.is_none() || own_nvram(&domain, self.nvram_users().await?).await.is_some() {
             self.client.undefine(vm).await
         } else {
             self.client.undefine_keeping_nvram(vm).await
@@ -197,7 +198,7 @@ impl RestoreTarget for Libvirt {
     }
 
     async fn vm_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
-        Ok(self.host.list_files(vm).await?)
+        self.list_files(vm).await
     }
 
     async fn shared_disks(
@@ -222,7 +223,7 @@ impl RestoreTarget for Libvirt {
         files: &[PathBuf],
         except: Option<VmGuid>,
     ) -> Result<Vec<PathBuf>, HypervisorError> {
-        Ok(self.host.used_files(files, except).await?)
+        self.used_files(files, except).await
     }
 
     async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {

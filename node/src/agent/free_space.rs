@@ -1,22 +1,31 @@
 //! Answers the leader's question for the facts of a restore's plan: the free space of this host's
 //! volumes, where the disks of its VMs lie, which files they use, and who owns the roles of lost VMs.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::{StreamExt, stream};
 use outrider_hypervisor::{Backend, VmSummary};
 use outrider_process::runtime::blocking;
 use outrider_proto::rpc;
 
 use super::Agent;
-use crate::restore::PROGRESS_FILE;
 use crate::restore::space::volumes::{HostVolumes, nearest_folder};
+use crate::restore::{PROGRESS_FILE, PlanReadings};
 
 /// Number of folders that one question may name.
 const MAX_FOLDERS: usize = 1000;
+/// Each role that has outlived its VM takes a query.
+const MAX_CONCURRENT_ROLES: usize = 8;
 
-pub(super) async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnswer {
-    let source = agent.source.cached();
+/// A question outside a `plan` may come from a job that deletes files, so it is answered afresh.
+pub(super) async fn answer(
+    agent: Arc<Agent>,
+    plan: Option<Arc<PlanReadings>>,
+    question: rpc::RoomQuestion,
+) -> rpc::RoomAnswer {
+    let source = plan.map_or_else(|| agent.source.cached(), |plan| plan.source.clone());
     let roots = source.storage_roots().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list the volumes for restored VMs");
         Vec::new()
@@ -55,6 +64,7 @@ async fn find_vms(source: &Backend, guids: &[String]) -> Vec<VmSummary> {
 
     match hypervisor.inventory().await {
         Ok(mut inventory) => {
+            let guids: HashSet<&String> = guids.iter().collect();
             inventory.vms.retain(|vm| vm.realized && guids.contains(&vm.guid.to_string()));
             inventory.vms
         }
@@ -70,10 +80,16 @@ async fn remaining_roles(source: &Backend, lost_vms: &[String]) -> Vec<rpc::Rema
         return Vec::new();
     };
 
-    let mut roles = Vec::new();
+    let mut reads = Vec::new();
     for vm in lost_vms {
         let Ok(guid) = vm.parse() else { continue };
-        match cluster.owner_of(guid).await {
+        reads.push(async move { (vm, cluster.owner_of(guid).await) });
+    }
+
+    let mut roles = Vec::new();
+    let mut owners = stream::iter(reads).buffered(MAX_CONCURRENT_ROLES);
+    while let Some((vm, owner)) = owners.next().await {
+        match owner {
             Ok(Some(owner)) => roles.push(rpc::RemainingRole { vm: vm.clone(), owner }),
             Ok(None) => {}
             Err(error) => {

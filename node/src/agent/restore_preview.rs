@@ -14,30 +14,36 @@ use outrider_storage_client::JobAccess;
 
 use super::Agent;
 use crate::job::JobError;
-use crate::restore::{RestoreReader, hypervisor_of, preview, rollback, standby};
+use crate::restore::{PlanReadings, RestoreReader, hypervisor_of, preview, rollback, standby};
 
 /// The leader has stopped waiting by then.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn answer(agent: Arc<Agent>, request: RestorePreviewRequest) -> RestorePreview {
+pub(super) async fn answer(
+    agent: Arc<Agent>,
+    plan: Option<Arc<PlanReadings>>,
+    request: RestorePreviewRequest,
+) -> RestorePreview {
     let mut answer = RestorePreview { number: request.number, ..RestorePreview::default() };
-    let checks = JobError::catch_panic(check(&agent, &request, &mut answer).boxed());
+    let checks = JobError::catch_panic(check(&agent, plan, &request, &mut answer).boxed());
     match tokio::time::timeout(PREVIEW_TIMEOUT, checks).await {
-        Ok(Ok(Ok(()))) | Err(_) => {}
+        Ok(Ok(Ok(()))) => {}
+        Err(_) => {
+            answer.unchecked = format!("its checks took over {} s", PREVIEW_TIMEOUT.as_secs());
+        }
         Ok(Ok(Err(JobError::Risk(risk)))) => {
             answer.obstacles.push(risk.to_string());
             answer.risk_options.push(risk.option.trim_start_matches('-').to_owned());
         }
         Ok(Ok(Err(error))) if !error.retry() => answer.obstacles.push(error.to_string()),
-        Ok(Ok(Err(error)) | Err(error)) => {
-            answer.remarks.push(format!("The host's checks failed: {error}"));
-        }
+        Ok(Ok(Err(error)) | Err(error)) => answer.unchecked = error.to_string(),
     }
     answer
 }
 
 async fn check(
     agent: &Agent,
+    plan: Option<Arc<PlanReadings>>,
     request: &RestorePreviewRequest,
     answer: &mut RestorePreview,
 ) -> Result<(), JobError> {
@@ -58,17 +64,20 @@ async fn check(
         answer.items.extend(standby::missing_hook(&agent.commands, &config.name, work));
         return Ok(());
     }
+
     let reader = reader(agent, request)?;
+    let readings = plan.unwrap_or_else(|| PlanReadings::new(&agent.source));
     if let Some(work) = &request.rollback {
+        let hypervisor = hypervisor_of(&readings.source, &config.name)?;
         return rollback::preview(hypervisor, &state_dir, &reader, request, work, answer).await;
     }
     let host = preview::PreviewHost {
         hypervisor,
+        readings: &readings,
         name: &config.name,
-        scratch: &config.scratch_dir,
         state_dir: &state_dir,
         lease: &lease,
-        trial_lock: &agent.trial_lock,
+        trials: &agent.trials,
     };
     preview::run(host, &reader, request, answer).await
 }

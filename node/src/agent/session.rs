@@ -19,6 +19,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::jobs::JobTable;
+use super::plans::OpenPlans;
 use super::queries::PendingQueries;
 use super::survey::SurveyQueue;
 use super::{Agent, free_space, restore_preview, standbys, support, watcher};
@@ -41,6 +42,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Keeps a stream to the leader open, forever. Jobs run in `tasks`.
 pub async fn serve(agent: &Arc<Agent>, tasks: &TaskGroup, readiness: &watch::Sender<Readiness>) {
     standbys::start_surveys(agent, tasks);
+    super::unfinished_writes::start_settling(agent, tasks);
     let mut jobs = JobTable::new(agent.clone(), tasks.child("jobs"));
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
     let mut lost: Option<Instant> = None;
@@ -110,6 +112,7 @@ async fn attach(
         let mut beats = Heartbeats::new(agent);
         let mut surveys = SurveyQueue::new(agent);
         let mut queries = PendingQueries::default();
+        let mut plans = OpenPlans::default();
         let mut renew = DEFAULT_RENEW_INTERVAL;
         let mut next_beat = Instant::now();
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
@@ -140,6 +143,7 @@ async fn attach(
                     continue;
                 }
                 _ = progress.tick() => {
+                    plans.forget_idle();
                     for report in jobs.progress() {
                         if send(&stream_in, What::Progress(report)).await.is_err() { return gone(); }
                     }
@@ -217,12 +221,14 @@ async fn attach(
                 Some(agent_down::What::Bandwidth(limits)) => agent.bandwidth.set_central(&limits),
                 Some(agent_down::What::Survey(request)) => surveys.submit(request),
                 Some(agent_down::What::Room(question)) => {
-                    queries.submit(free_space::answer(agent.clone(), question).map(What::Room));
+                    let plan = plans.readings(question.plan, &agent.source);
+                    let answer = free_space::answer(agent.clone(), plan, question);
+                    queries.submit(answer.map(What::Room));
                 }
                 Some(agent_down::What::RestorePreview(request)) => {
-                    queries.submit(
-                        restore_preview::answer(agent.clone(), request).map(What::RestorePreview),
-                    );
+                    let plan = plans.readings(request.plan, &agent.source);
+                    let answer = restore_preview::answer(agent.clone(), plan, request);
+                    queries.submit(answer.map(What::RestorePreview));
                 }
                 Some(agent_down::What::Screenshot(request)) => {
                     let scratch = agent.config.scratch_dir.clone();

@@ -14,6 +14,7 @@
 //! | `guardians` | whether this host can open the VM's virtual TPM |
 //! | `trial` | has the hypervisor validate a copy of the definition |
 //! | `preview` | the checks as a dry run |
+//! | `readings` | what the dry runs of all VMs of a plan share |
 
 pub(crate) mod belongings;
 mod clones;
@@ -25,6 +26,7 @@ pub(crate) mod inputs;
 pub(crate) mod location;
 pub(crate) mod places;
 pub(crate) mod preview;
+pub(crate) mod readings;
 pub(crate) mod trial;
 
 use std::path::{Path, PathBuf};
@@ -226,7 +228,7 @@ async fn without_kept_disks(
     volumes: &HostVolumes,
     mut needs: Vec<SpaceNeed>,
 ) -> Result<Vec<SpaceNeed>, JobError> {
-    let kept_disks = kept_disks::places(inputs).await?;
+    let kept_disks = kept_disks::places(inputs, None).await?;
     let volumes = volumes.clone();
 
     let remaining_needs = blocking(move || {

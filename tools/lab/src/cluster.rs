@@ -64,6 +64,7 @@ impl Cluster {
                 wmi: CancellationToken::new(),
                 resources,
                 cluster_queries: 0,
+                load: Default::default(),
                 initiator: Default::default(),
             };
             (name.clone(), host)

@@ -81,6 +81,7 @@ pub(crate) struct Host {
     pub(crate) started: u64,
     pub(crate) connections: usize,
     pub(crate) cluster_queries: u64,
+    pub(crate) load: Arc<ProviderLoad>,
     /// Cancelled when the host crashes, which ends all connections of its agent.
     pub(crate) life: CancellationToken,
     /// Cancelled when the host's WMI service restarts, which ends the agent's WMI connections. Open
@@ -89,6 +90,14 @@ pub(crate) struct Host {
     /// Switches, versions, guardians.
     pub(crate) resources: HostResources,
     pub(crate) initiator: Initiator,
+}
+
+/// What a host's providers have answered. Counted without a change of the state, which would wake all
+/// waiters.
+#[derive(Debug, Default)]
+pub(crate) struct ProviderLoad {
+    pub(crate) requests: std::sync::atomic::AtomicU64,
+    pub(crate) listed_objects: std::sync::atomic::AtomicU64,
 }
 
 /// A VM's power.

@@ -276,12 +276,24 @@ impl Session {
                 return;
             }
             ask => match &self.role {
-                Role::Host(host) => self.ask_or_fail(host, ask).await,
+                Role::Host(host) => self.counted(host, self.ask_or_fail(host, ask).await),
                 Role::Files(host) => self.file(host, ask).await,
                 Role::Control => Err(methods::invalid("request", "not one of a control client")),
             },
         };
         reply(&self.outgoing, id, answer.unwrap_or_else(Answer::Failed)).await;
+    }
+
+    fn counted(&self, host: &str, answer: Result<Answer, Refusal>) -> Result<Answer, Refusal> {
+        use std::sync::atomic::Ordering::Relaxed;
+
+        if let Some(load) = self.cluster.read(|s| Some(s.hosts.get(host)?.load.clone())) {
+            load.requests.fetch_add(1, Relaxed);
+            if let Ok(Answer::Objects(objects)) = &answer {
+                load.listed_objects.fetch_add(objects.len() as u64, Relaxed);
+            }
+        }
+        answer
     }
 
     /// Applies [`FaultKind::RequestFails`] to a request.

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures::StreamExt;
+use outrider_api::restores::MAX_PLAN_TIME;
 use outrider_coordinator::leader::Leader;
 use outrider_proto::error_code::NO_LEADER;
 use outrider_proto::rpc;
@@ -21,7 +22,7 @@ use tonic::transport::Channel;
 use crate::error::{ApiError, ApiResult};
 
 /// The leader counts as lost if it does not start to answer within this time. The slowest call
-/// surveys every host.
+/// surveys every host. A plan gets the time of its hosts in addition.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Headers that apply to a single connection only.
 const HOP_BY_HOP: [HeaderName; 4] =
@@ -62,10 +63,12 @@ impl Forwarder {
             let first = answer.message().await?;
             Ok::<_, Status>((first.ok_or_else(|| Status::unavailable("an empty answer"))?, answer))
         };
-        let (first, rest) = match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
+        let is_plan = parts.uri.path().ends_with("/plan");
+        let timeout = if is_plan { ANSWER_TIMEOUT + MAX_PLAN_TIME } else { ANSWER_TIMEOUT };
+        let (first, rest) = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(answered)) => answered,
             Ok(Err(status)) => return Err(lost(status.message().to_owned())),
-            Err(_) => return Err(lost(format!("timed out after {} s", ANSWER_TIMEOUT.as_secs()))),
+            Err(_) => return Err(lost(format!("timed out after {} s", timeout.as_secs()))),
         };
         let status =
             u16::try_from(first.status).ok().and_then(|code| StatusCode::from_u16(code).ok());

@@ -1,6 +1,8 @@
 //! Serves the released gRPC calls of operators. Each passes the same checks here, and runs on
 //! behalf of its caller, so that its changes are audited.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -81,11 +83,29 @@ fn answer(
         let from = request.remote_addr().map(|address| address.ip().to_canonical().to_string());
         let actor =
             Actor { name: peer.to_string(), from: from.unwrap_or_default(), ..Actor::default() };
+        let timeout = request.metadata().get("grpc-timeout");
         service.caller = Caller {
             name: peer.name,
             certificate: CallerCertificate::by(&request),
-            has_unknown_deadline: !request.metadata().contains_key("grpc-timeout"),
+            has_unknown_deadline: timeout.is_none(),
+            timeout: timeout.and_then(|header| parse_timeout(header.to_str().ok()?)),
         };
         acting(actor, operation(service, request.into_inner())).await.map(Response::new)
     })
+}
+
+/// A number and the letter of its unit, such as `35000m`.
+fn parse_timeout(header: &str) -> Option<Duration> {
+    let (count, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+
+    unit.checked_mul(count.parse().ok()?)
 }

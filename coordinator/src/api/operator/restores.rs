@@ -48,7 +48,7 @@ impl OperatorService {
         let mut row =
             self.read(|state| answers::row(state, vm, planned.request.remarks_on(&vm.intent)));
         if wants_preview {
-            self.add_previews(vec![(vm, &mut row)], deadline).await;
+            self.add_previews(vec![(vm, &mut row)], planned.number, deadline).await;
         }
         Ok(self.read(|state| answers::of_one_vm(state, row)))
     }
@@ -90,7 +90,9 @@ impl OperatorService {
 
         let mut rows = self.rows(&planned);
         if wants_preview {
-            self.add_previews(planned.plan.vms.iter().zip(&mut rows).collect(), deadline).await;
+            let deadline = deadline + self.time_for_many(&planned.plan.vms);
+            let vms = planned.plan.vms.iter().zip(&mut rows).collect();
+            self.add_previews(vms, planned.number, deadline).await;
         }
         Ok(answers::of_many_vms(planned, rows))
     }
@@ -156,7 +158,7 @@ impl OperatorService {
         let mut checks = Vec::from_iter(vms.map(|(vm, row)| (vm, row.clone(), row)));
 
         let copies = checks.iter_mut().map(|(vm, checked_row, _)| (*vm, checked_row));
-        self.add_previews(copies.collect(), planning::halfway_to(deadline)).await;
+        self.add_previews(copies.collect(), planned.number, planning::halfway_to(deadline)).await;
 
         for (_, checked_row, row) in checks {
             if !checked_row.obstacles.is_empty() {

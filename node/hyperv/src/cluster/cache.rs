@@ -44,12 +44,13 @@ impl Listing {
     }
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct ListingCache {
     answers: HashMap<Listing, CachedAnswer>,
     watch: Weak<()>,
 }
 
+#[derive(Clone)]
 struct CachedAnswer {
     asked: Instant,
     took: Duration,

@@ -26,6 +26,11 @@ pub(crate) struct DiskCache(Mutex<std::collections::HashMap<String, (Option<Disk
 const MAX_CACHED_FILES: usize = 1 << 16;
 
 impl DiskCache {
+    /// For a plan, whose answers grow old.
+    pub(crate) fn copy(&self) -> Self {
+        Self(Mutex::new(self.0.lock().clone()))
+    }
+
     fn get(&self, path: &str) -> Option<(Option<DiskId>, u64)> {
         self.0.lock().get(path).copied()
     }

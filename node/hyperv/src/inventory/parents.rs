@@ -1,14 +1,16 @@
 //! Finds the files that the disks of this host build on, such as the template of linked clones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use outrider_hypervisor::{
-    DependentDisk, HypervisorError, PowerState, ReplicaRole, VmSummary, files_among,
+    DependentDisk, FileUsers, HypervisorError, PowerState, ReplicaRole, VmSummary, files_among,
 };
 use outrider_process::runtime::blocking;
+use outrider_proto::ids::VmGuid;
 
 use super::disks::{described, is_image};
 use crate::HyperV;
@@ -22,6 +24,15 @@ const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each file takes one call, and another host may be waiting for the result.
 const MAX_CONCURRENT_READS: usize = 8;
 
+pub(crate) type DiskUsersReading = Result<Arc<DiskUsers>, HypervisorError>;
+
+/// The files in the disk chains of all VMs.
+pub(crate) struct DiskUsers {
+    users: FileUsers,
+    /// The VMs with a disk whose parents are unknown.
+    unreadable: BTreeMap<VmGuid, HypervisorError>,
+}
+
 /// The active disks of a VM. A disk that is being written to cannot be a parent.
 pub(crate) fn merge_targets(vm: &VmSummary) -> Vec<PathBuf> {
     if vm.power == PowerState::Running || vm.replica != ReplicaRole::None {
@@ -33,6 +44,51 @@ pub(crate) fn merge_targets(vm: &VmSummary) -> Vec<PathBuf> {
 }
 
 impl HyperV {
+    /// Those of `files` that a VM other than `except` has as a disk, or builds on.
+    pub(crate) async fn used_files(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        let reading = self.disk_users.get(Box::pin(self.read_disk_users())).await?;
+        if let Some((_, error)) = reading.unreadable.iter().find(|(vm, _)| Some(**vm) != except) {
+            return Err(error.clone());
+        }
+
+        let mut files = files.to_vec();
+        let search = move || {
+            files.retain(|file| reading.users.is_used(file, except));
+            files
+        };
+        blocking::spawn(search).await.map_err(|error| unexpected(DOING, error.to_string()))
+    }
+
+    async fn read_disk_users(&self) -> DiskUsersReading {
+        let mut reads = Vec::new();
+        for vm in self.list_local().await? {
+            let guid = vm.guid;
+            for disk in vm.disks.into_iter().filter(is_image) {
+                reads.push(async move { (guid, self.known_chain(&disk.path).await) });
+            }
+        }
+
+        let mut uses = Vec::new();
+        let mut unreadable = BTreeMap::new();
+        let mut chains = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
+        while let Some((vm, chain)) = chains.next().await {
+            match chain {
+                Ok(chain) => uses.extend(chain.into_iter().map(|file| (vm, file))),
+                // A caller excepts one VM at most, so none could use this reading.
+                Err(error) if unreadable.keys().any(|other| *other != vm) => return Err(error),
+                Err(error) => drop(unreadable.insert(vm, error)),
+            }
+        }
+
+        let users = blocking::spawn(move || FileUsers::new(uses)).await;
+        let users = users.map_err(|error| unexpected(DOING, error.to_string()))?;
+        Ok(Arc::new(DiskUsers { users, unreadable }))
+    }
+
     /// The disks of VMs and of checkpoints that have one of these files among their parents.
     pub(crate) async fn find_dependent_disks(
         &self,
@@ -60,7 +116,7 @@ impl HyperV {
     ///
     /// # Errors
     /// Also if the parents of one are unknown.
-    pub(crate) async fn known_chains(
+    async fn known_chains(
         &self,
         leaves: BTreeSet<String>,
     ) -> Result<Vec<Vec<PathBuf>>, HypervisorError> {

@@ -12,7 +12,7 @@ use crate::codes;
 use crate::error::{Refusal, meaning, unexpected, wmi_error};
 
 /// Return values of methods.
-const DONE: u32 = 0;
+pub(super) const DONE: u32 = 0;
 pub(crate) const JOB_STARTED: u32 = 4096;
 /// WAIT_TIMEOUT, ERROR_IO_PENDING, ERROR_TIMEOUT: a cluster resource is still changing its state.
 const PENDING: [u32; 3] = [258, 997, 1460];
@@ -281,7 +281,7 @@ fn refusal(doing: &str, code: u32, source: Option<WmiError>) -> HypervisorError 
 }
 
 /// The return value of a method; HRESULTs arrive as negative numbers.
-fn return_value(out: &Object) -> Option<u32> {
+pub(super) fn return_value(out: &Object) -> Option<u32> {
     match out.get("ReturnValue") {
         Value::Int(n) => codes::from_signed(*n),
         Value::UInt(n) => u32::try_from(*n).ok(),

@@ -4,10 +4,7 @@ use std::path::PathBuf;
 
 use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::requirements::adapted;
-use outrider_hypervisor::{
-    DiskFiles, HostInventory, HypervisorError, NewVm, StateKind, VmFiles, files_among,
-};
-use outrider_process::runtime::blocking;
+use outrider_hypervisor::{DiskFiles, HostInventory, HypervisorError, NewVm, StateKind, VmFiles};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::MissingResource;
 
@@ -15,7 +12,6 @@ use super::adapters::lacks_switch;
 use crate::HyperV;
 use crate::backup::checkpoint::files_of;
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
-use crate::error::unexpected;
 use crate::inventory::artifacts::is_child;
 use crate::inventory::disks::{described, is_image};
 
@@ -68,21 +64,6 @@ impl HyperV {
         of_checkpoints.dedup();
         files.state.extend(of_checkpoints.into_iter().map(|file| (file, StateKind::Checkpoint)));
         Ok(files)
-    }
-
-    pub(super) async fn used_files(
-        &self,
-        files: &[PathBuf],
-        except: Option<VmGuid>,
-    ) -> Result<Vec<PathBuf>, HypervisorError> {
-        let doing = "find the parents of the disks of other VMs";
-        let vms = self.list_local().await?.into_iter().filter(|vm| Some(vm.guid) != except);
-        let leaves = vms.flat_map(|vm| vm.disks).filter(is_image).map(|disk| disk.path).collect();
-        let used = self.known_chains(leaves).await?.concat();
-
-        let files = files.to_vec();
-        let found = blocking::spawn(move || files_among(&files, &used));
-        found.await.map_err(|error| unexpected(doing, error.to_string()))
     }
 
     pub(super) async fn missing_resources(

@@ -1,8 +1,11 @@
 //! The files of the domains of this host.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use outrider_hypervisor::{BackendError, DiskFiles, StateKind, VmFiles, files_among};
+use outrider_hypervisor::{
+    BackendError, DiskFiles, FileUsers, HypervisorError, SharedReading, StateKind, VmFiles,
+};
 use outrider_proto::ids::VmGuid;
 use outrider_qemu::disk_id;
 
@@ -11,11 +14,68 @@ use crate::definition::files::{NVRAM, tpm_files};
 use crate::domain::Domain;
 use crate::error::LibvirtError;
 use crate::image::is_open_as_backing;
-use crate::{Host, STATE_DIR, blocking};
+use crate::shared_images::ImageUsers;
+use crate::{Host, Libvirt, STATE_DIR, blocking};
+
+type Reading<T> = Arc<SharedReading<Result<Arc<T>, HypervisorError>>>;
+
+/// What is read from the definitions of all domains.
+#[derive(Clone, Default)]
+pub(crate) struct HostReadings {
+    image_users: Reading<ImageUsers>,
+    nvram_users: Reading<FileUsers>,
+}
+
+impl HostReadings {
+    pub(crate) fn kept() -> Self {
+        Self {
+            image_users: Arc::new(SharedReading::kept()),
+            nvram_users: Arc::new(SharedReading::kept()),
+        }
+    }
+}
+
+impl Libvirt {
+    pub(super) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, HypervisorError> {
+        let domain = self.host.read_domain(vm).await?;
+
+        let mut nvram = None;
+        if domain.nvram.is_some() {
+            let read = Box::pin(async { Ok(self.host.nvram_users().await?) });
+            nvram = own_nvram(&domain, self.readings.nvram_users.get(read).await?).await;
+        }
+        Ok(self.host.files_of(domain, nvram).await?)
+    }
+
+    pub(super) async fn used_files(
+        &self,
+        files: &[PathBuf],
+        except: Option<VmGuid>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        let read = Box::pin(async { Ok(Arc::new(self.host.image_users().await?)) });
+        let users = self.readings.image_users.get(read).await?;
+
+        let except = except.unwrap_or(VmGuid(uuid::Uuid::nil()));
+        let mut used = Vec::new();
+        for file in files {
+            let path = file.display().to_string();
+            if users.other_than(except, &path).await.is_some()
+                || blocking(move || is_open_as_backing(&path)).await
+            {
+                used.push(file.clone());
+            }
+        }
+        Ok(used)
+    }
+}
 
 impl Host {
-    pub(super) async fn list_files(&self, vm: VmGuid) -> Result<VmFiles, LibvirtError> {
-        let domain = self.read_domain(vm).await?;
+    async fn files_of(
+        &self,
+        domain: Domain,
+        nvram: Option<PathBuf>,
+    ) -> Result<VmFiles, LibvirtError> {
+        let vm = domain.vm;
         let mut files = VmFiles::default();
         for disk in self.all_disks(vm).await? {
             let mut backing: Vec<PathBuf> =
@@ -39,7 +99,6 @@ impl Host {
                 shared: disk.shared,
             });
         }
-        let nvram = self.own_nvram(&domain).await?;
         blocking(move || {
             let name = &domain.name;
             let state = Path::new(STATE_DIR).join("qemu");
@@ -80,39 +139,24 @@ impl Host {
         Ok(disks)
     }
 
-    pub(super) async fn used_files(
-        &self,
-        files: &[PathBuf],
-        except: Option<VmGuid>,
-    ) -> Result<Vec<PathBuf>, LibvirtError> {
-        let users = self.image_users().await?;
-        let except = except.unwrap_or(VmGuid(uuid::Uuid::nil()));
-        let mut used = Vec::new();
-        for file in files {
-            let path = file.display().to_string();
-            if users.other_than(except, &path).await.is_some()
-                || blocking(move || is_open_as_backing(&path)).await
-            {
-                used.push(file.clone());
-            }
-        }
-        Ok(used)
-    }
-
-    /// The file with a domain's UEFI variables, unless another domain has the same: a copy of the XML
-    /// names it, too.
-    pub(super) async fn own_nvram(&self, domain: &Domain) -> Result<Option<PathBuf>, LibvirtError> {
-        let Some(nvram) = domain.nvram.clone() else { return Ok(None) };
-        let mut used = Vec::new();
-        for other in self.client.domains().await?.into_iter().filter(|other| *other != domain.vm) {
-            match self.client.xml(other).await {
+    /// The domains that name each file of UEFI variables.
+    pub(super) async fn nvram_users(&self) -> Result<Arc<FileUsers>, LibvirtError> {
+        let mut uses = Vec::new();
+        for vm in self.client.domains().await? {
+            match self.client.xml(vm).await {
                 Err(error) if error.is_absent() => {}
-                xml => used.extend(Domain::parse(&xml?)?.nvram),
+                xml => uses.extend(Domain::parse(&xml?)?.nvram.map(|file| (vm, file))),
             }
         }
-        Ok(blocking(move || {
-            files_among(std::slice::from_ref(&nvram), &used).is_empty().then_some(nvram)
-        })
-        .await)
+        Ok(Arc::new(blocking(move || FileUsers::new(uses)).await))
     }
+}
+
+/// The file with a domain's UEFI variables, unless another domain has the same: a copy of the XML
+/// names it, too.
+pub(super) async fn own_nvram(domain: &Domain, users: Arc<FileUsers>) -> Option<PathBuf> {
+    let nvram = domain.nvram.clone()?;
+    let vm = domain.vm;
+
+    blocking(move || (!users.is_used(&nvram, Some(vm))).then_some(nvram)).await
 }

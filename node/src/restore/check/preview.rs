@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::paths::is_within;
-use outrider_hypervisor::{HostFacts, Hypervisor, NewVm, TrialDepth, requirements};
+use outrider_hypervisor::{HostFacts, Hypervisor, NewVm, requirements};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::required;
 use outrider_proto::rpc::{DiskPlace, RestorePreview, RestorePreviewRequest};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::guardians::{self, TpmAccess};
 use super::inputs::{self, RestoreInputs};
 use super::location::RestoreLocation;
-use super::{belongings, former_paths, places, trial};
+use super::readings::PlanReadings;
+use super::trial::{PreviewTrials, TrialOutcome};
+use super::{belongings, former_paths, places};
 use crate::job::JobError;
 use crate::restore::finish::deletion::{self, DeletionPlan};
 use crate::restore::register::renames::{self, DiskRenames};
@@ -28,24 +30,23 @@ use crate::restore::request::RestoreRequest;
 use crate::restore::space::sizes::Precision;
 use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::kept_disks;
-use crate::restore::{RestoreReader, blocking};
+use crate::restore::{RestoreReader, blocking, hypervisor_of};
 
-/// A saved state is as large as the memory of its VM.
-const MAX_TRIAL_BYTES: u64 = 1 << 30;
-const TRIAL_SKIPPED: &str =
-    "Hyper-V has not validated the VM in time; the restore does that first.";
+const TRIAL_TOO_LARGE: &str = "Hyper-V does not validate a VM with so large a saved state in a dry \
+                               run; the restore does that first.";
+const TRIAL_TIMED_OUT: &str = "Hyper-V has not validated the VM in time";
 
 /// The host that answers a preview.
 #[derive(Clone, Copy)]
 pub(crate) struct PreviewHost<'a> {
+    /// Only for the trial import, which has to see its own changes.
     pub(crate) hypervisor: &'a Arc<dyn Hypervisor>,
+    pub(crate) readings: &'a PlanReadings,
     pub(crate) name: &'a str,
-    pub(crate) scratch: &'a Path,
     pub(crate) state_dir: &'a Path,
     /// Permits a trial import.
     pub(crate) lease: &'a Lease,
-    /// All trial imports use the same folder.
-    pub(crate) trial_lock: &'a tokio::sync::Mutex<()>,
+    pub(crate) trials: &'a PreviewTrials,
 }
 
 /// Fills `preview` as far as the checks pass.
@@ -58,7 +59,8 @@ pub(crate) async fn run(
     question: &RestorePreviewRequest,
     preview: &mut RestorePreview,
 ) -> Result<(), JobError> {
-    let PreviewHost { hypervisor, state_dir, .. } = host;
+    let PreviewHost { readings, state_dir, .. } = host;
+    let hypervisor = hypervisor_of(&readings.source, host.name)?;
     let trial_deadline = Instant::now() + Duration::from_millis(question.trial_ms);
 
     let work = required("RestorePreviewRequest", "work", question.work.as_ref())?;
@@ -72,7 +74,7 @@ pub(crate) async fn run(
         return Ok(());
     }
 
-    preview.kept_disks = kept_disks::places(inputs).await?;
+    preview.kept_disks = kept_disks::places(inputs, Some(readings)).await?;
 
     // The planner asks for the sizes alone when space is short.
     if question.sizes_only {
@@ -93,7 +95,7 @@ pub(crate) async fn run(
     preview.remarks = inputs.check_options(&facts)?;
 
     // A caller who may not see a VM must not learn that it is in the way.
-    let mut inventory = hypervisor.inventory().await?;
+    let mut inventory = readings.inventory().await?;
     if question.ignore_conflicts {
         let named_vm = request.named_replacement();
         inventory.vms.retain(|vm| vm.guid == manifest.vm.guid || Some(vm.guid) == named_vm);
@@ -131,8 +133,12 @@ pub(crate) async fn run(
 
     let has_trial = hypervisor.planned_vms().is_some_and(|vms| vms.validates_hardware(&new));
     if has_trial && question.trial_ms > 0 {
-        let changes = try_import(host, inputs, new, trial_deadline).await?;
-        preview.remarks.extend(changes.unwrap_or_else(|| vec![TRIAL_SKIPPED.into()]));
+        let inputs = RestoreInputs { hypervisor: host.hypervisor, ..inputs };
+        match host.trials.run(inputs, host.lease, new, trial_deadline).await? {
+            TrialOutcome::Validated(changes) => preview.remarks.extend(changes),
+            TrialOutcome::TooLarge => preview.remarks.push(TRIAL_TOO_LARGE.into()),
+            TrialOutcome::TimedOut => preview.unchecked = TRIAL_TIMED_OUT.into(),
+        }
     }
     Ok(())
 }
@@ -229,29 +235,4 @@ async fn add_effects(
         access => preview.remarks.extend(access.note()),
     }
     startable.map(drop)
-}
-
-/// The changes that the VM's hardware needs; `None` if the trial does not end in time.
-async fn try_import(
-    host: PreviewHost<'_>,
-    inputs: RestoreInputs<'_>,
-    new: NewVm,
-    deadline: Instant,
-) -> Result<Option<Vec<String>>, JobError> {
-    let config_bytes: u64 = inputs.manifest.config.iter().map(|file| file.size).sum();
-    if config_bytes > MAX_TRIAL_BYTES {
-        return Ok(None);
-    }
-    let Ok(_only_trial) = timeout_at(deadline, host.trial_lock.lock()).await else {
-        return Ok(None);
-    };
-
-    let trial = trial::validate_copy(inputs, host.lease, new, host.scratch, TrialDepth::Validate);
-    match timeout_at(deadline, Box::pin(trial)).await {
-        Ok(changes) => changes.map(Some),
-        Err(_) => {
-            trial::clean_up(host.hypervisor.as_ref(), host.lease, host.scratch).await?;
-            Ok(None)
-        }
-    }
 }

@@ -24,7 +24,7 @@ use crate::restore::finish::kept_folders;
 use crate::restore::progress::file::{ProgressFile, RestoreOrigin};
 use crate::restore::progress::folder_index;
 use crate::restore::request::RestoreMode;
-use crate::restore::{VmRestore, blocking};
+use crate::restore::{PROGRESS_FILE, PlanReadings, VmRestore, blocking};
 
 /// The folder of another restore of the same recovery point, which has made no VM.
 pub(crate) struct KeptFolder {
@@ -66,7 +66,10 @@ impl KeptFolder {
 
 /// The kept folders of a restore's point: those of this host, and those that other hosts have left on
 /// its volumes, under whatever name. A folder that cannot be read only costs time.
-pub(crate) async fn of_point(inputs: RestoreInputs<'_>) -> Result<Vec<KeptFolder>, JobError> {
+async fn of_point(
+    inputs: RestoreInputs<'_>,
+    plan: Option<&PlanReadings>,
+) -> Result<Vec<KeptFolder>, JobError> {
     if inputs.request.mode != RestoreMode::Full {
         return Ok(Vec::new());
     }
@@ -77,13 +80,14 @@ pub(crate) async fn of_point(inputs: RestoreInputs<'_>) -> Result<Vec<KeptFolder
 
     let roots = inputs.hypervisor.storage_roots().await?;
     let volumes = inputs.request.candidate_volumes(&roots);
+    candidates.extend(match plan {
+        Some(plan) => plan.restore_folders(volumes).await?,
+        None => blocking(move || restore_folders_on(&volumes)).await?,
+    });
+    candidates.sort();
+
     let point = inputs.manifest.point;
     let search = move || {
-        for entries in volumes.iter().filter_map(|volume| volume.read_dir().ok()) {
-            candidates.extend(entries.flatten().map(|entry| entry.path()));
-        }
-        candidates.sort();
-
         let mut found: Vec<KeptFolder> = Vec::new();
         for folder in candidates {
             if !found.iter().any(|kept| is_same(&kept.folder, &folder)) {
@@ -95,9 +99,19 @@ pub(crate) async fn of_point(inputs: RestoreInputs<'_>) -> Result<Vec<KeptFolder
     Ok(blocking(search).await?)
 }
 
+/// The folders at the top of these volumes that have a progress file. Blocks.
+pub(crate) fn restore_folders_on(volumes: &[PathBuf]) -> Vec<PathBuf> {
+    let entries = volumes.iter().filter_map(|volume| volume.read_dir().ok()).flatten().flatten();
+
+    entries.map(|entry| entry.path()).filter(|folder| folder.join(PROGRESS_FILE).exists()).collect()
+}
+
 /// The kept disks that a restore is likely to use, with the space that they take, for its plan.
-pub(crate) async fn places(inputs: RestoreInputs<'_>) -> Result<Vec<DiskPlace>, JobError> {
-    let kept_folders = of_point(inputs).await?;
+pub(crate) async fn places(
+    inputs: RestoreInputs<'_>,
+    plan: Option<&PlanReadings>,
+) -> Result<Vec<DiskPlace>, JobError> {
+    let kept_folders = of_point(inputs, plan).await?;
     if kept_folders.is_empty() {
         return Ok(Vec::new());
     }
@@ -137,7 +151,7 @@ impl VmRestore<'_> {
             keeps_ids: self.request.keeps_guid(),
         });
 
-        let mut kept_folders = of_point(self.inputs()).await?;
+        let mut kept_folders = of_point(self.inputs(), None).await?;
         kept_folders.retain(|kept| kept.progress.job != self.progress.job);
 
         // Asked after the search, so that no folder of a restore that begins meanwhile is among them.

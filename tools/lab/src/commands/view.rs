@@ -21,6 +21,8 @@ pub(super) fn describe(s: &State) -> LabState {
         paused: h.paused,
         connections: h.connections,
         cluster_queries: h.cluster_queries,
+        requests: h.load.requests.load(std::sync::atomic::Ordering::Relaxed),
+        listed_objects: h.load.listed_objects.load(std::sync::atomic::Ordering::Relaxed),
     });
     let mut vms: Vec<VmState> = s.vms.values().map(describe_vm(s)).collect();
     vms.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));

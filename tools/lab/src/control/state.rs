@@ -38,6 +38,12 @@ pub struct HostState {
     /// Queries that its cluster provider has received.
     #[serde(default)]
     pub cluster_queries: u64,
+    /// Queries and method calls that all its providers have received.
+    #[serde(default)]
+    pub requests: u64,
+    /// Objects in the answers to its queries.
+    #[serde(default)]
+    pub listed_objects: u64,
 }
 
 /// A VM.

@@ -47,7 +47,9 @@ impl OperatorService {
 
         let mut space = self.place_disk(&mut request, &facts, None);
         if space == DiskSpace::NeedsMeasuring {
-            let answer = self.leader.ask_about_point(&request.job, PointQuestion::Sizes, deadline);
+            let plan = self.leader.begin_plan();
+            let answer =
+                self.leader.ask_about_point(&request.job, PointQuestion::Sizes, plan, deadline);
             let measured = answer.await;
             space = self.place_disk(&mut request, &facts, Some(&measured));
         }

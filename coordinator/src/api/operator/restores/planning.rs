@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use outrider_control::restores::{
     self, HostFacts, PlanInputs, PlannedVm, RestorePlan, room_questions,
 };
@@ -16,11 +18,18 @@ use super::request::{ResolvedRequest, RestoreCall};
 use crate::access::actor;
 use crate::api::operator::OperatorService;
 use crate::leader::RandomIds;
+use crate::leader::restore_previews::PlanNumber;
+
+/// How long a plan waits for the next answer of a host.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// For each host. Its agent works on 16 at a time, and jobs have questions, too.
+const MAX_OPEN_QUESTIONS: usize = 12;
 
 /// A request and its plan.
 pub(super) struct Planned {
     pub(super) request: ResolvedRequest,
     pub(super) plan: RestorePlan,
+    pub(super) number: PlanNumber,
 }
 
 impl Planned {
@@ -37,9 +46,10 @@ impl OperatorService {
         deadline: Instant,
     ) -> Result<Planned, Status> {
         let call = Arc::new(call);
+        let number = self.leader.begin_plan();
         let mut facts = HostFacts::default();
         if matches!(*call, RestoreCall::Lookup(_)) {
-            return self.plan_with(call, facts).await;
+            return self.plan_with(call, facts, number).await;
         }
 
         let request = call.clone();
@@ -47,19 +57,26 @@ impl OperatorService {
         let questions = self.off_thread(move |state, live| {
             Ok(room_questions(state, live, &request.resolve(state, live, now_ms)?.intents))
         });
-        facts.rooms = self.leader.free_space(questions.await?, halfway_to(deadline)).await;
+        let mut questions = questions.await?;
+        number.mark(&mut questions);
+        facts.rooms = self.leader.free_space(questions, halfway_to(deadline)).await;
 
-        let draft = self.plan_with(call.clone(), facts.clone()).await?;
+        let draft = self.plan_with(call.clone(), facts.clone(), number).await?;
         if draft.plan.vms.iter().all(|vm| vm.question.is_none()) {
             return Ok(draft);
         }
 
-        self.ask_about_points(&draft.plan, &mut facts, halfway_to(deadline)).await;
-        self.plan_with(call, facts).await
+        self.ask_about_points(&draft, &mut facts, halfway_to(deadline)).await;
+        self.plan_with(call, facts, number).await
     }
 
     /// The request is resolved again, because a VM may have returned while the hosts were asked.
-    async fn plan_with(&self, call: Arc<RestoreCall>, facts: HostFacts) -> Result<Planned, Status> {
+    async fn plan_with(
+        &self,
+        call: Arc<RestoreCall>,
+        facts: HostFacts,
+        number: PlanNumber,
+    ) -> Result<Planned, Status> {
         let scope = actor::scope();
         let now_ms = self.leader.member().clock().unix_millis();
 
@@ -67,40 +84,30 @@ impl OperatorService {
             let request = call.resolve(state, live, now_ms)?;
             let inputs = PlanInputs { state, live, facts: &facts, scope: &scope.0, now_ms };
             let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
-            Ok(Planned { request, plan })
+            Ok(Planned { request, plan, number })
         })
         .await
     }
 
-    /// All hosts are asked at once, and each about one point at a time.
-    async fn ask_about_points(
-        &self,
-        draft: &RestorePlan,
-        facts: &mut HostFacts,
-        deadline: Instant,
-    ) {
-        let mut by_host: BTreeMap<&str, Vec<&PlannedVm>> = BTreeMap::new();
-        for vm in &draft.vms {
-            by_host.entry(&vm.host).or_default().push(vm);
+    /// All hosts are asked at once.
+    async fn ask_about_points(&self, draft: &Planned, facts: &mut HostFacts, deadline: Instant) {
+        let mut by_host: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for vm in &draft.plan.vms {
+            let Some(question) = vm.question else { continue };
+
+            by_host.entry(&vm.host).or_default().push(async move {
+                let job = self.read(|state| vm.job(state, None, &RandomIds))?;
+                let answer = self.leader.ask_about_point(&job, question, draft.number, deadline);
+                Some(((vm.intent.point.id, vm.intent.name.clone()), answer.await))
+            });
         }
 
         let mut conversations = Vec::new();
-        for vms in by_host.into_values() {
-            conversations.push(async move {
-                let mut answers = Vec::new();
-                for vm in vms {
-                    let Some(question) = vm.question else { continue };
-                    let Some(job) = self.read(|state| vm.job(state, None, &RandomIds)) else {
-                        continue;
-                    };
-
-                    let answer = self.leader.ask_about_point(&job, question, deadline).await;
-                    answers.push(((vm.intent.point.id, vm.intent.name.clone()), answer));
-                }
-                answers
-            });
+        for questions in by_host.into_values() {
+            conversations.push(ask_host(questions));
         }
-        facts.points.extend(futures::future::join_all(conversations).await.into_iter().flatten());
+        let answers = futures::future::join_all(conversations).await;
+        facts.points.extend(answers.into_iter().flatten().flatten());
     }
 
     /// A large plan takes seconds, in which it must hold neither the state nor a worker thread.
@@ -114,6 +121,17 @@ impl OperatorService {
         let result = blocking::spawn(move || work(&state, &live)).await;
         result.map_err(|error| Status::internal(format!("planning the restore failed: {error}")))?
     }
+}
+
+/// Asks one host several questions at a time, until it has answered all of them or has fallen silent.
+pub(super) async fn ask_host<T>(questions: Vec<impl Future<Output = T>>) -> Vec<T> {
+    let mut open_questions = stream::iter(questions).buffer_unordered(MAX_OPEN_QUESTIONS);
+    let mut answers = Vec::new();
+
+    while let Ok(Some(answer)) = tokio::time::timeout(ANSWER_TIMEOUT, open_questions.next()).await {
+        answers.push(answer);
+    }
+    answers
 }
 
 /// Each round of questions leaves half of the time to the later ones.

@@ -1,9 +1,10 @@
 //! Lets the hosts check a plan. They add the path of each disk, the files that they would delete, and
 //! what they lack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use outrider_api::restores::MAX_PLAN_TIME;
 use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_control::restores::{PlannedVm, Step, expected_downtime_ms};
 use outrider_proto::rpc;
@@ -11,19 +12,35 @@ use outrider_state::State;
 use tokio::time::Instant;
 
 use super::answers;
+use super::planning::{ANSWER_TIMEOUT, ask_host, halfway_to};
 use crate::access::actor;
 use crate::api::operator::OperatorService;
 use crate::leader::RandomIds;
+use crate::leader::restore_previews::{PlanNumber, PreviewOptions};
 
 /// How long a plan waits for its hosts.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 /// For gRPC clients that announce no deadline. The command line before 0.3.0 gives up soon after.
 const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a dry run of many VMs gets in addition, for each VM of its busiest host.
+const TIME_PER_VM: Duration = Duration::from_millis(500);
+/// The part of a client's timeout that is left for planning, and for the reply.
+const REPLY_TIME: Duration = Duration::from_secs(10);
+/// A trial that is cut short leaves its host to clean up, so none begins this close to the deadline.
+const MIN_TRIAL_TIME: Duration = Duration::from_secs(2);
 
-const NOT_CHECKED: &str = "The host has not checked this plan, so it lists no files: plan again \
-                           with fewer VMs, or upgrade its agent if that is older than 0.3.0.";
-const NOT_VALIDATED: &str =
-    "Hyper-V has not validated the VM in time; the restore does that first.";
+const NO_ANSWER: &str = "it has not answered in time, or its agent is older than 0.3.0";
+const NOT_VALIDATED: &str = "Hyper-V has not validated the VM in time";
+const ENDED_EARLY: &str = "its checks have ended before they reached the VM's files";
+
+/// A VM of a plan, and the latest answer of its host.
+struct VmPreview<'a> {
+    vm: &'a PlannedVm,
+    row: &'a mut rpc::PlannedRestore,
+    answer: rpc::RestorePreview,
+    /// Those of its files that VMs of other hosts may use.
+    used_files: UsedFiles,
+}
 
 impl OperatorService {
     pub(super) fn preview_deadline(&self) -> Instant {
@@ -32,28 +49,46 @@ impl OperatorService {
         Instant::now() + if is_short { SHORT_PREVIEW_TIMEOUT } else { PREVIEW_TIMEOUT }
     }
 
-    /// All hosts are asked at once, and each about one VM at a time.
+    /// The time that the checks of these VMs get beyond [`Self::preview_deadline`].
+    pub(super) fn time_for_many(&self, vms: &[PlannedVm]) -> Duration {
+        if self.caller.has_unknown_deadline {
+            return Duration::ZERO;
+        }
+
+        let mut vm_counts: BTreeMap<&str, u32> = BTreeMap::new();
+        for vm in vms.iter().filter(|vm| vm.step == Step::Restore) {
+            *vm_counts.entry(&vm.host).or_default() += 1;
+        }
+        let wanted_time = TIME_PER_VM * vm_counts.into_values().max().unwrap_or(0);
+
+        let client_time = self.caller.timeout.unwrap_or(Duration::MAX).saturating_sub(REPLY_TIME);
+        wanted_time.min(client_time.min(MAX_PLAN_TIME).saturating_sub(PREVIEW_TIMEOUT))
+    }
+
+    /// All hosts are asked at once.
     pub(super) async fn add_previews(
         &self,
         rows: Vec<(&PlannedVm, &mut rpc::PlannedRestore)>,
+        plan: PlanNumber,
         deadline: Instant,
     ) {
         let mut by_host: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (vm, row) in rows {
             if vm.step == Step::Restore {
-                by_host.entry(&vm.host).or_default().push((vm, row));
+                let answer = rpc::RestorePreview::default();
+                let preview = VmPreview { vm, row, answer, used_files: UsedFiles::default() };
+                by_host.entry(&vm.host).or_default().push(preview);
             }
         }
 
         let mut conversations = Vec::new();
-        for (host, rows) in by_host {
+        for (host, mut previews) in by_host {
             conversations.push(async move {
-                let vms = Vec::from_iter(rows.iter().map(|(vm, _)| *vm));
-                let previews = self.previews_of_host(host, &vms, deadline).await;
+                self.check_on_host(host, &mut previews, plan, deadline).await;
 
-                for ((vm, row), preview) in rows.into_iter().zip(previews) {
-                    self.read(|state| add_estimate(state, vm, row, &preview));
-                    add_preview(row, preview);
+                for VmPreview { vm, row, answer, .. } in previews {
+                    self.read(|state| add_estimate(state, vm, row, &answer));
+                    add_preview(row, answer);
                 }
             });
         }
@@ -61,77 +96,110 @@ impl OperatorService {
     }
 
     /// Trial imports are slow, so they get only the time that the other checks of all VMs leave.
-    async fn previews_of_host(
+    async fn check_on_host(
         &self,
         host: &str,
-        vms: &[&PlannedVm],
+        previews: &mut [VmPreview<'_>],
+        plan: PlanNumber,
         deadline: Instant,
-    ) -> Vec<rpc::RestorePreview> {
-        let is_alone = vms.len() == 1;
-        let no_files = UsedFiles::default();
-        let mut previews = Vec::new();
-        for vm in vms {
-            previews.push(self.preview_on_host(vm, deadline, is_alone, &no_files).await);
+    ) {
+        let is_alone = previews.len() == 1;
+
+        // If a host cannot check all its VMs, the others still need time for those that it has checked.
+        let first_deadline = if is_alone { deadline } else { three_quarters_to(deadline) };
+        let mut checks = Vec::new();
+        for preview in previews.iter_mut() {
+            checks.push(self.check_vm(preview, plan, is_alone, first_deadline));
         }
+        ask_host(checks).await;
 
         // The host has not seen the VMs of other hosts. It plans again if they use one of its files.
-        let files = Vec::from_iter(previews.iter().flat_map(old_files).cloned());
-        let halfway = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-        let used_files =
-            self.leader.files_used_elsewhere(host, &files, FileChange::Replace, halfway).await;
-        for (preview, vm) in previews.iter_mut().zip(vms) {
-            if old_files(preview).any(|file| used_files.reasons.contains_key(file)) {
-                *preview = self.preview_on_host(vm, deadline, is_alone, &used_files).await;
+        self.find_used_files(host, previews, plan, deadline).await;
+        let mut checks = Vec::new();
+        for preview in previews.iter_mut() {
+            if !preview.used_files.reasons.is_empty() {
+                preview.answer = rpc::RestorePreview::default();
+                checks.push(self.check_vm(preview, plan, is_alone, deadline));
             }
         }
+        ask_host(checks).await;
 
-        let defines_vms = vms.iter().any(|vm| !vm.intent.spec.is_rollback());
         let makes_trials = self
             .read(|state| state.hosts.get(host).is_some_and(|host| host.hypervisor == "hyperv"));
-        if is_alone || !defines_vms || !makes_trials {
-            return previews;
+        if is_alone || !makes_trials {
+            return;
         }
 
-        let mut longest_trial = Duration::from_secs(1);
-        for (preview, vm) in previews.iter_mut().zip(vms) {
-            if preview.effects.is_none() || !preview.obstacles.is_empty() {
-                continue;
-            }
+        let mut trials = Vec::new();
+        for preview in previews.iter_mut() {
+            let answer = &mut preview.answer;
+            let has_passed = answer.effects.is_some()
+                && answer.obstacles.is_empty()
+                && answer.unchecked.is_empty();
 
-            let started = Instant::now();
-            let mut trial = rpc::RestorePreview::default();
-            if started + longest_trial * 2 < deadline {
-                trial = self.preview_on_host(vm, deadline, true, &used_files).await;
-            }
-            longest_trial = longest_trial.max(started.elapsed());
-
-            if trial.effects.is_some() {
-                *preview = trial;
-            } else {
-                preview.remarks.push(NOT_VALIDATED.to_owned());
+            if has_passed && !preview.vm.intent.spec.is_rollback() {
+                NOT_VALIDATED.clone_into(&mut answer.unchecked);
+                trials.push(async move {
+                    if Instant::now() + MIN_TRIAL_TIME < deadline {
+                        self.check_vm(preview, plan, true, deadline).await;
+                    }
+                });
             }
         }
-        previews
+        ask_host(trials).await;
     }
 
-    async fn preview_on_host(
+    async fn find_used_files(
         &self,
-        vm: &PlannedVm,
+        host: &str,
+        previews: &mut [VmPreview<'_>],
+        plan: PlanNumber,
         deadline: Instant,
-        with_trial: bool,
-        used_files: &UsedFiles,
-    ) -> rpc::RestorePreview {
-        let Some(job) = self.read(|state| vm.job(state, None, &RandomIds)) else {
-            return rpc::RestorePreview::default();
-        };
+    ) {
+        let mut files = Vec::new();
+        for preview in previews.iter() {
+            files.extend(old_files(&preview.answer).cloned());
+        }
 
-        let hides_other_vms = actor::scope().is_confined();
-        let answer = self
-            .leader
-            .preview_restore(&job, hides_other_vms, deadline, with_trial, used_files)
-            .await;
-        answer.unwrap_or_default()
+        let deadline = halfway_to(deadline).min(Instant::now() + ANSWER_TIMEOUT);
+        let change = FileChange::Replace;
+        let UsedFiles { reasons, unchecked } =
+            self.leader.files_used_elsewhere(host, &files, change, Some(plan), deadline).await;
+        let unchecked_files = BTreeSet::from_iter(unchecked);
+
+        for VmPreview { answer, used_files, .. } in previews {
+            for file in old_files(answer) {
+                let Some(reason) = reasons.get(file) else { continue };
+                used_files.reasons.insert(file.clone(), reason.clone());
+                used_files.unchecked.extend(unchecked_files.get(file).cloned());
+            }
+        }
     }
+
+    /// Leaves the earlier answer if the host gives none.
+    async fn check_vm(
+        &self,
+        preview: &mut VmPreview<'_>,
+        plan: PlanNumber,
+        with_trial: bool,
+        deadline: Instant,
+    ) {
+        let Some(job) = self.read(|state| preview.vm.job(state, None, &RandomIds)) else { return };
+
+        let options = PreviewOptions {
+            plan,
+            ignore_conflicts: actor::scope().is_confined(),
+            with_trial,
+            used_files: &preview.used_files,
+        };
+        if let Some(answer) = self.leader.preview_restore(&job, options, deadline).await {
+            preview.answer = answer;
+        }
+    }
+}
+
+fn three_quarters_to(deadline: Instant) -> Instant {
+    deadline - deadline.saturating_duration_since(Instant::now()) / 4
 }
 
 /// The files that VMs of other hosts may use, which a definition is not.
@@ -159,11 +227,32 @@ fn add_estimate(
     row.needed_bytes = write_bytes;
 }
 
+/// An obstacle is a verdict, although it ends the checks.
+fn unchecked_reason(preview: &rpc::RestorePreview) -> Option<&str> {
+    if !preview.obstacles.is_empty() {
+        None
+    } else if !preview.unchecked.is_empty() {
+        Some(preview.unchecked.trim_end_matches('.'))
+    } else if preview.effects.is_some() {
+        None
+    } else if *preview == rpc::RestorePreview::default() {
+        Some(NO_ANSWER)
+    } else {
+        Some(ENDED_EARLY)
+    }
+}
+
 fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
+    if let Some(reason) = unchecked_reason(&preview) {
+        row.unchecked = format!(
+            "Host {} has not checked this plan completely: {reason}. Repeat the dry run, if \
+             necessary for fewer VMs; the job makes all checks before it changes anything.",
+            row.host
+        );
+        row.remarks.push(row.unchecked.clone());
+    }
     if !preview.obstacles.is_empty() {
         answers::mark_blocked(row, preview.obstacles);
-    } else if preview.effects.is_none() {
-        row.remarks.push(NOT_CHECKED.to_owned());
     }
     // Released clients show only the remarks.
     row.remarks.extend_from_slice(&preview.warnings);
