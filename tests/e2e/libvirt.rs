@@ -4,6 +4,7 @@
 mod administration;
 mod boot_disk;
 mod daemon;
+mod damaged_images;
 mod encryption;
 pub(crate) mod fixture;
 mod footprint;
