@@ -13,7 +13,7 @@ use crate::points::RecoveryPoint;
 use crate::view::view;
 
 /// The longest time for which the plan of many VMs waits for its hosts.
-pub const MAX_PLAN_TIME: std::time::Duration = std::time::Duration::from_secs(120);
+pub const MAX_PLAN_TIME: std::time::Duration = std::time::Duration::from_secs(180);
 
 calls! {
     restores::restore_calls;
