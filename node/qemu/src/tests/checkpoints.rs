@@ -81,18 +81,7 @@ async fn what_the_guest_overwrites_on_an_encrypted_disk_is_in_no_file_in_the_cle
     let (plain_image, locked_image) = (dir.path().join("a.qcow2"), dir.path().join("b.raw"));
     qcow2(&plain_image, 4 * MIB);
 
-    let key = crate::image::scratch_key::ScratchKey::random();
-    let header = key.container_header(&dir.path().join("header")).expect("a header");
-    std::fs::write(&locked_image, [header, vec![0; 4 << 20]].concat()).expect("written");
-    let secret = format!("secret,id=key,data={}", key.passphrase());
-    let node = format!(
-        "driver=luks,node-name=d1,key-secret=key,file.driver=file,file.filename={}",
-        locked_image.display()
-    );
-    let options =
-        ["-object", &secret, "-blockdev", &node, "-device", "virtio-blk-pci,id=disk1,drive=d1"];
-
-    let vm = Vm::start(&host, VmGuid::random(), &[&plain_image], &options).await;
+    let vm = Vm::start_with_luks(&host, VmGuid::random(), &plain_image, &locked_image).await;
     let agent = host.agent().await;
     seen(&agent, vm.guid).await;
     vm.write(0, 0x41, 0, MIB).await;
@@ -111,7 +100,6 @@ async fn what_the_guest_overwrites_on_an_encrypted_disk_is_in_no_file_in_the_cle
 
     agent.destroy_checkpoint(&lease(), vm.guid, &checkpoint).await.expect("removed");
     assert_eq!(vm.ours().await, [""; 0]);
-    assert_eq!(vm.ask("query-fdsets", json!({})).await, json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Qemu;
+use crate::image::scratch_key::ScratchKey;
 use crate::monitor::commands;
 use crate::monitor::qmp::Qmp;
 use crate::monitor::wire;
@@ -138,6 +139,30 @@ impl Vm {
         })
         .await;
         Self { child, control, _tasks: tasks, guid }
+    }
+
+    /// Starts a VM whose second disk is a new LUKS container of 4 MiB.
+    pub(super) async fn start_with_luks(
+        host: &Host,
+        guid: VmGuid,
+        plain_image: &Path,
+        locked_image: &Path,
+    ) -> Self {
+        let key = ScratchKey::random();
+        let header = key.container_header(locked_image).expect("a header");
+        std::fs::write(locked_image, [header, vec![0; 4 << 20]].concat()).expect("written");
+
+        let key_file = locked_image.with_extension("key");
+        std::fs::write(&key_file, key.passphrase()).expect("written");
+        let secret = format!("secret,id=key,file={}", key_file.display());
+        let node = format!(
+            "driver=luks,node-name=d1,key-secret=key,file.driver=file,file.filename={}",
+            locked_image.display()
+        );
+
+        let options =
+            ["-object", &secret, "-blockdev", &node, "-device", "virtio-blk-pci,id=disk1,drive=d1"];
+        Self::start(host, guid, &[plain_image], &options).await
     }
 
     pub(super) async fn ask(&self, command: &'static str, arguments: Value) -> Value {
