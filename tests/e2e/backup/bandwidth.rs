@@ -1,6 +1,6 @@
 //! The bandwidth window of a host pauses jobs, and they go on afterwards.
 
-use outrider_lab::{DiskSource, GateSpec, GuestWrite, WaitFor};
+use outrider_lab::{GateSpec, GuestWrite, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
@@ -74,33 +74,30 @@ async fn a_pause_keeps_the_progress_of_jobs_and_a_limit_slows_them_down() {
 async fn a_rollback_obeys_the_restore_limits_of_the_host_and_of_the_coordinators() {
     let plan = Plan { hosts: vec!["alpha".to_owned()], ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
-    let disks = [MIB, 128 * MIB].map(|size| DiskSource::Empty { size, block_size: 1 << 20 });
-    fabric.vm_with("web", "alpha", disks.into()).await;
-
-    // The first request never waits. Pieces in different leaf pages take several.
-    let write_pieces = async |seed| {
-        for piece in 0..4 {
-            let write = GuestWrite::at("web", 1, piece * 32 * MIB, MIB / 4, seed + piece);
-            let write = GuestWrite { incompressible: true, ..write };
-            fabric.lab.guest_write(write).await.expect("written");
-        }
-    };
-    write_pieces(10).await;
+    fabric.vm("web", "alpha", 96 * MIB).await;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await;
-    write_pieces(20).await;
+
+    // More than the requests that begin together, before any of them has used up the limit.
+    fabric.lab.guest_write(GuestWrite::at("web", 0, 0, 48 * MIB, 7)).await.expect("written");
 
     fabric.restart_agent_with("alpha", &paused()).await;
     fabric.agent("alpha").ready().await;
-    done(&fabric, &["host", "limit", "alpha", "--restores", "128KiB"]);
+    done(&fabric, &["host", "limit", "alpha", "--restores", "64KiB"]);
     let request = rpc::RestoreRequest { vm: "web".into(), rollback: true, ..Default::default() };
     let rollback = fabric.operator.restore(request).await.expect("begun");
     until_paused(&fabric, &rollback, "restores").await;
     assert_eq!(fabric.seen("web").await.enabled_state, 2, "it runs until the pause has ended");
 
     fabric.restart_agent_with("alpha", "").await;
+    let address = fabric.agent("alpha").observability().await;
+    eventually("it waits for the limit of the coordinators", async || {
+        let waited =
+            metric(&get(address, "/metrics"), "outrider_node_restore_limited_seconds_total");
+        if waited > Some(0.0) { Ok(()) } else { Err(format!("{waited:?}")) }
+    })
+    .await;
+
+    done(&fabric, &["host", "limit", "alpha", "--restores", "0"]);
     fabric.operator.done(&rollback.job_id).await;
     fabric.assert_disks_are(&fabric.seen("web").await, &point).await;
-    let metrics = get(fabric.agent("alpha").observability().await, "/metrics");
-    let waited = metric(&metrics, "outrider_node_restore_limited_seconds_total");
-    assert!(waited.is_some_and(|seconds| seconds > 0.0), "{metrics}");
 }
