@@ -15,7 +15,7 @@ use outrider_hypervisor::Backend;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{JobId, LeaseEpoch, VmKey};
 use outrider_proto::rpc::{SpaceClaim, StandbyReport};
 use outrider_proto::seal::Sealer;
 use tokio::sync::{oneshot, watch};
@@ -68,6 +68,16 @@ pub struct JobContext {
     pub command_reports: HookReports,
     /// The streams of this host.
     pub streams: Arc<StreamSources>,
+}
+
+/// For what the agent does without a coordinator. The lock on a record takes the place of the
+/// leader's renewals.
+pub(crate) fn local_lease(clock: &Arc<dyn Clock>) -> Lease {
+    const LEASE_TIME: std::time::Duration = std::time::Duration::from_hours(24);
+
+    let lease = Lease::granted(JobId::random(), LeaseEpoch(0), LEASE_TIME, false, clock.clone());
+    lease.renew(clock.monotonic());
+    lease
 }
 
 /// Progress of a job.

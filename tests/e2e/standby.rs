@@ -3,6 +3,7 @@
 mod cluster_changes;
 mod excluded_disks;
 mod faults;
+mod kills;
 mod switches;
 mod unplanned;
 mod way_back;

@@ -165,7 +165,11 @@ impl FileGrowth {
     /// The growth of the file to which `path` leads.
     pub fn of(path: &Path, bytes: u64) -> Result<Self, DiskError> {
         let failed = |source| DiskError::Io { path: path.to_owned(), op: "find", source };
-        Ok(Self { file: without_verbatim_prefix(path.canonicalize().map_err(failed)?), bytes })
+
+        // A link among the folders leads to the right volume by itself.
+        let file =
+            if path.is_symlink() { path.canonicalize().map_err(failed)? } else { path.into() };
+        Ok(Self { file: without_verbatim_prefix(file), bytes })
     }
 }
 

@@ -1,27 +1,18 @@
 //! What a rollback needs of a hypervisor (docs/internals/rollback.md).
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::risk::Risk;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::Lease;
-use crate::{DiskAccess, HypervisorError, InPlaceHost};
+use crate::{HypervisorError, InPlaceHost};
 
 /// Prepares an existing VM for other content in its disks.
 #[async_trait]
 pub trait RollbackHost: InPlaceHost {
     /// What speaks against a rollback of the VM, which may run.
     async fn rollback_facts(&self, vm: VmGuid) -> Result<RollbackFacts, HypervisorError>;
-
-    /// A folder that each host reaches to which the VM can move while it is off. `None`: the VM stays
-    /// on this host.
-    async fn travelling_folder(&self, _vm: VmGuid) -> Result<Option<PathBuf>, HypervisorError> {
-        Ok(None)
-    }
 
     /// Keeps the guest from writing, in a state in which change tracking still answers.
     async fn halt(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
@@ -33,8 +24,7 @@ pub trait RollbackHost: InPlaceHost {
         Ok(String::new())
     }
 
-    /// Gives a VM that is off a new generation ID, and keeps its present disks if the mark says so.
-    /// The VM may write to other files afterwards.
+    /// Gives a VM that is off a new generation ID.
     async fn mark(
         &self,
         lease: &Lease,
@@ -46,33 +36,12 @@ pub trait RollbackHost: InPlaceHost {
     /// generation ID stays.
     async fn remove_mark(
         &self,
-        lease: &Lease,
-        vm: VmGuid,
-        mark: &RollbackMark,
-    ) -> Result<(), HypervisorError>;
-
-    /// Makes the VM's definition name a device that does not exist, or the right one again. This keeps
-    /// a VM from starting whose disk is not a file that could be renamed. It can be repeated.
-    async fn hide_device(
-        &self,
         _lease: &Lease,
         _vm: VmGuid,
-        slot: &str,
-        _is_hidden: bool,
+        _mark: &RollbackMark,
     ) -> Result<(), HypervisorError> {
-        Err(HypervisorError::Unsupported {
-            doing: format!("keep a VM from starting while its device {slot} is written"),
-            remedy: "use `outrider restore --overwrite`",
-        })
+        Ok(())
     }
-
-    /// The disk of a slot, at a path that the VM's definition does not name.
-    async fn hidden_disk(
-        &self,
-        vm: VmGuid,
-        slot: &str,
-        path: &Path,
-    ) -> Result<Arc<dyn DiskAccess>, HypervisorError>;
 }
 
 /// What a hypervisor says about the rollback of one VM. Each text is a sentence without its full stop.
@@ -82,13 +51,11 @@ pub struct RollbackFacts {
     pub obstacle: Option<String>,
     /// The harm that a rollback would do to the guest.
     pub risk: Option<Risk>,
-    /// Why the present state cannot be kept.
-    pub keep_obstacle: Option<String>,
     /// What needs an operator's attention.
     pub warnings: Vec<String>,
     /// What a plan should mention.
     pub remarks: Vec<String>,
-    /// Whether [`RollbackHost::hide_device`] works.
+    /// Whether [`InPlaceHost::hide_device`] works.
     pub hides_devices: bool,
 }
 
@@ -96,10 +63,8 @@ pub struct RollbackFacts {
 /// rollback's record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackMark {
-    /// The name of the checkpoint or snapshot. It has only letters, digits and hyphens.
+    /// The name of the checkpoint that it makes for a moment. It has only letters, digits and hyphens.
     pub name: String,
-    /// The slots of the disks whose present content is kept under that name.
-    pub kept_slots: Vec<String>,
     /// From [`RollbackHost::state_before_mark`].
     pub state_before: String,
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::missing_errors_doc, reason = "all of them fail with the hypervisor or the file")]
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_disk::DiskError;
@@ -10,7 +11,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::MissingResource;
 
 use crate::lease::Lease;
-use crate::{DiskAtRest, HypervisorError, InPlaceHost, NewDisk, NewVm};
+use crate::{DiskAccess, DiskAtRest, HypervisorError, InPlaceHost, NewVm};
 
 /// How a VM would start on this host.
 #[derive(Debug, Default)]
@@ -82,8 +83,8 @@ pub trait StandbyHost: InPlaceHost {
         Ok(())
     }
 
-    /// Opens a disk to overwrite parts of it. After a crash, the same writes must repair it. Blocks.
-    fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError>;
+    /// A standby's disk that is not encrypted.
+    fn standby_disk(&self, path: &Path) -> Arc<dyn DiskAccess>;
 
     /// Whether [`Self::grow_file`] works.
     fn can_grow_files(&self) -> bool {

@@ -105,13 +105,24 @@ impl SpaceGuard {
         context: &JobContext,
         work: impl Future<Output = T>,
     ) -> T {
+        let result = self.keep_claims_after(context, work).await;
+        self.report_written(context, u64::MAX);
+        result
+    }
+
+    /// Like [`Self::report_while`], but what is not written by then stays claimed until the job ends.
+    pub(crate) async fn keep_claims_after<T>(
+        &self,
+        context: &JobContext,
+        work: impl Future<Output = T>,
+    ) -> T {
         let result = tokio::select! {
             biased;
             result = work => result,
             never = self.keep_reporting(context) => match never {},
         };
 
-        self.report_written(context, u64::MAX);
+        self.report_rest(context).await;
         result
     }
 
@@ -149,11 +160,15 @@ impl SpaceGuard {
 
     async fn keep_reporting(&self, context: &JobContext) -> Infallible {
         loop {
-            let guard = self.clone();
-            if let Ok(claims) = blocking(move || guard.claims()).await {
-                report(context, claims);
-            }
+            self.report_rest(context).await;
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn report_rest(&self, context: &JobContext) {
+        let guard = self.clone();
+        if let Ok(claims) = blocking(move || guard.claims()).await {
+            report(context, claims);
         }
     }
 

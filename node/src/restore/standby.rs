@@ -6,17 +6,18 @@
 //! | `open` | registers a standby, notices changes, and completes what a crash has interrupted |
 //! | `update` | brings it to another recovery point |
 //! | `failover` | tests and starts it, and ends a failover |
-//! | `failback` | writes its data into the original's disks |
+//! | `failback` | plans the write of its data into the original's disks |
+//! | `write_back` | carries that out |
 //! | `layout` | which files the original had when it was stopped |
-//! | `growth` | how much space an update or a failback takes |
+//! | `disks` | fetches what an update changes in its disks |
 //! | `plan` | the checks before a switch of sides |
 //! | `power` | shuts a side down, and keeps it off |
 //! | `restarts` | notices that a standby has run again after its last backup |
 //! | `local` | what works without coordinators |
 
+mod disks;
 mod failback;
 mod failover;
-mod growth;
 mod layout;
 mod local;
 mod open;
@@ -25,6 +26,7 @@ mod power;
 mod record;
 mod restarts;
 mod update;
+mod write_back;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -128,7 +130,7 @@ async fn carry_out(
         Announce => return Ok(format!("the standby was started on host {} itself", context.host)),
         CheckStandby | CheckShutdown | CheckReturn | ConfirmOff => {
             if work.action() == CheckReturn {
-                host.forget_write_ahead(side).await?;
+                Box::pin(host.prepare_original(context, reader, work)).await?;
             }
             let items =
                 Box::pin(host.plan(&context.host, &vm.to_string(), Some(reader), work)).await?;
@@ -160,7 +162,8 @@ async fn carry_out(
         }
         (None, _) => return Err(JobError::HostUnsuitable(host.missing_record(&context.host))),
     };
-    let mut standby = OpenStandby { host, file, record, notes: Vec::from_iter(hook_warning) };
+    let notes = Vec::from_iter(hook_warning);
+    let mut standby = OpenStandby { host, file, record, has_just_committed: false, notes };
     if let Some(policy) = &work.policy {
         let switches = policy.switches.iter().cloned();
         standby.record.switches =

@@ -5,6 +5,7 @@
 #![cfg(target_os = "linux")]
 
 pub(crate) mod breakpoints;
+mod commit;
 mod hooks;
 mod hyperv;
 pub(crate) mod qemu;
@@ -65,7 +66,7 @@ impl SweptJob {
         matches!(self, Self::Rollback | Self::QuickRollback)
     }
 
-    fn request(self, point: &rpc::Point) -> rpc::RestoreRequest {
+    pub(crate) fn request(self, point: &rpc::Point) -> rpc::RestoreRequest {
         if !self.is_rollback() {
             let instant = self == Self::Instant;
             return rpc::RestoreRequest { instant, power_on: true, ..in_place(point) };

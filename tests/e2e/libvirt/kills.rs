@@ -168,3 +168,29 @@ async fn rollbacks_go_on_when_the_agent_or_its_host_dies_at_every_step() {
     sweep(&mut host, SweptJob::Rollback, Victim::Agent, SweepMode::OneJob).await;
     sweep(&mut host, SweptJob::Rollback, Victim::Host, SweepMode::OneJob).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pool_that_is_refreshed_during_a_rollback_finds_its_volume_again() {
+    let Some(LibvirtHost { fabric, .. }) = LibvirtHost::start().await else { return };
+    let host = &fabric.hosts[0];
+    super::in_place::shell(&fabric, "head -c 1M /dev/urandom >web.raw");
+    let xml = "<domain type='qemu'><name>web</name><memory unit='MiB'>16</memory>\
+        <os><type arch='x86_64'>hvm</type></os><devices><disk type='volume'><driver type='raw'/>\
+        <source pool='vms' volume='web.raw'/><target dev='vda'/></disk></devices></domain>";
+    std::fs::write(fabric.image("domain.xml"), xml).expect("written");
+    host.virsh(&format!("pool-create-as vms dir --target {IMAGES}"));
+    host.virsh(&format!("define {IMAGES}/domain.xml; start web"));
+    fabric.known("web", 0, "running").await;
+    let point = fabric.operator().backed_up("web", BackupKind::Full).await;
+    super::switches::guest_write(host, 0, "-P 7 0 64k");
+
+    let mut steps = breakpoints::Breakpoints::set(fabric.fabric.dir());
+    let request = SweptJob::Rollback.request(&point);
+    let job = fabric.operator().restore(request).await.expect("it starts");
+    let step = steps.until("committed").await;
+    host.virsh("pool-refresh vms");
+    drop((step, steps));
+
+    fabric.operator().done(&job.job_id).await;
+    assert_eq!(host.virsh("domstate web"), "running");
+}

@@ -37,7 +37,7 @@ async fn a_standby_follows_resized_added_and_removed_disks_and_outlives_its_poin
     sites.second.agent.restart();
     holds(&sites.fabric, "web", &newest).await;
     sites.fabric.assert_disks_are(&sites.standby().await, &newest).await;
-    assert!(sites.second.agent.logged().contains("instead of its tree"));
+    assert!(sites.second.agent.logged().contains("reading the whole disk"));
 
     run(&sites.fabric, "standby disable gold");
     reaches(&sites.fabric, "detached").await;

@@ -296,7 +296,6 @@ impl Qualification {
 
         let mark = RollbackMark {
             name: "qualification".into(),
-            kept_slots: Vec::new(),
             state_before: self.hyperv.state_before_mark(vm).await?,
         };
         self.hyperv.mark(&self.lease, vm, &mark).await?;

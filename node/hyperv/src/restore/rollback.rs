@@ -5,22 +5,18 @@
 //! VM registered. So the agent creates a checkpoint of the VM while it is off, applies it at once, and
 //! removes it again. No data changes, and the merge has nothing to copy.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use outrider_hypervisor::facts::UserCheckpointType;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    Checkpoint, DiskAccess, HypervisorError, PowerState, RollbackFacts, RollbackHost, RollbackMark,
-    VmDisk, is_outrider_name,
+    Checkpoint, HypervisorError, PowerState, RollbackFacts, RollbackHost, RollbackMark, VmDisk,
+    is_outrider_name,
 };
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::risk::Risk;
 use outrider_wmi::Object;
 use serde::{Deserialize, Serialize};
 
-use super::in_place::Leaf;
 use crate::backup::checkpoint::{SERVICE, checkpoint};
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
 use crate::error::unexpected;
@@ -81,7 +77,6 @@ impl RollbackHost for HyperV {
             );
             facts.risk = Some(Risk::new(harm, "--force"));
             facts.warnings.push(format!("the guest of VM {name:?} gets no new VM generation ID"));
-            facts.keep_obstacle = Some(reason);
         } else if state.facts.user_snapshots == UserCheckpointType::Disabled {
             facts.remarks.push(
                 "checkpoints are enabled for a moment, to give the guest a new VM generation ID"
@@ -96,13 +91,6 @@ impl RollbackHost for HyperV {
             );
         }
         Ok(facts)
-    }
-
-    /// The folder of a clustered VM's configuration is on shared storage.
-    async fn travelling_folder(&self, vm: VmGuid) -> Result<Option<PathBuf>, HypervisorError> {
-        let settings = self.own_settings(vm).await?;
-        let folder = settings.str("ConfigurationDataRoot").filter(|folder| !folder.is_empty());
-        Ok(folder.map(PathBuf::from))
     }
 
     async fn state_before_mark(&self, vm: VmGuid) -> Result<String, HypervisorError> {
@@ -132,12 +120,7 @@ impl RollbackHost for HyperV {
         let made = self.create_own_checkpoint(lease, vm, &before).await?;
         let named = self.name_checkpoint(lease, made, &mark.name).await?;
         self.apply_own_checkpoint(lease, vm, &named).await?;
-
-        if mark.kept_slots.is_empty() {
-            self.remove_mark(lease, vm, mark).await
-        } else {
-            self.restore_checkpoint_type(lease, vm, &before).await
-        }
+        self.remove_mark(lease, vm, mark).await
     }
 
     async fn remove_mark(
@@ -169,19 +152,10 @@ impl RollbackHost for HyperV {
         }
         self.restore_checkpoint_type(lease, vm, &before).await
     }
-
-    async fn hidden_disk(
-        &self,
-        _vm: VmGuid,
-        _slot: &str,
-        path: &Path,
-    ) -> Result<Arc<dyn DiskAccess>, HypervisorError> {
-        Ok(Arc::new(Leaf(path.to_owned())))
-    }
 }
 
 impl HyperV {
-    async fn own_settings(&self, vm: VmGuid) -> Result<Object, HypervisorError> {
+    pub(super) async fn own_settings(&self, vm: VmGuid) -> Result<Object, HypervisorError> {
         self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })
     }
 

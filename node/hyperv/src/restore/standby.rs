@@ -1,13 +1,14 @@
 //! The disks and the power state of standby VMs and their originals.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, DiskWriter};
+use outrider_disk::DiskError;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::required;
 use outrider_hypervisor::{
-    DiskAtRest, HypervisorError, NetworkMapping, NewDisk, NewVm, PowerState, StandbyHost,
+    DiskAccess, DiskAtRest, HypervisorError, NetworkMapping, NewVm, PowerState, StandbyHost,
     StartPlan, new_child,
 };
 use outrider_process::runtime::blocking;
@@ -15,6 +16,7 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::standby::is_standby_name;
 
 use super::adapters::{lacks_switch, start_plan};
+use super::in_place::Leaf;
 use crate::HyperV;
 use crate::backup::machine::adapters;
 use crate::provider::Call;
@@ -109,8 +111,8 @@ impl StandbyHost for HyperV {
         self.set_key_protector(lease, vm, protector).await
     }
 
-    fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
-        Ok(Box::new(DiskWriter::open(path)?))
+    fn standby_disk(&self, path: &Path) -> Arc<dyn DiskAccess> {
+        Arc::new(Leaf::hidden(path))
     }
 
     /// Not named `.avhdx`: Hyper-V might take that for a checkpoint's, and merge it.

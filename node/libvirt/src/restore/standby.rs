@@ -1,12 +1,13 @@
 //! The disks and the power state of standby VMs and their originals.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::requirements::required;
-use outrider_hypervisor::{DiskAtRest, HypervisorError, NewDisk, NewVm, StandbyHost, StartPlan};
+use outrider_hypervisor::{DiskAccess, DiskAtRest, HypervisorError, NewVm, StandbyHost, StartPlan};
 use outrider_proto::ids::VmGuid;
 use outrider_qemu::image::writer;
 
@@ -107,8 +108,8 @@ impl StandbyHost for Libvirt {
         Ok(self.host.sync_test_networks().await?)
     }
 
-    fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
-        writer::open(path)
+    fn standby_disk(&self, path: &Path) -> Arc<dyn DiskAccess> {
+        Arc::new(writer::created_image(path))
     }
 
     fn can_grow_files(&self) -> bool {

@@ -10,7 +10,6 @@ use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     DiskAccess, DiskAtRest, HypervisorError, InPlaceHost, RollbackFacts, RollbackHost, RollbackMark,
 };
-use outrider_process::runtime::blocking;
 use outrider_proto::ids::VmGuid;
 use uuid::Uuid;
 
@@ -50,7 +49,6 @@ impl InPlaceHost for Qemu {
                 size: top.virtual_size,
                 can_grow: false,
                 keeps_tracking: top.stores_bitmaps(&image.format) && top.snapshots.is_empty(),
-                copies_on_write: chain.len() > 1 || !top.snapshots.is_empty(),
                 access: Arc::new(image),
             });
         }
@@ -70,6 +68,19 @@ impl InPlaceHost for Qemu {
         }
         Ok(Self::power_off(self, vm).await?)
     }
+
+    async fn hidden_disk(
+        &self,
+        vm: VmGuid,
+        slot: &str,
+        path: &Path,
+    ) -> Result<Arc<dyn DiskAccess>, HypervisorError> {
+        let (_, definition) = self.definition(vm).ok_or(HypervisorError::NoSuchVm { vm })?;
+        let disk = definition.disks.iter().find(|disk| disk.slot == slot);
+        let disk = disk.ok_or_else(|| inaccessible(path)(io::ErrorKind::NotFound.into()))?;
+
+        Ok(Arc::new(ImageSource { path: path.to_owned(), ..image_of(&definition, disk) }))
+    }
 }
 
 #[async_trait]
@@ -77,11 +88,7 @@ impl RollbackHost for Qemu {
     async fn rollback_facts(&self, vm: VmGuid) -> Result<RollbackFacts, HypervisorError> {
         let definition = self.next_start(vm).await?;
         let name = &definition.name;
-        let mut images = definition.disks.iter().map(|disk| image_of(&definition, disk));
-        let mut facts = RollbackFacts {
-            keep_obstacle: images.find_map(|image| image.snapshot_obstacle()),
-            ..RollbackFacts::default()
-        };
+        let mut facts = RollbackFacts::default();
 
         if self.fleet.find(vm).is_some_and(|machine| machine.is_libvirt_domain) {
             facts.obstacle = Some(format!(
@@ -116,36 +123,12 @@ impl RollbackHost for Qemu {
         &self,
         lease: &Lease,
         vm: VmGuid,
-        mark: &RollbackMark,
+        _mark: &RollbackMark,
     ) -> Result<(), HypervisorError> {
         let (path, mut definition) = self.definition(vm).ok_or(HypervisorError::NoSuchVm { vm })?;
         generation_id::renew(&mut definition.argv, Uuid::new_v4());
         lease.may_mutate()?;
-        write_over(path, &definition)?;
-
-        self.for_kept_images(lease, vm, mark, ImageSource::create_snapshot).await
-    }
-
-    async fn remove_mark(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        mark: &RollbackMark,
-    ) -> Result<(), HypervisorError> {
-        self.for_kept_images(lease, vm, mark, ImageSource::remove_snapshot).await
-    }
-
-    async fn hidden_disk(
-        &self,
-        vm: VmGuid,
-        slot: &str,
-        path: &Path,
-    ) -> Result<Arc<dyn DiskAccess>, HypervisorError> {
-        let (_, definition) = self.definition(vm).ok_or(HypervisorError::NoSuchVm { vm })?;
-        let disk = definition.disks.iter().find(|disk| disk.slot == slot);
-        let disk = disk.ok_or_else(|| inaccessible(path)(io::ErrorKind::NotFound.into()))?;
-
-        Ok(Arc::new(ImageSource { path: path.to_owned(), ..image_of(&definition, disk) }))
+        Ok(write_over(path, &definition)?)
     }
 }
 
@@ -165,27 +148,6 @@ impl Qemu {
 
         let vm = machine.name.clone();
         Ok(definition.map_err(|reason| QemuError::NotReplaced { vm, reason })?)
-    }
-
-    async fn for_kept_images(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        mark: &RollbackMark,
-        change: fn(&ImageSource, &str) -> io::Result<()>,
-    ) -> Result<(), HypervisorError> {
-        let definition = self.next_start(vm).await?;
-
-        for disk in definition.disks.iter().filter(|disk| mark.kept_slots.contains(&disk.slot)) {
-            let image = image_of(&definition, disk);
-            let failed = inaccessible(&image.path);
-            let name = mark.name.clone();
-
-            lease.may_mutate()?;
-            let changed = blocking::spawn(move || change(&image, &name)).await;
-            changed.unwrap_or_else(|panic| Err(panic.into())).map_err(failed)?;
-        }
-        Ok(())
     }
 }
 

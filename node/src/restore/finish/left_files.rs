@@ -1,5 +1,6 @@
 //! The files that a restore has had to leave, and that no retry uses: those of a replaced VM whose
-//! successor has not started, and a single disk that could not be attached.
+//! successor has not started, a single disk that could not be attached, and the hidden disks of an
+//! abandoned rollback.
 //!
 //! The host lists them until an operator discards them. A file that has been written to or moved since
 //! is in use again, and is forgotten.
@@ -80,14 +81,23 @@ pub(crate) async fn record(
     description: LeftFiles,
     paths: Vec<PathBuf>,
 ) -> bool {
+    record_of(&context.state_dir, context.lease.job(), description, paths).await
+}
+
+/// Like [`record`], for the files of any job.
+pub(crate) async fn record_of(
+    state_dir: &Path,
+    job: JobId,
+    description: LeftFiles,
+    paths: Vec<PathBuf>,
+) -> bool {
     let with_time = |path: PathBuf| modified(&path).map(|time| (path, time));
     let files = blocking(move || Vec::from_iter(paths.into_iter().filter_map(with_time))).await;
     let files = files.unwrap_or_default();
     let Some(recorded) = files.iter().map(|(_, time)| *time).max() else { return false };
 
-    let job = context.lease.job();
     let record = Record { job, description, files, recorded };
-    let written = record_file::write(record_path(&context.state_dir, job), &record).await;
+    let written = record_file::write(record_path(state_dir, job), &record).await;
     written.inspect_err(|error| tracing::warn!(%error, "cannot record the files that stay")).is_ok()
 }
 

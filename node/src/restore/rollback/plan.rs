@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytesize::ByteSize;
 use outrider_hypervisor::paths::is_same;
 use outrider_hypervisor::{DiskAtRest, DiskFiles, Hypervisor, PowerState, RetryHint, RollbackHost};
-use outrider_proto::ids::VmGuid;
+use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::{parse, vm_key};
 use outrider_proto::risk::Risk;
@@ -16,20 +16,19 @@ use outrider_proto::rpc::{
     PlannedFile, RestoreEffects, RestorePreview, RestorePreviewRequest, RollbackWork,
 };
 
-use super::record::{Phase, RecordFile, RecordedDisk, RollbackRecord};
 use super::rollback_host;
-use crate::job::{JobError, record_file};
-use crate::restore::check::former_paths::{counterparts, recorded_path};
-use crate::restore::check::{inputs, location};
-use crate::restore::difference::root_of;
-use crate::restore::files::file_stamp;
+use crate::job::JobError;
+use crate::restore::check::former_paths::{counterparts, has_become_disk, recorded_path};
+use crate::restore::check::inputs;
+use crate::restore::in_place::{
+    Forecast, PlannedWrite, RecordFile, RecordedDisk, fit, log_path, power_of, root_of,
+};
 use crate::restore::request::FORCE;
 use crate::restore::request::{self, RestoreRequest};
 use crate::restore::space::volumes::HostVolumes;
-use crate::restore::space::{SpaceGuard, SpaceNeed};
 use crate::restore::start::boot;
 use crate::restore::write::disk;
-use crate::restore::{RestoreReader, blocking, fetch_manifest};
+use crate::restore::{RestoreReader, fetch_manifest};
 
 pub(super) const WAYS_OUT: &str = "a rollback needs room for the data that differs: free space \
     there, or use `outrider restore --overwrite` with a folder on another volume";
@@ -59,15 +58,16 @@ pub(super) struct DiskPair {
     pub(super) wanted: DiskManifest,
     pub(super) own: DiskAtRest,
     is_device: bool,
-    log: PathBuf,
+    pub(super) log: PathBuf,
 }
 
-/// From the trees of two recovery points. What the guest has written since the newer one is missing.
+/// From the trees of two recovery points, and from the tables of the VM's images.
 pub(super) struct Estimate {
     /// The data of the recovery point, which a full comparison reads.
     pub(super) read_bytes: u64,
     write_bytes: Option<u64>,
-    pub(super) space_needs: Vec<SpaceNeed>,
+    /// For each pair of disks.
+    forecasts: Vec<Forecast>,
 }
 
 /// Fills `preview` as far as the checks pass.
@@ -84,53 +84,58 @@ pub(crate) async fn preview(
     let inputs = RollbackInputs { hypervisor, host, reader, state_dir, vm, work };
 
     // Its disks may be hidden, and would count as missing.
-    let earlier: Option<RollbackRecord> =
-        record_file::read(RecordFile::locate(host, state_dir, vm).await?).await?;
-    if earlier.is_some_and(|record| record.mark.is_some() && record.phase != Phase::Done) {
-        let warning =
-            "an earlier rollback of this VM has not ended, so its disks are checked later";
-        preview.warnings.push(warning.into());
+    if RecordFile::may_hide_disks(host, state_dir, vm).await? {
+        preview.unchecked =
+            "an earlier rollback of this VM has not ended, so the job checks its disks".into();
         return Ok(());
     }
 
     let plan = inputs.plan().await?;
     let used_elsewhere = BTreeMap::from_iter(question.used_files.clone());
     inputs.require_unshared(&plan, &used_elsewhere, &question.unchecked_files).await?;
-    let estimate = inputs.estimate(&plan).await;
+    let estimate = inputs.estimate(&plan, work.newest_manifest_id.parse().ok()).await?;
     let is_quick = work.quick && question.rollback_binding.is_some();
     preview.expected_write_bytes = estimate.write_bytes;
     preview.expected_read_bytes = if is_quick { 0 } else { estimate.read_bytes };
 
-    let written_files = plan.disks.iter().map(|pair| {
-        planned_file(&pair.own.path, "overwrite", "only what differs from the point is written")
-    });
-    let files = written_files.chain(plan.kept_files).collect();
+    let volumes = HostVolumes::new(hypervisor.storage_roots().await?, Vec::new());
+    let mut files = Vec::new();
+    for (pair, forecast) in plan.disks.iter().zip(&estimate.forecasts) {
+        let proof = forecast.describe(&volumes).await?;
+        let reason = format!("only what differs from the point is written; {proof}");
+        files.push(planned_file(&pair.own.path, "overwrite", &reason));
+    }
+    files.extend(plan.kept_files);
+
     preview.effects = Some(RestoreEffects { files, ..RestoreEffects::default() });
     preview.warnings = plan.warnings;
     preview.remarks = plan.remarks;
 
-    let volumes = HostVolumes::new(hypervisor.storage_roots().await?, Vec::new());
-    let space = SpaceGuard::new(&volumes, estimate.space_needs, WAYS_OUT).await?;
-    space.check(&volumes).await.map(drop)
+    estimate.require_space(&volumes).await
+}
+
+impl Estimate {
+    pub(super) async fn require_space(mut self, volumes: &HostVolumes) -> Result<(), JobError> {
+        let spaces = self.forecasts.iter_mut().map(|forecast| &mut forecast.space);
+        fit(volumes, &mut Vec::from_iter(spaces), WAYS_OUT).await.map(drop)
+    }
 }
 
 impl RollbackInputs<'_> {
+    pub(super) async fn manifest(self) -> Result<Manifest, JobError> {
+        let point = parse("RollbackWork", "point_id", &self.work.point_id)?;
+        let manifest_id = parse("RollbackWork", "manifest_id", &self.work.manifest_id)?;
+        let request = RestoreRequest::new(point, manifest_id);
+        inputs::manifest(self.hypervisor, self.reader, &request).await
+    }
+
     pub(super) async fn plan(self) -> Result<RollbackPlan, JobError> {
-        let Self { hypervisor, host, reader, work, vm, .. } = self;
-        let point = parse("RollbackWork", "point_id", &work.point_id)?;
-        let manifest_id = parse("RollbackWork", "manifest_id", &work.manifest_id)?;
-        let manifest =
-            inputs::manifest(hypervisor, reader, &RestoreRequest::new(point, manifest_id)).await?;
+        let Self { hypervisor, host, work, vm, .. } = self;
+        let manifest = self.manifest().await?;
 
         let facts = host.rollback_facts(vm).await?;
         if let Some(obstacle) = facts.obstacle {
             return Err(JobError::HostUnsuitable(obstacle));
-        }
-        if let Some(reason) = facts.keep_obstacle.filter(|_| work.keep_replaced) {
-            return Err(JobError::HostUnsuitable(format!(
-                "the present state cannot be kept, because {reason}: back the VM up and hold that \
-                 recovery point, then roll back without --keep-replaced"
-            )));
         }
         if let Some(risk) = facts.risk {
             risk.unless(work.force)?;
@@ -192,17 +197,8 @@ impl RollbackInputs<'_> {
         Ok(())
     }
 
-    /// Plain QEMU has no state for a VM that is off.
     pub(super) async fn power(self) -> Result<PowerState, JobError> {
-        match self.hypervisor.local_vm(self.vm).await {
-            Ok(summary) => Ok(summary.power),
-            Err(error)
-                if error.is_absent() && !self.hypervisor.capabilities().lists_stopped_vms =>
-            {
-                Ok(PowerState::Off)
-            }
-            Err(error) => Err(error.into()),
-        }
+        power_of(&**self.hypervisor, self.vm).await
     }
 
     async fn pair_disks(self, plan: &mut RollbackPlan) -> Result<(), JobError> {
@@ -223,7 +219,7 @@ impl RollbackInputs<'_> {
             let position = own_disks.iter().position(|own| own.slot == present.slot);
             let own = own_disks.remove(position.ok_or_else(missing)?);
 
-            plan.warnings.extend(self.check_identity(&plan.manifest, wanted, present)?);
+            plan.warnings.extend(self.check_identity(&plan.manifest, wanted, present).await?);
             plan.disks.push(self.pair(wanted, own).await?);
         }
         if plan.disks.is_empty() {
@@ -254,7 +250,7 @@ impl RollbackInputs<'_> {
 
     /// A disk that only has the slot of the one that was backed up may hold data that no backup has.
     /// Returns a warning for one that only has its file name.
-    fn check_identity(
+    async fn check_identity(
         self,
         manifest: &Manifest,
         wanted: &DiskManifest,
@@ -269,7 +265,8 @@ impl RollbackInputs<'_> {
         // A restore under a new GUID gives a disk another id, and keeps its name.
         let recorded = recorded_path(manifest, wanted).unwrap_or(wanted.file_name.clone().into());
         let mut chain = std::iter::once(&present.image).chain(&present.backing);
-        if chain.any(|file| is_same(file, &recorded)) {
+        let is_in_chain = chain.any(|file| is_same(file, &recorded));
+        if is_in_chain || has_become_disk(manifest, wanted, &present.image).await? {
             return Ok(None);
         }
         if present.image.file_name() != recorded.file_name() {
@@ -290,33 +287,31 @@ impl RollbackInputs<'_> {
             )));
         }
 
-        let path = own.path.clone();
-        let stamp = blocking(move || file_stamp(&path)).await?;
-        let stamp = stamp.map_err(|error| mismatch(&format!("cannot read {shown}: {error}")))?;
-        let is_device = stamp.is_none();
-
-        let log_folder = match own.path.parent().filter(|_| !is_device) {
-            Some(folder) => folder.to_owned(),
-            None => location::roomiest_root(&self.hypervisor.storage_roots().await?)
-                .unwrap_or_else(|| self.state_dir.to_owned()),
-        };
-        let slot_hash = blake3::hash(own.slot.as_bytes()).to_hex();
-        let log = log_folder.join(format!("outrider-rollback-{}-{slot_hash:.8}.redo", self.vm));
+        let log = log_path(&**self.hypervisor, self.state_dir, self.vm, &own).await;
+        let (log, is_device) = log.map_err(|error| match error {
+            JobError::File { .. } => mismatch(&error.to_string()),
+            error => error,
+        })?;
 
         Ok(DiskPair { wanted: wanted.clone(), own, is_device, log })
     }
 
-    pub(super) async fn estimate(self, plan: &RollbackPlan) -> Estimate {
+    /// Refuses a damaged image. `newest` is the manifest of the VM's newest backup.
+    pub(super) async fn estimate(
+        self,
+        plan: &RollbackPlan,
+        newest: Option<ChunkId>,
+    ) -> Result<Estimate, JobError> {
         let chunk_size = plan.manifest.chunk_size;
-        let newest = match self.work.newest_manifest_id.parse() {
-            Ok(id) => fetch_manifest(self.reader, id).await.ok(),
-            Err(_) => None,
+        let newest = match newest {
+            Some(id) => fetch_manifest(self.reader, id).await.ok(),
+            None => None,
         };
         let newest = newest.filter(|manifest| manifest.chunk_size == chunk_size);
         let mut estimate = Estimate {
             read_bytes: 0,
             write_bytes: newest.as_ref().map(|_| 0),
-            space_needs: Vec::new(),
+            forecasts: Vec::new(),
         };
 
         for pair in &plan.disks {
@@ -325,38 +320,37 @@ impl RollbackInputs<'_> {
 
             let mut newer_disks = newest.iter().flat_map(|manifest| &manifest.disks);
             let newer = newer_disks.find(|disk| Some(disk.disk_id) == pair.own.id);
-            let newer_root = newer.filter(|disk| disk.size == pair.wanted.size).map(root_of);
+            let newer = newer.filter(|disk| disk.size == pair.wanted.size);
+            let write = PlannedWrite {
+                wanted: &pair.wanted,
+                chunk_size,
+                access: &pair.own.access,
+                newest_root: newer.and_then(|disk| root_of(disk).ok()),
+                log: pair.log.clone(),
+            };
 
-            let mut data_bytes = 0;
-            if let Some(Ok(newer_root)) = newer_root {
-                let changes = [(pair.wanted.clone(), Some(newer_root))];
-                data_bytes = disk::allocated_bytes(self.reader, &changes, chunk_size, 1).await;
-            }
-            estimate.write_bytes = estimate.write_bytes.map(|bytes| bytes + data_bytes);
+            let forecast = Box::pin(write.forecast(self.reader)).await;
+            let forecast = forecast.map_err(|error| pair.unreadable(error))?;
+            let mut forecast = forecast.map_err(|damage| pair.damaged(&damage))?;
+            let log_bytes = &mut forecast.space.log_bytes;
+            estimate.write_bytes = estimate.write_bytes.map(|bytes| bytes + *log_bytes);
 
             // Something always differs, so a volume at its reserve is refused while the VM runs.
-            estimate.space_needs.push(pair.space_need(data_bytes.max(chunk_size.into()), 0));
+            *log_bytes = u64::max(*log_bytes, chunk_size.into());
+            estimate.forecasts.push(forecast);
         }
-        estimate
+        Ok(estimate)
     }
 }
 
 impl DiskPair {
-    /// The log lies on the disk's volume, so one need stands for both.
-    pub(super) fn space_need(&self, log_bytes: u64, growth_bytes: u64) -> SpaceNeed {
-        let growth_bytes = if self.is_device { 0 } else { growth_bytes };
-        SpaceNeed { path: self.log.clone(), bytes: log_bytes + growth_bytes }
+    pub(super) fn recorded(&self) -> RecordedDisk {
+        RecordedDisk::new(&self.own, self.is_device, &self.wanted)
     }
 
-    pub(super) fn recorded(&self) -> RecordedDisk {
-        RecordedDisk {
-            slot: self.own.slot.clone(),
-            path: self.own.path.clone(),
-            is_device: self.is_device,
-            log: self.log.clone(),
-            log_bytes: 0,
-            log_checksum: String::new(),
-        }
+    /// A write into such an image could be lost, or could change other data.
+    pub(super) fn damaged(&self, damage: &str) -> JobError {
+        mismatch(&format!("{} is damaged: {damage}", self.own.path.display()))
     }
 
     /// Names the way out if the comparison has failed because of the disk.

@@ -1,50 +1,44 @@
-//! Writes a recovery point into the disks of an original that is off, as its guest would. Its
-//! definition, its snapshots, and the place and kind of each disk stay as they are.
+//! Plans the write of a recovery point into the disks of an original that is off. Its definition, its
+//! snapshots, and the place and kind of each disk stay as they are.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::PathBuf;
 
+use outrider_hypervisor::DiskAtRest;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DiskAtRest, PowerState};
-use outrider_proto::ids::{ChunkId, DiskId, VmGuid};
+use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::model::parse;
-use outrider_proto::rpc::{PlanItem, PresentDisk, StandbyAction, StandbyWork};
+use outrider_proto::rpc::{PlanItem, PresentDisk, StandbyWork};
 use outrider_proto::seal::is_zero;
 use outrider_proto::shell::quote;
-use serde::{Deserialize, Serialize};
 
-use super::growth::{Growth, growing_file_bytes};
 use super::{Host, plan, support};
-use crate::job::record_lock::RecordLock;
-use crate::job::{JobError, JobOutcome, record_file};
-use crate::pipeline::JobCounters;
+use crate::job::JobError;
 use crate::restore::check::guardians;
 use crate::restore::check::inputs::{self, RestoreInputs};
-use crate::restore::difference::{DiskDifference, KnownContent, root_of};
-use crate::restore::files::{Stamp, file_stamp};
+use crate::restore::in_place::{PlannedWrite, fit, log_path};
 use crate::restore::request::RestoreRequest;
 use crate::restore::space::volumes::HostVolumes;
-use crate::restore::space::{SpaceGuard, reserve};
-use crate::restore::without_vm::export;
-use crate::restore::{RestoreContext, RestoreReader, blocking};
+use crate::restore::{RestoreReader, blocking};
+
+pub(super) const WAYS_OUT: &str = "a failback needs room for the data that differs: free space \
+    there, or move the original's disks to another volume";
 
 pub(super) struct FailbackPlan {
     pub(super) items: Vec<PlanItem>,
-    pub(super) space: SpaceGuard,
-    manifest: Manifest,
-    disks: Vec<(DiskManifest, DiskAtRest)>,
-    firmware: Vec<(ConfigFile, PathBuf)>,
+    pub(super) manifest: Manifest,
+    pub(super) disks: Vec<DiskPair>,
+    pub(super) firmware: Vec<(ConfigFile, PathBuf)>,
 }
 
-/// A disk file that this failback has written ahead. While this is unchanged, it holds that tree.
-#[derive(PartialEq, Serialize, Deserialize)]
-struct DiskVersion {
-    path: PathBuf,
-    stamp: Stamp,
-    size: u64,
-    chunk_size: u32,
+/// A disk of the recovery point, and the disk of the original that gets its data.
+pub(super) struct DiskPair {
+    pub(super) wanted: DiskManifest,
+    pub(super) own: DiskAtRest,
+    pub(super) is_device: bool,
+    pub(super) log: PathBuf,
 }
 
 impl Host<'_> {
@@ -54,11 +48,11 @@ impl Host<'_> {
         host: &str,
         reader: &RestoreReader,
         work: &StandbyWork,
-        volumes: &HostVolumes,
         lease: Option<&Lease>,
     ) -> Result<FailbackPlan, JobError> {
         let Self { hypervisor, state_dir, .. } = self;
-        let (vm, support) = (parse("StandbyWork", "guid", &work.guid)?, support(hypervisor)?);
+        let vm: VmGuid = parse("StandbyWork", "guid", &work.guid)?;
+        let support = support(hypervisor)?;
         let restore = &RestoreRequest::of_standby(work)?;
         let manifest = inputs::manifest(hypervisor, reader, restore).await?;
         let own = support.disks_at_rest(vm).await.map_err(|error| {
@@ -85,8 +79,11 @@ impl Host<'_> {
             }
             items.extend(layout.iter().filter_map(|it| it.move_warning(&new.slot, &own.slot)));
         }
-        for (_, own) in &disks {
-            if version(own, own.size, manifest.chunk_size).await?.is_none() {
+
+        let mut pairs = Vec::new();
+        for (wanted, own) in disks {
+            let (log, is_device) = log_path(&**hypervisor, state_dir, vm, &own).await?;
+            if is_device {
                 let text = format!(
                     "a failback reads all of {} during the downtime, because a device does not \
                      show whether it was written to",
@@ -95,6 +92,7 @@ impl Host<'_> {
                 let warning = PlanItem::new(PlanItem::WARNING, text);
                 items.push(PlanItem { full_read_bytes: own.size, ..warning });
             }
+            pairs.push(DiskPair { wanted, own, is_device, log });
         }
 
         let mut firmware = Vec::new();
@@ -126,121 +124,60 @@ impl Host<'_> {
             guardians::provide(inputs, lease, &hypervisor.host_facts().await?, false).await?;
         items.extend(access.require()?.map(|it| PlanItem::new(PlanItem::WARNING, it)));
 
-        // A dry run may expect disks that are in no backup yet.
-        let is_stored =
-            |new: &DiskManifest| manifest.disks.iter().any(|disk| disk.disk_id == new.disk_id);
-        let stored_disks = Vec::from_iter(disks.iter().filter(|(new, _)| is_stored(new)));
-        let growth = Growth { reader, chunk_size: manifest.chunk_size, volumes };
-        let space = Box::pin(growth.of_original(&stored_disks)).await?;
-        Ok(FailbackPlan { items, space, manifest, disks, firmware })
+        Ok(FailbackPlan { items, manifest, disks: pairs, firmware })
     }
+}
 
-    /// It can be repeated, with any point: what an interrupted attempt has left is compared.
-    pub(super) async fn write_back(
-        self,
-        context: &RestoreContext,
+impl FailbackPlan {
+    /// Adds whether each image is sound, and how it grows. The standby still runs then.
+    pub(super) async fn prove(
+        &mut self,
+        host: &str,
         reader: &RestoreReader,
-        work: &StandbyWork,
-        outcome: &mut JobOutcome,
-    ) -> Result<String, JobError> {
-        let vm: VmGuid = parse("StandbyWork", "guid", &work.guid)?;
-        let record = self.write_ahead_record(vm);
-        let lock = RecordLock::acquire(&record, self.lease).await?;
-        let volumes = HostVolumes::of_job(context).await?;
-        let FailbackPlan { items, space, manifest, disks, firmware } =
-            self.plan_failback(&context.host, reader, work, &volumes, Some(self.lease)).await?;
-        outcome.warnings = plan::enforce(items)?;
-        space.claim(context, &volumes).await?;
+        volumes: &HostVolumes,
+    ) -> Result<(), JobError> {
+        let mut spaces = Vec::new();
 
-        let before: Vec<(DiskVersion, ChunkId)> =
-            record_file::read(record.clone()).await?.unwrap_or_default();
-        let (mut after, mut written, chunk_size) = (Vec::new(), 0, manifest.chunk_size);
-        record_file::write(record.clone(), &after).await?;
-        let write_disks = async {
-            for (new, own) in &disks {
-                self.require_stopped(vm).await?;
-                if own.size < new.size {
-                    support(self.hypervisor)?.grow_disk(self.lease, vm, own, new.size).await?;
+        for DiskPair { wanted, own, log, .. } in &self.disks {
+            // A dry run may expect disks, or sizes, that are in no backup yet.
+            let is_stored =
+                |disk: &&DiskManifest| disk.disk_id == wanted.disk_id && disk.slot == wanted.slot;
+            let Some(wanted) = self.manifest.disks.iter().find(is_stored) else { continue };
+
+            let write = PlannedWrite {
+                wanted,
+                chunk_size: self.manifest.chunk_size,
+                access: &own.access,
+                newest_root: None,
+                log: log.clone(),
+            };
+            match Box::pin(write.forecast(reader)).await? {
+                Ok(forecast) => {
+                    let proof = forecast.describe(volumes).await?;
+                    let text = format!("{}: {proof}", own.path.display());
+                    self.items.push(PlanItem::new("disk", text));
+                    spaces.push(forecast.space);
                 }
-                let now = version(own, new.size, chunk_size).await?;
-                let held = before
-                    .iter()
-                    .find(|(known, _)| Some(known) == now.as_ref())
-                    .map(|(_, root)| *root);
-                written += self.write_disk(reader, new, own, chunk_size, held).await?;
-                if let Some(written_version) = version(own, new.size, chunk_size).await? {
-                    after.push((written_version, root_of(new)?));
+                Err(damage) => {
+                    let text = damaged_original(own, &damage, host);
+                    self.items.push(PlanItem::new(PlanItem::OBSTACLE, text));
                 }
             }
-            Ok::<_, JobError>(())
-        };
-        space.report_while(context, Box::pin(write_disks)).await?;
-
-        JobCounters::set(&reader.stats.changed_bytes, written);
-        self.require_stopped(vm).await?;
-        if work.action() == StandbyAction::WriteAhead {
-            record_file::write(record, &after).await?;
-        } else {
-            for (file, path) in firmware {
-                let content = export::read_config(reader, &file, chunk_size).await?;
-                self.lease.may_mutate()?;
-                lock.hold_during(move || {
-                    overwrite(&path, &content).map_err(JobError::file("write", &path))
-                })
-                .await?;
-            }
-            if let Some(protector) = key_protector(&manifest) {
-                support(self.hypervisor)?.adopt_key_protector(self.lease, vm, protector).await?;
-            }
-            record_file::remove(record).await;
         }
-        Ok(format!("the original now has the data of recovery point {}", manifest.point))
-    }
 
-    /// Each failback and undo compares the disks anew: anything may have happened to them since
-    /// an earlier one has failed.
-    pub(super) async fn forget_write_ahead(self, vm: VmGuid) -> Result<(), JobError> {
-        let record = self.write_ahead_record(vm);
-        let _lock = RecordLock::acquire(&record, self.lease).await?;
-        record_file::remove(record).await;
+        if let Err(shortage) = fit(volumes, &mut Vec::from_iter(&mut spaces), WAYS_OUT).await {
+            self.items.push(PlanItem::new(PlanItem::OBSTACLE, shortage.to_string()));
+        }
         Ok(())
     }
+}
 
-    fn write_ahead_record(self, vm: VmGuid) -> PathBuf {
-        self.state_dir.join("failbacks").join(format!("{vm}.json"))
-    }
-
-    /// Without the tree that the disk holds, it reads the disk.
-    async fn write_disk(
-        self,
-        reader: &RestoreReader,
-        new: &DiskManifest,
-        own: &DiskAtRest,
-        chunk_size: u32,
-        held: Option<ChunkId>,
-    ) -> Result<u64, JobError> {
-        let known = held.map_or(KnownContent::Nothing, KnownContent::Tree);
-        let difference = DiskDifference::find(reader, new, chunk_size, own, known).await?;
-
-        self.lease.wait_to_mutate().await?;
-        let access = own.access.clone();
-        let growing_file = growing_file_bytes(new, own).await?.map(|_| own.path.clone());
-        let open = move || match growing_file {
-            Some(path) => Ok(reserve::guard(access.write()?, &path)),
-            None => access.write(),
-        };
-        Ok(difference.write(&own.path, open).await?)
-    }
-
-    async fn require_stopped(self, vm: VmGuid) -> Result<(), JobError> {
-        match self.hypervisor.local_vm(vm).await?.power {
-            PowerState::Off => Ok(()),
-            power => Err(JobError::TargetTaken(format!(
-                "the original is {}, so its disks cannot be written: turn it off",
-                power.as_str()
-            ))),
-        }
-    }
+pub(super) fn damaged_original(disk: &DiskAtRest, damage: &str, host: &str) -> String {
+    format!(
+        "the original's disk {} is damaged: {damage}; replace it with an empty one, or remove the \
+         original's definition, and rebuild it with `outrider standby failback --to-host {host}`",
+        disk.path.display()
+    )
 }
 
 /// A dry run has no fresh backup. Its point may be of the original, whose slots have other names.
@@ -350,27 +287,6 @@ async fn is_blank(disk: &DiskAtRest) -> Result<bool, JobError> {
     Ok(blocking(read).await??)
 }
 
-fn key_protector(manifest: &Manifest) -> Option<&[u8]> {
+pub(super) fn key_protector(manifest: &Manifest) -> Option<&[u8]> {
     Some(&manifest.machine.security.as_ref()?.key_protector[..]).filter(|it| !it.is_empty())
-}
-
-async fn version(
-    disk: &DiskAtRest,
-    size: u64,
-    chunk_size: u32,
-) -> Result<Option<DiskVersion>, JobError> {
-    let path = disk.path.clone();
-    let stamp = blocking(move || file_stamp(&path)).await?;
-    let stamp = stamp.map_err(JobError::file("read", &disk.path))?;
-    Ok(stamp.map(|stamp| DiskVersion { path: disk.path.clone(), stamp, size, chunk_size }))
-}
-
-/// Keeps the owner and the permissions of an existing file. Blocks.
-fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create(true).truncate(true).open(path)?;
-    file.write_all(content).and_then(|()| file.sync_all())
 }

@@ -19,6 +19,7 @@ impl OpenStandby<'_> {
     pub(super) async fn test(&mut self, work: &StandbyWork) -> Result<String, JobError> {
         self.confirm_idle().await?;
         self.recover().await?;
+        self.require_whole()?;
         self.require_unchanged().await?;
         self.require_isolation(work).await?;
         self.unregister().await?;
@@ -99,6 +100,7 @@ impl OpenStandby<'_> {
         options: StandbyOptions,
     ) -> Result<String, JobError> {
         self.recover().await?;
+        self.require_whole()?;
         let vm = match self.record.guid.filter(|_| self.record.phase == Phase::FailedOver) {
             Some(vm) => vm,
             None => {

@@ -10,7 +10,6 @@ use outrider_process::identity::Identity;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::net::network::Network;
 use outrider_process::runtime::clock::Clock;
-use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{ProbeOriginalRequest, StandbyOptions, StandbyPhase, StandbyReport};
 
@@ -18,10 +17,8 @@ use super::Host;
 use super::open::OpenStandby;
 use super::record::{Record, RecordFile};
 use crate::Config;
-use crate::job::{JobError, record_file};
+use crate::job::{JobError, local_lease, record_file};
 
-/// The lock on the record takes the place of the leader's renewals.
-const LEASE_TIME: Duration = Duration::from_secs(24 * 3600);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the standby of `vm` should not start, if coordinators answer and see its original running.
@@ -76,7 +73,7 @@ impl LocalStandbys {
 
     /// Without `plans`, it does not ask again whether the host has all that they need.
     pub(crate) async fn survey_with(&self, plans: bool) -> Result<Vec<StandbyReport>, JobError> {
-        if let Err(error) = self.host(&self.lease()).find_restarts().await {
+        if let Err(error) = self.host(&local_lease(&self.clock)).find_restarts().await {
             tracing::warn!(%error, "cannot record that a standby was started again");
         }
 
@@ -94,7 +91,7 @@ impl LocalStandbys {
     }
 
     async fn check(&self, path: &Path, plan: bool) -> Result<Option<Record>, JobError> {
-        let lease = self.lease();
+        let lease = local_lease(&self.clock);
         if let Some(file) = RecordFile::try_lock(path.to_owned()).await?
             && let Some(mut standby) = self.open(file, &lease).await?
         {
@@ -114,7 +111,7 @@ impl LocalStandbys {
         vm: &str,
         options: StandbyOptions,
     ) -> Result<(StandbyReport, Vec<String>), JobError> {
-        let lease = self.lease();
+        let lease = local_lease(&self.clock);
         let path = RecordFile::path(&self.state_dir, vm);
         let _claim = RecordFile::lock(RecordFile::claim_path(&path), &lease).await?;
         let file = RecordFile::lock(path, &lease).await?;
@@ -139,17 +136,11 @@ impl LocalStandbys {
         lease: &'a Lease,
     ) -> Result<Option<OpenStandby<'a>>, JobError> {
         let host = self.host(lease);
-        Ok(file.read().await?.map(|record| OpenStandby { host, file, record, notes: Vec::new() }))
+        let Some(record) = file.read().await? else { return Ok(None) };
+        Ok(Some(OpenStandby { host, file, record, has_just_committed: false, notes: Vec::new() }))
     }
 
     fn host<'a>(&'a self, lease: &'a Lease) -> Host<'a> {
         Host { hypervisor: &self.hypervisor, lease, state_dir: &self.state_dir }
-    }
-
-    fn lease(&self) -> Lease {
-        let lease =
-            Lease::granted(JobId::random(), LeaseEpoch(0), LEASE_TIME, false, self.clock.clone());
-        lease.renew(self.clock.monotonic());
-        lease
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::requirements::{PointConfig, SECRET_PREFIX};
 use outrider_hypervisor::{
-    DefinedVm, Hypervisor, NetworkMapping, NewVm, PowerState, VmSummary, paths,
+    DefinedVm, DiskAccess, DiskKey, Hypervisor, NetworkMapping, NewVm, PowerState, VmSummary, paths,
 };
 use outrider_process::causes::with_causes;
 use outrider_process::io::fs::write_private;
@@ -21,7 +21,7 @@ use super::{Host, plan, support};
 use crate::job::JobError;
 use crate::restore::check::trial;
 use crate::restore::encryption::{self, DiskKeys};
-use crate::restore::redo;
+use crate::restore::in_place::{Applied, when_free};
 use crate::restore::register::planned_vms;
 use crate::restore::{DEFINITION_FOLDER, blocking, safe_name};
 
@@ -33,6 +33,8 @@ pub(super) struct OpenStandby<'a> {
     pub(super) host: Host<'a>,
     pub(super) file: RecordFile,
     pub(super) record: Record,
+    /// Whether the files of its committed update need no check before they are applied.
+    pub(super) has_just_committed: bool,
     /// For the job's report.
     pub(super) notes: Vec<String>,
 }
@@ -70,6 +72,7 @@ impl OpenStandby<'_> {
         let with_access = self.record.guid.filter(|_| self.record.failure.is_none());
         let repaired = async {
             self.recover().await?;
+            self.require_whole()?;
             self.inspect().await?;
             if let Record {
                 phase: Phase::Idle, contents: Some(_), guid: None, change: None, ..
@@ -179,33 +182,59 @@ impl OpenStandby<'_> {
         Ok(new.disk_keys)
     }
 
+    pub(super) fn disk_access(
+        &self,
+        path: &Path,
+        key: Option<&DiskKey>,
+    ) -> Result<Arc<dyn DiskAccess>, JobError> {
+        Ok(match self.host.hypervisor.disk_encryption().zip(key) {
+            Some((encryption, key)) => encryption.open_encrypted(path, key),
+            None => support(self.host.hypervisor)?.standby_disk(path),
+        })
+    }
+
+    /// Completes a committed update. If a log cannot do that, the standby stays unregistered.
     async fn apply(&mut self) -> Result<(), JobError> {
+        self.require_folder().await?;
         let keys = self.disk_keys().await?;
-        let mut logs = Vec::new();
+        let mut staged_files = Vec::new();
+        let mut mixture = self.record.mixture.clone();
+
         for disk in self.record.disks() {
-            let Some((log, len)) = disk.redo.clone() else { continue };
-            let (hypervisor, folder, file) =
-                (self.host.hypervisor.clone(), self.record.folder.clone(), disk.file());
-            logs.push(log.clone());
-            let key = keys.get(&disk.manifest.slot).cloned();
-            let apply = move |_: &Path| {
-                let path = folder.join(file);
-                let disk = match hypervisor.disk_encryption().zip(key) {
-                    Some((encryption, key)) => encryption.open_encrypted(&path, &key).write()?,
-                    None => support(&hypervisor)?.open_for_update(&path)?,
-                };
-                Ok(redo::apply(&folder.join(log), len, disk)?)
-            };
-            if len > 0 {
-                self.file.locked(apply).await?;
+            let Some(write) = disk.pending_write(&self.record.folder) else { continue };
+            staged_files.extend(write.files().cloned());
+
+            let path = self.record.folder.join(disk.file());
+            let access = self.disk_access(&path, keys.get(&disk.manifest.slot))?;
+            let is_resumed = !self.has_just_committed;
+            let applied = when_free(self.host.lease, || {
+                let (write, access, path) = (write.clone(), access.clone(), path.clone());
+                self.file.locked(move |_| write.apply(&*access, &path, is_resumed))
+            });
+            if let Applied::Doubtfully(doubt) = applied.await? {
+                mixture = Some(doubt);
             }
         }
+
         let stamps = self.stamps().await?;
-        self.save(|it| {
-            (it.phase, it.stamps) = (Phase::Idle, stamps);
-            it.garbage.extend(logs);
+        self.save(|record| {
+            record.phase = Phase::Idle;
+            record.stamps = stamps;
+            record.mixture = mixture;
+            record.garbage.extend(staged_files);
+            record.forget_writes();
         })
         .await
+    }
+
+    /// Nothing starts a standby whose disks may mix two recovery points, not even with force.
+    pub(super) fn require_whole(&self) -> Result<(), JobError> {
+        let Some(doubt) = &self.record.mixture else { return Ok(()) };
+
+        Err(self.refusal(&format!(
+            "cannot start until an update has compared its disks, because {doubt}: that follows by \
+             itself, or with `outrider standby resync`"
+        )))
     }
 
     pub(super) async fn remove_garbage(&mut self) -> Result<(), JobError> {

@@ -18,7 +18,7 @@ use crate::hooks::HostHooks;
 use crate::job::{JobError, record_file};
 use crate::restore::space::reserve;
 use crate::restore::space::volumes::HostVolumes;
-use crate::restore::{RestoreReader, blocking};
+use crate::restore::{RestoreReader, blocking, in_place};
 
 /// The part of a plan that this host knows. Changes nothing.
 pub(crate) async fn preview(
@@ -174,6 +174,13 @@ impl Host<'_> {
                 items.extend(self.plan_shutdown(side, work).await?);
                 Ok(items)
             }
+            StandbyAction::CheckReturn
+                if in_place::RecordFile::may_hide_disks(support, self.state_dir, side).await? =>
+            {
+                let text = "an earlier write into the original's disks has not ended: it is \
+                            completed first, and the disks are checked then";
+                Ok(vec![PlanItem::new(PlanItem::WARNING, text)])
+            }
             StandbyAction::CheckReturn => {
                 let mut items = lines(support.plan_start(side).await?, true);
                 items.extend(self.pause_warning(name).await);
@@ -181,11 +188,9 @@ impl Host<'_> {
                     items.extend(self.plan_shutdown(side, work).await?);
                     let volumes =
                         HostVolumes::new(self.hypervisor.storage_roots().await?, Vec::new());
-                    let failback = self.plan_failback(name, reader, work, &volumes, None).await?;
+                    let mut failback = self.plan_failback(name, reader, work, None).await?;
+                    failback.prove(name, reader, &volumes).await?;
                     items.extend(failback.items);
-                    if let Err(shortage) = failback.space.check(&volumes).await {
-                        items.push(PlanItem::new(PlanItem::OBSTACLE, shortage.to_string()));
-                    }
                 } else {
                     let disks = self.hypervisor.local_vm(side).await?.disks;
                     items.extend(disks.into_iter().map(|it| PlanItem::new("disk", it.path)));

@@ -13,6 +13,7 @@ use crate::job::record_lock::RecordLock;
 use crate::job::{JobError, record_file};
 use crate::restore::DISKS_FOLDER;
 pub(super) use crate::restore::files::Stamp;
+use crate::restore::in_place::StagedWrite;
 
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -36,6 +37,9 @@ pub(super) struct Record {
     pub(super) stamps: Vec<Stamp>,
     /// Why its disks may hold data that no recovery point has. Only a comparison clears it.
     pub(super) change: Option<String>,
+    /// Why its disks may mix two recovery points. It cannot start until an update has compared them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) mixture: Option<String>,
     /// Why it could not be checked or registered the last time.
     pub(super) failure: Option<String>,
     /// Files and folders below `folder` that are to be removed.
@@ -100,8 +104,12 @@ pub(super) struct Contents {
 pub(super) struct StandbyDisk {
     pub(super) manifest: DiskManifest,
     pub(super) file_name: String,
-    /// Its redo log, below the standby's folder, with its length in bytes.
-    pub(super) redo: Option<(PathBuf, u64)>,
+    /// What a committed update has yet to write into it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) write: Option<StagedWrite>,
+    /// The same as 0.6.0 has recorded it: a log below the standby's folder, and its length in bytes.
+    #[serde(default, rename = "redo", skip_serializing_if = "Option::is_none")]
+    pub(super) unchecked_log: Option<(PathBuf, u64)>,
     /// During an update: by how much the file is too small for that log.
     #[serde(skip)]
     pub(super) growth_bytes: u64,
@@ -121,6 +129,16 @@ impl StandbyDisk {
     pub(super) fn file(&self) -> PathBuf {
         Path::new(DISKS_FOLDER).join(&self.file_name)
     }
+
+    /// Counts only while the standby's phase is `Applying`.
+    pub(super) fn pending_write(&self, folder: &Path) -> Option<StagedWrite> {
+        let unchecked_write = self.unchecked_log.as_ref().map(|(log, log_bytes)| StagedWrite {
+            log: folder.join(log),
+            log_bytes: *log_bytes,
+            ..StagedWrite::default()
+        });
+        self.write.clone().or(unchecked_write)
+    }
 }
 
 impl Record {
@@ -131,6 +149,13 @@ impl Record {
     /// Those that may be written and removed.
     pub(super) fn own_disks(&self) -> impl Iterator<Item = &StandbyDisk> {
         self.disks().iter().filter(|it| !it.is_released)
+    }
+
+    pub(super) fn forget_writes(&mut self) {
+        for disk in self.contents.iter_mut().flat_map(|contents| &mut contents.disks) {
+            disk.write = None;
+            disk.unchecked_log = None;
+        }
     }
 
     pub(super) fn disk_paths(&self) -> Vec<PathBuf> {

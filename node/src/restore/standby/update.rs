@@ -1,20 +1,16 @@
 //! Brings a standby to another recovery point. Everything is fetched beside its disks first, and one write of
 //! the record then decides between the old point and the new one.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::{fs, io};
 
-use outrider_disk::{ByteRange, MaskedDisk, ReadDisk};
-use outrider_hypervisor::facts::DiskFileFormat;
-use outrider_hypervisor::{DiskKey, TrialDepth, VmDisk};
+use outrider_hypervisor::{DiskKey, TrialDepth};
 use outrider_process::io::fs::{create_dir_durable, sync_dir};
-use outrider_proto::ids::{ChunkId, VmKey};
+use outrider_proto::ids::VmKey;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::rpc::{StandbyAction, StandbyWork};
 use outrider_proto::standby::standby_name;
 
-use super::growth::Growth;
 use super::open::{OpenStandby, config_name};
 use super::record::{Contents, Phase, Record, StandbyDisk};
 use super::{Host, support};
@@ -22,14 +18,9 @@ use crate::job::JobError;
 use crate::restore::check::inputs::{self, RestoreInputs};
 use crate::restore::check::{guardians, location, trial};
 use crate::restore::encryption::{self, DiskKeys};
-use crate::restore::redo::RedoWriter;
 use crate::restore::request::{Destination, RestoreRequest};
-use crate::restore::space::reserve;
-use crate::restore::space::volumes::HostVolumes;
 use crate::restore::write::config::write_config_file;
-use crate::restore::write::disk::{self, ExistingDisk, WriteOptions};
-use crate::restore::write::old_disk::OldDisk;
-use crate::restore::{DISKS_FOLDER, RestoreContext, RestoreError, RestoreReader, blocking};
+use crate::restore::{DISKS_FOLDER, RestoreContext, RestoreReader, blocking};
 
 pub(super) async fn new_record(
     host: Host<'_>,
@@ -62,6 +53,7 @@ pub(super) async fn new_record(
         hardware: None,
         stamps: Vec::new(),
         change: None,
+        mixture: None,
         failure: None,
         garbage: Vec::new(),
         obstacle: None,
@@ -99,22 +91,22 @@ fn ensure_vm_folder(folder: &Path) -> Result<(), JobError> {
 }
 
 /// A recovery point on its way into a standby.
-struct Update<'a> {
-    context: &'a RestoreContext,
-    reader: &'a RestoreReader,
-    manifest: &'a Manifest,
-    action: StandbyAction,
+pub(super) struct Update<'a> {
+    pub(super) context: &'a RestoreContext,
+    pub(super) reader: &'a RestoreReader,
+    pub(super) manifest: &'a Manifest,
+    pub(super) action: StandbyAction,
     keys: DiskKeys,
     /// Makes the names of its files unique.
     number: u64,
 }
 
 impl Update<'_> {
-    fn subfolder(&self) -> PathBuf {
+    pub(super) fn subfolder(&self) -> PathBuf {
         format!("point-{}", self.number).into()
     }
 
-    fn key_of(&self, disk: &StandbyDisk) -> Option<&DiskKey> {
+    pub(super) fn key_of(&self, disk: &StandbyDisk) -> Option<&DiskKey> {
         self.keys.get(&disk.manifest.slot).filter(|_| disk.is_encrypted)
     }
 }
@@ -126,10 +118,18 @@ impl OpenStandby<'_> {
         reader: &RestoreReader,
         work: &StandbyWork,
     ) -> Result<String, JobError> {
-        let action = work.action();
         self.confirm_idle().await?;
         self.require_folder().await?;
         self.recover().await?;
+
+        // Mixed disks hold nothing that has to be kept, and no tree describes them.
+        let action = match &self.record.mixture {
+            Some(doubt) => {
+                self.notes.push(format!("the standby's disks were compared, because {doubt}"));
+                StandbyAction::Resync
+            }
+            None => work.action(),
+        };
         // A failover matters more than a clone, and this check reads the disks of every VM.
         if action != StandbyAction::Verify && !work.is_urgent {
             self.require_unshared().await?;
@@ -174,7 +174,6 @@ impl OpenStandby<'_> {
             &Update { context, reader, manifest, action, keys, number: self.record.revision },
         ))
         .await?;
-        self.check(&contents, action).await?;
         self.unregister().await?;
         if self.stamps().await.ok() != before {
             return Err(self.refusal(
@@ -196,11 +195,14 @@ impl OpenStandby<'_> {
                 .collect();
             (record.phase, record.contents, record.guid, record.change) =
                 (Phase::Applying, Some(contents), None, None);
+            record.mixture = None;
             record.name.clone_from(&work.name);
             (record.is_dormant, record.start_action) = (work.is_dormant, None);
             record.is_discarded = work.is_discarded;
         })
         .await?;
+        self.has_just_committed = true;
+
         let verb = if action == StandbyAction::Update { "holds" } else { "was read, and equals" };
         let held = format!("the standby {verb} recovery point {}", manifest.point);
         Ok([vec![held], adjustments].concat().join("; "))
@@ -240,9 +242,7 @@ impl OpenStandby<'_> {
         self.save(|record| {
             record.phase = Phase::Applying;
             record.guid = None;
-            for disk in record.contents.iter_mut().flat_map(|old| &mut old.disks) {
-                disk.redo = None;
-            }
+            record.forget_writes();
         })
         .await?;
 
@@ -269,7 +269,8 @@ impl OpenStandby<'_> {
                 self.host.hypervisor.disk_extension(disk)
             ),
             manifest: disk.clone(),
-            redo: None,
+            write: None,
+            unchecked_log: None,
             growth_bytes: 0,
             is_released: false,
             is_encrypted: update.keys.contains_key(&disk.slot),
@@ -284,9 +285,10 @@ impl OpenStandby<'_> {
         })
         .await?;
         let folders = [&subfolder, Path::new(DISKS_FOLDER)].map(|it| self.record.folder.join(it));
+        let record_file = self.file.clone();
         let for_folders = |doing, work: fn(&Path) -> Result<(), _>| {
             let folders = folders.clone();
-            self.file.locked(move |_| {
+            record_file.locked(move |_| {
                 folders.iter().try_for_each(|it| {
                     work(it).map_err(io::Error::other).map_err(JobError::file(doing, it))
                 })
@@ -322,192 +324,9 @@ impl OpenStandby<'_> {
             is_mapped: self.record.last_active == Some(manifest.vm.guid),
         };
         contents.adjustments = self.check_host(inputs, &contents).await?;
-        let mut earlier = self.record.disks().to_vec();
-        for disk in &mut contents.disks {
-            let old = take_same(&mut earlier, &disk.manifest, |it| &it.manifest);
-            let old = old.filter(|it| !it.is_released);
-            // A comparison is about the disk as it is. The next update encrypts it.
-            if update.action == StandbyAction::Verify {
-                disk.is_encrypted &= old.as_ref().is_none_or(|old| old.is_encrypted);
-                disk.has_substitute_key &= disk.is_encrypted;
-            }
-            *disk = self.stage_disk(update, disk.clone(), old).await?;
-        }
+        Box::pin(self.stage_disks(update, &mut contents.disks)).await?;
         for_folders("sync", sync_dir).await?;
         Ok(contents)
-    }
-
-    async fn stage_disk(
-        &self,
-        update: &Update<'_>,
-        new: StandbyDisk,
-        old: Option<StandbyDisk>,
-    ) -> Result<StandbyDisk, JobError> {
-        let Some(old) = old else { return self.write_whole(update, new, None).await };
-        let (was, is) = (&old.manifest, &new.manifest);
-        let is_alike = (was.disk_id == is.disk_id
-            || !self.host.hypervisor.capabilities().stable_disk_ids)
-            && was.logical_sector == is.logical_sector
-            && old.is_encrypted == new.is_encrypted
-            && old.has_substitute_key == new.has_substitute_key;
-        let has_tree = update.action == StandbyAction::Update
-            && self
-                .record
-                .contents
-                .as_ref()
-                .is_some_and(|it| it.chunk_size == update.manifest.chunk_size);
-        if let Some(layer) =
-            was.layers.last().filter(|_| has_tree && is_alike && was.size == is.size)
-        {
-            match self.write_log(update, &new, &old, Some(layer.root), None).await {
-                // Its point was deleted, or has other keys.
-                Err(JobError::Restore(error @ RestoreError::Tree(_))) => {
-                    tracing::info!(%error, "comparing with the standby's disk instead of its tree");
-                }
-                written => return written,
-            }
-        }
-        let path = self.record.folder.join(old.file()).display().to_string();
-        let (hypervisor, slot) = (self.host.hypervisor.clone(), was.slot.clone());
-        let file = VmDisk {
-            disk_id: None,
-            size: 0,
-            slot,
-            path,
-            format: DiskFileFormat::Image,
-            uncapturable: None,
-        };
-        let key = update.key_of(&new).filter(|_| old.is_encrypted).cloned();
-        let open = move || match hypervisor.disk_encryption().zip(key) {
-            Some((encryption, key)) => {
-                encryption.open_encrypted(file.path.as_ref(), &key).read().ok()
-            }
-            None => hypervisor.open_old_disk(&file),
-        };
-
-        // What is added to an encrypted file need not read as zeros.
-        let may_grow = update.action != StandbyAction::Verify
-            && !new.is_encrypted
-            && support(self.host.hypervisor)?.can_grow_files();
-        let fits = |size: u64| size == is.size || may_grow && size < is.size;
-        let mut disk: Arc<dyn ReadDisk> = match blocking(open).await? {
-            Some(disk) if is_alike && fits(disk.info().size) => disk.into(),
-            other => return self.write_whole(update, new, other.map(OldDisk::new)).await,
-        };
-
-        let growth_bytes = is.size - disk.info().size;
-        if update.action == StandbyAction::Verify {
-            let excluded = is.excluded.iter().map(|(start, len)| ByteRange::new(*start, *len));
-            disk = Arc::new(MaskedDisk::new(disk, excluded.collect()));
-        }
-        let existing = blocking(|| ExistingDisk::new(disk)).await??;
-        let staged = self.write_log(update, &new, &old, None, Some(existing)).await?;
-        Ok(StandbyDisk { growth_bytes, ..staged })
-    }
-
-    async fn write_whole(
-        &self,
-        update: &Update<'_>,
-        new: StandbyDisk,
-        old: Option<OldDisk>,
-    ) -> Result<StandbyDisk, JobError> {
-        let path = self.record.folder.join(new.file());
-        let Update { context, reader, manifest, .. } = *update;
-        let volumes = HostVolumes::of_job(context).await?;
-        let growth = Growth { reader, chunk_size: manifest.chunk_size, volumes: &volumes };
-        let space = Box::pin(growth.of_new_disk(&new.manifest, &path)).await?;
-        space.claim(context, &volumes).await?;
-
-        let hypervisor = self.host.hypervisor.clone();
-        let file = path.clone();
-        let like = new.manifest.clone();
-        let key = update.key_of(&new).cloned();
-        let create = move || {
-            let disk = encryption::create_disk(&*hypervisor, &file, &like, true, key.as_ref())?;
-            Ok((reserve::guard(disk, &file), 0))
-        };
-        let options = WriteOptions { old, ..WriteOptions::default() };
-        let write = disk::write_rest(
-            reader,
-            &new.manifest,
-            None,
-            manifest.chunk_size,
-            &path,
-            create,
-            options,
-        );
-        space.report_while(context, Box::pin(write)).await?;
-        Ok(new)
-    }
-
-    async fn write_log(
-        &self,
-        update: &Update<'_>,
-        new: &StandbyDisk,
-        old: &StandbyDisk,
-        below: Option<ChunkId>,
-        existing: Option<ExistingDisk>,
-    ) -> Result<StandbyDisk, JobError> {
-        let log = update.subfolder().join(format!("{}.redo", new.file_name));
-        let (path, file) = (self.record.folder.join(&log), self.record.folder.join(&log));
-        let create =
-            move || Ok((reserve::guard(Box::new(RedoWriter::create(file.clone())?), &file), 0));
-        let options = WriteOptions { existing, ..WriteOptions::default() };
-        disk::write_rest(
-            update.reader,
-            &new.manifest,
-            below,
-            update.manifest.chunk_size,
-            &path,
-            create,
-            options,
-        )
-        .await?;
-        let len = blocking(move || fs::metadata(&path).map_err(JobError::file("read", &path)))
-            .await??
-            .len();
-        Ok(StandbyDisk {
-            manifest: new.manifest.clone(),
-            file_name: old.file_name.clone(),
-            redo: Some((log, len)),
-            growth_bytes: 0,
-            is_released: false,
-            is_encrypted: old.is_encrypted,
-            has_substitute_key: old.has_substitute_key,
-        })
-    }
-
-    /// The last chance to stay at the old point.
-    async fn check(&mut self, contents: &Contents, action: StandbyAction) -> Result<(), JobError> {
-        let logs: Vec<u64> =
-            contents.disks.iter().filter_map(|it| Some(it.redo.as_ref()?.1)).collect();
-        let log_bytes: u64 = logs.iter().sum();
-        if action == StandbyAction::Verify
-            && (log_bytes > 0 || logs.len() < self.record.own_disks().count())
-        {
-            self.save(|it| {
-                it.change = Some(format!(
-                    "its disks differ from recovery point {}, and may be damaged",
-                    contents.point
-                ));
-            })
-            .await?;
-            return self.require_unchanged().await;
-        }
-
-        // Once it has begun, the application of the logs must not stop at the reserve.
-        let fixed_disks = contents.disks.iter().filter(|disk| disk.manifest.fixed);
-        let needed = log_bytes + fixed_disks.map(|disk| disk.growth_bytes).sum::<u64>();
-        let folder = self.record.folder.clone();
-        if let Err(shortage) = blocking(move || reserve::check(&folder, needed)).await? {
-            return Err(JobError::LowSpace(format!(
-                "the standby keeps its recovery point, because the changes may enlarge its disks \
-                 by {} MiB, and {}: free space there",
-                needed.div_ceil(1 << 20),
-                reserve::describe(&shortage)
-            )));
-        }
-        Ok(())
     }
 
     /// Refuses a point from which this host could not run the VM. Returns what has to be adapted.

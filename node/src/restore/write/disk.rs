@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, future};
-use outrider_disk::DiskError;
+use outrider_disk::{DiskError, RangeSet};
 use outrider_hypervisor::NewDisk;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::DiskManifest;
@@ -203,6 +203,22 @@ pub(crate) async fn data_bytes(
         }
     }
     total
+}
+
+/// Ranges that include all data of a disk. Like [`data_bytes`], it reads no leaf page.
+pub(crate) async fn data_ranges(
+    reader: &RestoreReader,
+    disk: &DiskManifest,
+    chunk_size: u32,
+) -> RangeSet {
+    let mut ranges = RangeSet::new();
+    for mut leaves in leaf_cursors(reader, &[(disk.clone(), None)], chunk_size) {
+        // Writing meets the same error, and reports it.
+        while let Ok(Some((leaf, _))) = leaves.next().await {
+            ranges.insert(leaves.start_of(leaf), leaves.bytes_of(leaf));
+        }
+    }
+    ranges
 }
 
 /// How much space these disks take in files that allocate whole units of `unit_bytes`. Unlike

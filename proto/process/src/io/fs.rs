@@ -51,6 +51,13 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Like [`allocate`], but writes nothing. Returns whether the file system has set the space aside.
+#[must_use]
+pub fn try_preallocate(file: &File, len: u64) -> bool {
+    // NTFS and ReFS allocate the whole length of a file that is not sparse.
+    platform::preallocate(file, len) || cfg!(windows) && file.set_len(len).is_ok()
+}
+
 /// Makes an empty file occupy `len` bytes of its file system.
 ///
 /// # Errors

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use outrider_tests::binary::Program;
+use outrider_tests::wait::DEADLINE;
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
@@ -72,6 +73,19 @@ impl Breakpoints {
 
     pub(crate) async fn next(&mut self) -> Step {
         self.steps.recv().await.expect("the listener runs")
+    }
+
+    /// Lets the agent go on until a step has this in its name.
+    pub(crate) async fn until(&mut self, part: &str) -> Step {
+        let search = async {
+            loop {
+                let step = self.next().await;
+                if step.name.contains(part) {
+                    return step;
+                }
+            }
+        };
+        tokio::time::timeout(DEADLINE, search).await.expect("the agent gets to that step")
     }
 }
 

@@ -6,20 +6,19 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::Fabric;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, planned};
-use outrider_tests::wait::DEADLINE;
 
 use super::{SweepMode, SweptHost, SweptJob, Victim, breakpoints, sweep, sweep_singly};
 
-const HOST: &str = "alpha";
+pub(super) const HOST: &str = "alpha";
 
-struct SimulatedHost {
-    fabric: Fabric,
+pub(super) struct SimulatedHost {
+    pub(super) fabric: Fabric,
     vm: String,
     spoilt_content: Vec<u8>,
 }
 
 impl SimulatedHost {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let mut fabric = Fabric::start(super::plan(HOST)).await;
         let agent = breakpoints::agent(fabric.dir());
         fabric.agent(HOST).start_as(agent);
@@ -137,38 +136,4 @@ async fn rollbacks_go_on_when_the_agent_or_its_host_dies_at_every_step() {
     let mut host = SimulatedHost::start().await;
     sweep(&mut host, SweptJob::QuickRollback, Victim::Agent, SweepMode::OneJob).await;
     sweep(&mut host, SweptJob::Rollback, Victim::Host, SweepMode::OneJob).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_whose_log_is_damaged_after_a_crash_fails_and_the_next_one_is_exact() {
-    let mut host = SimulatedHost::start().await;
-    let point = host.prepare("web").await;
-    let request = SweptJob::Rollback.request(&point);
-
-    let mut steps = breakpoints::Breakpoints::set(host.fabric.dir());
-    let job = host.fabric.operator.restore(request.clone()).await.expect("it starts");
-    let before_written = async {
-        loop {
-            let step = steps.next().await;
-            if step.name.contains("written") {
-                return step;
-            }
-        }
-    };
-    let held_step = tokio::time::timeout(DEADLINE, before_written).await.expect("it gets there");
-
-    let mut files = files_of_restores(&host.fabric).into_iter();
-    let log = files.find(|file| file.extension().is_some_and(|it| it == "redo")).expect("a log");
-    let mut bytes = std::fs::read(&log).expect("read");
-    bytes[0] ^= 1;
-    std::fs::write(&log, bytes).expect("written");
-    host.fabric.agent(HOST).kill();
-    drop((held_step, steps));
-    host.fabric.agent(HOST).restart();
-
-    let job = host.fabric.operator.ended(&job.job_id).await;
-    assert!(job.state == "failed" && job.reason.contains("mix two states"), "{job:?}");
-    let job = host.fabric.operator.restore(request).await.expect("it starts");
-    host.fabric.operator.done(&job.job_id).await;
-    host.verify_rollback(&point, Victim::Agent).await;
 }

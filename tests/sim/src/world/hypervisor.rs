@@ -2,6 +2,7 @@
 
 mod backup;
 mod disk;
+mod in_place;
 mod instant_recovery;
 mod registration;
 mod restore;

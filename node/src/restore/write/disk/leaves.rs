@@ -109,7 +109,7 @@ impl LeafCursor {
             let pages = (self.tree.page_id(1, leaf).await?, self.below.page_id(1, leaf).await?);
             self.next += 1;
 
-            let range = ByteRange::new(self.plan.chunk_range(leaf, 0).0, self.bytes_of(leaf));
+            let range = ByteRange::new(self.start_of(leaf), self.bytes_of(leaf));
             let may_differ = match &self.existing {
                 Some(disk) => disk.may_differ(range, pages.0, pages.1),
                 None => pages.0 != pages.1,
@@ -121,9 +121,14 @@ impl LeafCursor {
         Ok(None)
     }
 
-    /// Length of the part of the disk that a leaf describes.
+    /// Offset of the part of the disk that a leaf describes.
+    pub(super) fn start_of(&self, leaf: u64) -> u64 {
+        self.plan.chunk_range(leaf, 0).0
+    }
+
+    /// Length of that part.
     pub(super) fn bytes_of(&self, leaf: u64) -> u64 {
-        let (start, _) = self.plan.chunk_range(leaf, 0);
+        let start = self.start_of(leaf);
         let (last, len) = self.plan.chunk_range(leaf, self.plan.leaf_len(leaf).saturating_sub(1));
         last + len as u64 - start
     }

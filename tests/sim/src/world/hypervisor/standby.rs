@@ -8,19 +8,19 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, DiskAtRest, FileGrowth,
-    HypervisorError, InPlaceHost, NewDisk, RestoreTarget, Soundness, StandbyHost,
+    BootCheck, BootEvidence, BootReport, BootTest, DefinedVm, DiskAccess, FileGrowth,
+    HypervisorError, NewDisk, RestoreTarget, Soundness, StandbyHost,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::StandbyOperation;
 
-use super::disk::{OpenDisk, offset_of, size};
-use super::{Host, SLOT, refusal};
+use super::disk::{OpenDisk, missing, offset_of, size};
+use super::{Host, refusal};
 use crate::storage::backup::{CHUNK_SIZE, content_of};
 use crate::world::recorder::Recorder;
 use crate::world::vms::{Image, Instance, Side, Vms};
 
-const KEPT: &str = "what a guest wrote is overwritten only after a backup or a resync";
+pub(super) const KEPT: &str = "what a guest wrote is overwritten only after a backup or a resync";
 
 impl Host {
     fn is_backed_up(&self, vm: &Instance) -> bool {
@@ -119,56 +119,11 @@ impl Host {
 }
 
 #[async_trait]
-impl InPlaceHost for Host {
-    async fn shared_files(
-        &self,
-        _vm: VmGuid,
-        _disks: &[DiskAtRest],
-    ) -> Result<Vec<PathBuf>, HypervisorError> {
-        Ok(Vec::new())
-    }
-
-    async fn disks_at_rest(&self, vm: VmGuid) -> Result<Vec<DiskAtRest>, HypervisorError> {
-        let place = self.place_of(vm)?;
-        let (vm, vms, recorder) = (self.vms.get(place), self.vms.clone(), self.recorder.clone());
-        vm.flush();
-        Ok(vec![DiskAtRest {
-            slot: SLOT.to_owned(),
-            id: Some(vm.definition.disk_id),
-            size: size(vm.disk.len()),
-            path: vm.attached_file().to_owned(),
-            can_grow: false,
-            keeps_tracking: true,
-            copies_on_write: false,
-            access: Arc::new(OriginalDisk { vms, recorder, place }),
-        }])
-    }
-}
-
-#[async_trait]
 impl StandbyHost for Host {
-    fn open_for_update(&self, path: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
-        if self.vms.instances.lock().iter().any(|it| it.image == path && it.host.is_some()) {
-            self.recorder.fail(
-                "a standby holds the old point or the new one",
-                "it is updated while it can be started".into(),
-            );
-        }
-        let mut facts = self.vms.facts();
-        let image = Image::read(path).expect("a standby has its disk");
-        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == image.blocks);
-        match facts.unsaved.remove(path).filter(|_| !is_saved) {
-            Some(vm) if facts.may_have_ordered(vm, StandbyOperation::Resync) => {
-                self.recorder.reach("a changed standby was resynced");
-            }
-            Some(_) => self.recorder.fail(KEPT, format!("{} is updated", path.display())),
-            None => {}
-        }
-        Ok(Box::new(UpdatedDisk {
-            path: path.to_owned(),
-            image,
-            tears: std::mem::take(&mut facts.tears).then(|| self.recorder.clone()),
-        }))
+    fn standby_disk(&self, path: &Path) -> Arc<dyn DiskAccess> {
+        let vms = Arc::clone(&self.vms);
+        let recorder = Arc::clone(&self.recorder);
+        Arc::new(StandbyFile { vms, recorder, path: path.to_owned() })
     }
 
     fn create_overlay(&self, stem: &Path, parent: &Path) -> Result<PathBuf, DiskError> {
@@ -230,52 +185,50 @@ impl BootTest for Host {
     }
 }
 
-/// Change tracking does not see what is written to it.
-#[derive(Clone)]
-struct OriginalDisk {
+struct StandbyFile {
     vms: Arc<Vms>,
     recorder: Arc<Recorder>,
-    place: usize,
+    path: PathBuf,
 }
 
-impl DiskAccess for OriginalDisk {
+impl DiskAccess for StandbyFile {
     fn read(&self) -> Result<Box<dyn ReadDisk>, DiskError> {
-        let Instance { image, disk: blocks, .. } = self.vms.get(self.place);
+        let blocks = Image::read(&self.path).map_err(|_| missing(&self.path))?.blocks;
         let info = DiskInfo::raw(size(blocks.len()));
-        Ok(Box::new(OpenDisk::new(image, info, blocks)))
+        Ok(Box::new(OpenDisk::new(self.path.clone(), info, blocks)))
     }
 
     fn write(&self) -> Result<Box<dyn NewDisk>, DiskError> {
-        let vm = self.vms.get(self.place);
-        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == vm.disk);
-        if self.vms.facts().overwritten.insert(self.place) && !is_saved || vm.is_running {
-            self.recorder.fail(KEPT, format!("{} is overwritten with {:?}", vm.name, vm.disk));
+        let path = self.path.as_path();
+        if self.vms.instances.lock().iter().any(|it| it.image == path && it.host.is_some()) {
+            self.recorder.fail(
+                "a standby holds the old point or the new one",
+                "it is updated while it can be started".into(),
+            );
         }
-        Ok(Box::new(self.clone()))
+        let mut facts = self.vms.facts();
+        let image = Image::read(path).expect("a standby has its disk");
+        let is_saved = self.vms.checkpoints.lock().values().any(|it| it.disk == image.blocks);
+        match facts.unsaved.remove(path).filter(|_| !is_saved) {
+            Some(vm) if facts.may_have_ordered(vm, StandbyOperation::Resync) => {
+                self.recorder.reach("a changed standby was resynced");
+            }
+            Some(_) => self.recorder.fail(KEPT, format!("{} is updated", path.display())),
+            None => {}
+        }
+        Ok(Box::new(UpdatedDisk {
+            path: path.to_owned(),
+            image,
+            tears: std::mem::take(&mut facts.tears).then(|| self.recorder.clone()),
+        }))
     }
 
     fn check(&self) -> Result<Soundness, DiskError> {
-        Ok(Soundness::Sound)
+        self.read().map(|_| Soundness::Sound)
     }
 
-    fn growth(&self, _: &RangeSet, _: &RangeSet) -> Result<FileGrowth, DiskError> {
-        Ok(FileGrowth { file: self.vms.get(self.place).image, bytes: 0 })
-    }
-}
-
-impl NewDisk for OriginalDisk {
-    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let vm = &mut self.vms.instances.lock()[self.place];
-        let first = (0..vm.disk.len()).find(|it| offset_of(*it) == offset).expect("a block");
-        for (block, chunk) in (first..).zip(bytes.chunks(CHUNK_SIZE as usize)) {
-            vm.disk[block] = content_of(chunk);
-        }
-        vm.flush();
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>) -> Result<(), DiskError> {
-        Ok(())
+    fn growth(&self, _data: &RangeSet, _zeros: &RangeSet) -> Result<FileGrowth, DiskError> {
+        Ok(FileGrowth { file: self.path.clone(), bytes: 0 })
     }
 }
 
