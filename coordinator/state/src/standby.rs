@@ -192,8 +192,8 @@ impl Standby {
         self.failover.as_ref().filter(|it| !it.is_permanent).map(|it| &it.active)
     }
 
-    /// Whether the original's disks hold only parts of recovery points.
-    pub fn is_torn(&self) -> bool {
+    /// Whether a failback may have written to the original's disks, and the original has not run since.
+    pub fn is_overwritten_and_unused(&self) -> bool {
         self.overwritten.is_some() && !self.has_run_overwritten
     }
 

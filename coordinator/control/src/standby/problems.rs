@@ -68,8 +68,8 @@ impl Subject<'_> {
             let next = match standby.active() {
                 None => "turn the original off, and delete it".to_owned(),
                 Some(_) if standby.overwritten.is_some() => format!(
-                    "turn the original off, because a failback has overwritten a part of its \
-                     disks; then repeat `outrider standby failback --vm {name}`"
+                    "turn the original off, because a failback has begun to replace its \
+                     data; then repeat `outrider standby failback --vm {name}`"
                 ),
                 Some(_) if is_standby_off(state, standby) || is_standby_gone(state, standby) => {
                     format!(
@@ -126,7 +126,7 @@ impl Subject<'_> {
         }
 
         standby.active()?;
-        let what = "a failback has overwritten a part of the original's disks, so the original \
+        let what = "a failback has begun to replace the original's data, so the original \
                     must stay off";
         let next = format!(
             "repeat `outrider standby failback --vm {name}`, or end the failover with `undo` or \

@@ -289,7 +289,7 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
     let mut warnings = Vec::new();
 
     if kind == Kind::Failback && present(state, original).is_some() {
-        if standby.turned_off_ms > failover.since_ms && !standby.is_torn() {
+        if standby.turned_off_ms > failover.since_ms && !standby.is_overwritten_and_unused() {
             warnings.push(
                 "the original was running or unreachable after the failover: the failback \
                  overwrites its changes, and keeps them only in a recovery point",
@@ -311,10 +311,10 @@ pub(super) fn warnings(state: &State, original: &VmKey, kind: Kind) -> Vec<Strin
         }
     }
 
-    if kind == Kind::Undo && standby.overwritten.is_some() && !standby.is_torn() {
+    if kind == Kind::Undo && standby.overwritten.is_some() && !standby.is_overwritten_and_unused() {
         warnings.push(
-            "the original has run on partly overwritten disks: it returns to its data from before \
-             the failback, and its later changes are kept only in a recovery point",
+            "the original has run after an interrupted failback: it returns to its data from \
+             before that, and its later changes are kept only in a recovery point",
         );
     }
 

@@ -57,7 +57,9 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
                         it off, and back it up before you delete it";
             warnings.push(text.to_owned());
         }
-        (Kind::Commit, start) if present(state, key).is_some() && !standby.is_torn() => {
+        (Kind::Commit, start)
+            if present(state, key).is_some() && !standby.is_overwritten_and_unused() =>
+        {
             let is_last = |it: &Point| {
                 it.consistency == Consistency::Off && it.committed_ms >= standby.turned_off_ms
             };

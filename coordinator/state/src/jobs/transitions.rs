@@ -48,7 +48,8 @@ impl State {
                 return Refusal::UnknownHost(restore.host.clone()).into();
             }
         }
-        if let Some(refusal) = self.overwritten_refusal(&new.vm).filter(|_| new.work.stores_point()) {
+        if let Some(refusal) = self.overwritten_refusal(&new.vm).filter(|_| new.work.stores_point())
+        {
             return refusal.into();
         }
         if let Err(refusal) = self.make_way_for(&new, now) {

@@ -82,11 +82,11 @@ impl State {
             && self.point_on_standby(standby).is_some_and(is_undone)
     }
 
-    /// Why an original must not be backed up: its disks hold parts of two points.
-    pub(crate) fn torn_refusal(&self, vm: &VmKey) -> Option<Refusal> {
-        let standby = self.standbys.vms.get(vm).filter(|it| it.is_torn())?;
+    /// Why an original must not be backed up: its disks may hold the standby's data.
+    pub(crate) fn overwritten_refusal(&self, vm: &VmKey) -> Option<Refusal> {
+        let standby = self.standbys.vms.get(vm).filter(|it| it.is_overwritten_and_unused())?;
         Some(standby.refusal(
-            "was only partly copied back, so the original's disks are inconsistent: repeat \
+            "is being copied back, so the original's disks may not have their own data: repeat \
              `outrider standby failback`, or run `outrider standby undo`",
         ))
     }

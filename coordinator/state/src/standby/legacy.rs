@@ -63,7 +63,7 @@ pub(super) fn failback(facts: &Facts, protocol: Protocol) -> Vec<Step> {
     }
 
     steps.extend([BackUpAhead, CheckOriginal, StopOriginal]);
-    if !facts.rebuilds && facts.original != OriginalDisks::Torn {
+    if !facts.rebuilds && facts.original != OriginalDisks::Overwritten {
         steps.push(BackUpOriginal);
     }
     steps.extend([WriteAhead, StopStandby, BackUpStandby, WriteBack, Deactivate, StartOriginal]);
@@ -77,7 +77,7 @@ pub(super) fn failback(facts: &Facts, protocol: Protocol) -> Vec<Step> {
 
 fn failback_by_replacement(facts: &Facts) -> Vec<Step> {
     let mut steps = vec![StopOriginal];
-    if facts.original != OriginalDisks::Torn {
+    if facts.original != OriginalDisks::Overwritten {
         steps.push(BackUpOriginal);
     }
 
@@ -90,8 +90,8 @@ fn failback_by_replacement(facts: &Facts) -> Vec<Step> {
 pub(super) fn undo(facts: &Facts, protocol: Protocol) -> Vec<Step> {
     let has_checks = protocol != Protocol::V0_3;
     let mut steps = match facts.original {
-        OriginalDisks::Torn => vec![CheckOriginal, Revert],
-        OriginalDisks::TornAndStarted => {
+        OriginalDisks::Overwritten => vec![CheckOriginal, Revert],
+        OriginalDisks::OverwrittenAndStarted => {
             vec![CheckOriginal, StopOriginal, BackUpOriginal, Revert, BackUpOriginal]
         }
         _ if !facts.is_failed_over || !has_checks => Vec::new(),

@@ -44,10 +44,10 @@ pub(super) enum OriginalDisks {
     Intact,
     /// They are intact, but a change to another point has left the standby's data as their latest.
     Superseded,
-    /// A failback has overwritten a part of them.
-    Torn,
+    /// A failback that has not ended may have written the standby's data into them.
+    Overwritten,
     /// The original has run since that failback.
-    TornAndStarted,
+    OverwrittenAndStarted,
 }
 
 impl Operation {
@@ -256,8 +256,8 @@ fn failback(facts: &Facts) -> Vec<Step> {
     }
 
     steps.extend([CheckOriginal, StopOriginal]);
-    // A rebuilt or torn original has nothing that its earlier points lack.
-    if !facts.rebuilds && facts.original != OriginalDisks::Torn {
+    // A rebuilt or overwritten original has nothing that its earlier points lack.
+    if !facts.rebuilds && facts.original != OriginalDisks::Overwritten {
         steps.push(BackUpOriginal);
     }
     steps.push(WriteAhead);
@@ -273,9 +273,9 @@ fn failback(facts: &Facts) -> Vec<Step> {
 
 fn undo(facts: &Facts) -> Vec<Step> {
     let mut steps = match facts.original {
-        OriginalDisks::Torn => vec![CheckOriginal, Revert],
+        OriginalDisks::Overwritten => vec![CheckOriginal, Revert],
         // The second backup keeps the first from being the VM's latest point.
-        OriginalDisks::TornAndStarted => {
+        OriginalDisks::OverwrittenAndStarted => {
             vec![CheckOriginal, StopOriginal, BackUpOriginal, Revert, BackUpOriginal]
         }
         _ if !facts.is_failed_over => Vec::new(),
@@ -338,7 +338,11 @@ impl OriginalDisks {
     fn of(original: &VmKey, state: &State) -> Self {
         let standby = &state.standbys.vms[original];
         if standby.overwritten.is_some() {
-            return if standby.is_torn() { Self::Torn } else { Self::TornAndStarted };
+            return if standby.is_overwritten_and_unused() {
+                Self::Overwritten
+            } else {
+                Self::OverwrittenAndStarted
+            };
         }
 
         let held_point = state.standby_point(standby);

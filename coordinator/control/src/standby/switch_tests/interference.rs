@@ -258,7 +258,7 @@ fn a_failback_warns_of_a_backup_that_was_taken_before_a_host_reported_its_own_fa
 }
 
 #[test]
-fn only_the_backup_of_a_partly_overwritten_original_is_suspect() {
+fn only_the_backup_of_an_overwritten_original_is_suspect() {
     let mut sites = Sites::failed_over(1);
     sites.begin(Kind::Failback, false);
     sites.run(only(1, Step::WriteAhead, Verdict::Fail));
