@@ -84,6 +84,8 @@ use crate::pipeline::journal::{Journal, JournalWriter, JournalledCheckpoint};
 
 /// How many checkpoints may be lost during an attempt before it gives up.
 const MAX_RESTARTS: u32 = 3;
+/// How long a way back waits for a VM that is busy, or whose merge makes no progress.
+const WAY_BACK_PATIENCE: Duration = Duration::from_secs(60);
 
 /// State that all phases of an attempt share.
 #[derive(Clone, Copy)]
@@ -124,6 +126,15 @@ enum CheckpointOrigin {
     Adopted(Box<JournalledCheckpoint>),
 }
 
+/// A restore waits for this work, so it gives up on a busy VM sooner than a backup does.
+fn for_way_back(context: &JobContext) -> JobContext {
+    let mut context = context.clone();
+
+    context.times.busy_patience = context.times.busy_patience.min(WAY_BACK_PATIENCE);
+    context.times.merge_wait = context.times.merge_wait.min(WAY_BACK_PATIENCE);
+    context
+}
+
 pub(crate) async fn run(
     context: &JobContext,
     message: &rpc::JobLease,
@@ -131,6 +142,9 @@ pub(crate) async fn run(
     work: &rpc::BackupWork,
     stats: &Arc<JobCounters>,
 ) -> JobOutcome {
+    let hurried = work.way_back.as_ref().map(|_| for_way_back(context));
+    let context = hurried.as_ref().unwrap_or(context);
+
     let began = Instant::now();
     let mut warnings = Vec::new();
     let ends = message.stop_after_ms.and_then(|left| {

@@ -53,7 +53,10 @@ pub async fn cancel_on(agent: &Process, operator: &Operator, job_id: &str) {
 
     eventually("the agent has lost its lease", async || {
         let log = std::fs::read_to_string(agent.log()).expect("a log");
-        let is_notice = |line: &str| line.contains(job_id) && line.contains("was ended");
+        // An attempt that waits for its way back learns it from the leader's answer.
+        let is_notice = |line: &str| {
+            line.contains(job_id) && (line.contains("was ended") || line.contains("was reassigned"))
+        };
         log.lines().any(is_notice).then_some(()).ok_or_else(|| "it has logged nothing".to_owned())
     })
     .await;

@@ -202,7 +202,8 @@ pub fn describe(state: &State, job: &Job, delete_delay_ms: u64) -> Option<rpc::W
     let id = point.id;
     let command = match replaces {
         _ if restore.is_rollback() => format!("outrider rollback --point {id}"),
-        Some(guid) => format!("outrider restore --point {id} --replace {guid}"),
+        // A VM that keeps its GUID replaces only itself.
+        Some(guid) => format!("outrider restore --point {id} --replace {guid} --new-guid"),
         None => format!("outrider restore --point {id} --overwrite"),
     };
     let start = if starts_vm(restore) { " --power-on" } else { "" };

@@ -97,6 +97,7 @@ pub(crate) async fn settle_disks(
 
 /// Removes the checkpoints of open cleanup tasks, if `vm` is the VM of this job.
 pub(crate) async fn settle_own_vm(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+    let context = &super::for_way_back(context);
     let known = super::ask(context, &rpc::JobLease::default()).await?;
     let has_checkpoint = known.duties.iter().any(|task| {
         !task.checkpoint_name.is_empty()

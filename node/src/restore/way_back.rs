@@ -121,8 +121,9 @@ impl NotStored {
     }
 
     /// The error of a rollback. It goes on where the VM is if that has moved.
-    pub(crate) fn refuse_rollback(self, vm_name: &str) -> JobError {
-        if self.has_moved {
+    pub(crate) fn refuse_rollback(self, vm_name: &str, is_here: bool) -> JobError {
+        // The host may notice a move before the leader does.
+        if self.has_moved || !is_here {
             return JobError::HostUnsuitable(self.reason).restated(true);
         }
 

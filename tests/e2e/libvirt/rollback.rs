@@ -82,9 +82,9 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
     assert!(!output.contains("was compared") && !vm.is_running(), "{output}");
     assert_holds(&vm, &image, &good_content);
 
-    let snapshot = shell(&fabric, &format!("qemu-img snapshot -l {image} | grep -o 'before[^ ]*'"));
-    assert!(output.contains(&snapshot), "{output}");
-    assert_holds(&vm, &format!("-l snapshot.name={snapshot} {image}"), &vm.content);
+    let undo = output.lines().find_map(|line| line.split_once("to undo: outrider "));
+    fabric.outrider(&format!("{} --wait", undo.expect("a way back").1));
+    assert_holds(&vm, &image, &vm.content);
 
     // Another image of the same size, whose data is in no backup.
     let other_image = format!("{IMAGES}/archive.qcow2");

@@ -29,14 +29,16 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
     fabric.vm(VM, "alpha", 4 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    for fault in [Fault::new(FaultKind::StuckMerge), Quirk::RemovalMergesCheckpoints.into()] {
+    let stuck_merge = Fault::new(FaultKind::StuckMerge);
+    for (fault, discard) in [(stuck_merge, true), (Quirk::RemovalMergesCheckpoints.into(), false)] {
         fabric.lab.user_checkpoint(VM, "before the upgrade").await.expect("made");
         fabric.write(VM, MIB, 91).await;
         let old_files =
             Vec::from_iter(disk_files(&fabric.seen(VM).await).into_iter().map(OldFile::at));
         let fault = fabric.lab.set_fault(fault).await.expect("in force");
 
-        let reported = report(&fabric, started_in_place(&point)).await;
+        let request = rpc::RestoreRequest { discard, ..started_in_place(&point) };
+        let reported = report(&fabric, request).await;
         fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
         assert!(
             reported.contains("before the upgrade") && !reported.contains("kept"),
@@ -51,6 +53,20 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
     let old_files = disk_files(&fabric.seen(VM).await);
     report(&fabric, rpc::RestoreRequest { keep_replaced: true, ..in_place(&point) }).await;
     assert!(old_files.len() == 2 && old_files.iter().all(|file| file.exists()), "{old_files:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_whose_merge_is_stuck_is_replaced_and_its_files_stay() {
+    let fabric = Fabric::start(Plan { merge_wait: "2s", ..Plan::default() }).await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let old_files = disk_files(&fabric.seen(VM).await);
+    fabric.lab.set_fault(Fault::new(FaultKind::StuckMerge)).await.expect("in force");
+
+    let reported = report(&fabric, started_in_place(&point)).await;
+    fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
+    assert!(reported.contains("could not be stored"), "{reported}");
+    assert!(old_files.iter().all(|file| file.exists()), "{old_files:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -135,8 +135,12 @@ async fn a_quick_rollback_reads_only_tracked_changes_and_says_when_it_cannot() {
 
     // Hyper-V has not tracked the rollback's own writes.
     spoil(&fabric, 4).await;
-    let job = roll_back(&fabric, &first, &["--quick"]).await;
+    let job = roll_back(&fabric, &first, &["--quick", "--discard"]).await;
     assert!(job.warnings.iter().any(|warning| warning.contains("was compared")), "{job:?}");
+
+    // The way back has read the disks in full, which serves as the comparison.
+    spoil(&fabric, 5).await;
+    assert_eq!(roll_back(&fabric, &first, &["--quick"]).await.warnings, [""; 0]);
 
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     fabric.assert_exports_exactly(&next).await;

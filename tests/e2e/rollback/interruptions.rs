@@ -41,16 +41,27 @@ async fn a_vm_that_is_started_before_the_commit_keeps_its_data() {
     let spoilt = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     let before = surroundings(&fabric).await;
 
-    let hold = hold_next_call(&fabric, "DestroyReferencePoint", When::Before).await;
-    let job = start(&fabric, &point, false).await;
-    wait_until_held(&fabric, hold).await;
-    fabric.lab.start_vm(VM).await.expect("its disks are whole");
-    fabric.lab.release(hold).await.expect("released");
+    // The backup of the running VM makes the first such call, and that of the halted VM the second.
+    let hold_next = async || hold_next_call(&fabric, "DestroyReferencePoint", When::Before).await;
+    for earlier_calls in [1, 2] {
+        let mut hold = hold_next().await;
+        let job = start(&fabric, &point, false).await;
+        for _ in 0..earlier_calls {
+            wait_until_held(&fabric, hold).await;
+            let next_hold = hold_next().await;
+            fabric.lab.release(hold).await.expect("released");
+            hold = next_hold;
+        }
 
-    let job = fabric.operator.ended(&job.job_id).await;
-    assert_eq!(job.state, "failed", "{job:?}");
-    fabric.assert_disks_are(&fabric.seen(VM).await, &spoilt).await;
-    assert_surroundings(&fabric, &before).await;
+        wait_until_held(&fabric, hold).await;
+        fabric.lab.start_vm(VM).await.expect("its disks are whole");
+        fabric.lab.release(hold).await.expect("released");
+
+        let job = fabric.operator.ended(&job.job_id).await;
+        assert_eq!(job.state, "failed", "{job:?}");
+        assert_surroundings(&fabric, &before).await;
+        fabric.assert_disks_are(&fabric.seen(VM).await, &spoilt).await;
+    }
 }
 
 /// The steps are those of an undisturbed run, so a new step is covered without a change here.

@@ -28,6 +28,15 @@ async fn content(fabric: &Fabric, name: &str) -> Vec<blake3::Hash> {
     fabric.seen(name).await.disks.iter().map(digest).collect()
 }
 
+/// The files of a running VM lack its latest writes.
+async fn content_after_restart(fabric: &Fabric, name: &str) -> Vec<blake3::Hash> {
+    fabric.lab.stop_vm(name).await.expect("stopped");
+    let content = content(fabric, name).await;
+
+    fabric.lab.start_vm(name).await.expect("started");
+    content
+}
+
 fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
 }
@@ -86,8 +95,11 @@ async fn each_overwrite_is_undone_by_the_command_that_its_job_shows() {
         wait_until_held(&fabric, hold).await;
         assert_eq!(fabric.seen(VM).await.enabled_state, RUNNING, "{overwrite}");
         fabric.lab.guest_write(GuestWrite::at(VM, 0, 8 * MIB, MIB, seed)).await.expect("written");
-        let discarded = content(&fabric, VM).await;
+        let last_backup = hold_next_call(&fabric, "CreateSnapshot", When::Before).await;
         fabric.lab.release(hold).await.expect("released");
+        wait_until_held(&fabric, last_backup).await;
+        let discarded = content(&fabric, VM).await;
+        fabric.lab.release(last_backup).await.expect("released");
 
         let job = fabric.operator.done(&id).await;
         assert_eq!(content(&fabric, VM).await, backed_up, "{overwrite}");
@@ -96,7 +108,7 @@ async fn each_overwrite_is_undone_by_the_command_that_its_job_shows() {
         let mut stored = ways_back(&fabric);
         stored.retain(|point| point["way_back_of"] == id);
         let [way_back] = &stored[..] else { panic!("{overwrite}: {stored:?}") };
-        assert!(way_back["stats"]["read_bytes"].as_u64() < Some(4 * MIB), "{way_back}");
+        assert!(way_back["stats"]["changed_bytes"].as_u64() <= Some(2 * MIB), "{way_back}");
 
         fabric.operator.placed_on(VM, "alpha").await;
         let undone = undo(&fabric, &job).await;
@@ -115,7 +127,7 @@ async fn a_vm_of_another_workload_comes_back_after_it_was_replaced() {
     let (fabric, point) = backed_up_vm().await;
     fabric.vm("other", "alpha", 8 * MIB).await;
     fabric.lab.guest_write(GuestWrite::at("other", 0, 0, MIB, 9)).await.expect("written");
-    let discarded = content(&fabric, "other").await;
+    let discarded = content_after_restart(&fabric, "other").await;
 
     let other = fabric.seen("other").await.id;
     let id = &point.point_id;
@@ -170,7 +182,7 @@ async fn a_rollback_without_a_way_back_is_refused_while_the_vm_runs_and_a_replac
     let (fabric, _) = backed_up_vm().await;
     let backed_up = content(&fabric, VM).await;
     spoil(&fabric, 2).await;
-    let spoilt = content(&fabric, VM).await;
+    let spoilt = content_after_restart(&fabric, VM).await;
     let old_vm = fabric.seen(VM).await;
     fail_checkpoints(&fabric).await;
 
@@ -229,22 +241,19 @@ async fn a_way_back_stays_one_when_only_its_root_record_is_left() {
     let (mut fabric, point) =
         backed_up_vm_in(Plan { coordinator_settings, ..Plan::default() }).await;
     spoil(&fabric, 2).await;
-    let discarded = content(&fabric, VM).await;
+    let discarded = content_after_restart(&fabric, VM).await;
     let job = run(&fabric, &format!("rollback --vm {VM} --keep-replaced --power-on")).await;
     let id = job.way_back.as_ref().expect("a way back").point_id.clone();
 
     let kit = fabric.recovery_kit().await;
     fabric.lose_coordinator(0);
-    for place in 0..fabric.storage.len() {
-        fabric.storage[place].kill();
-        std::fs::remove_dir_all(fabric.storage_dir(place).join("state-copies")).expect("removed");
-    }
-    fabric.start_storage(0..fabric.storage.len()).await;
     let recovered = fabric.recover(&kit, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     fabric.start_coordinator(0).await;
     fabric.settled().await;
     fabric.assert_points_return(&[&point]).await;
+    let shown = fabric.operator.cli(&["job", "show", &job.job_id]);
+    assert_ne!(shown.code, Some(0), "the state backup is older than the rollback: {shown:?}");
 
     let way_back = eventually("the way back is listed", async || {
         let found = ways_back(&fabric).into_iter().find(|point| point["point_id"] == id);

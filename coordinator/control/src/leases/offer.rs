@@ -442,6 +442,7 @@ mod tests {
         let backup = w.state.jobs.get(backup).expect("there").clone();
         let mut restore = Restore::copy(point.id, point.manifest, "hv1".into(), "vm1".into());
         restore.options.overwrite = true;
+        restore.options.way_back = outrider_state::jobs::WayBackChoice::Skip;
         let restore = Job { work: Work::Restore(Box::new(restore)), ..backup.clone() };
         let extended = |state: &State, policy: &BackupPolicy| {
             [&backup, &restore].map(|job| {

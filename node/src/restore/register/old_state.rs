@@ -22,9 +22,10 @@ impl VmRestore<'_> {
         let Some(old_vm) = self.vm_to_store() else { return Ok(None) };
         let failure = way_back::store(self.context, old_vm, GuestState::Running).await?.err();
 
-        self.settle_old_disks(old_vm).await?;
+        // The next backup would wait for the same merge, and the VM would be down meanwhile.
+        let obstacle = self.settle_old_disks(old_vm).await?;
         self.context.phase("defining the VM");
-        Ok(failure)
+        Ok(failure.or(obstacle))
     }
 
     /// Halts the old VM, and stores its last changes. Its stop must be recorded.
@@ -92,15 +93,16 @@ impl VmRestore<'_> {
             .map(drop))
     }
 
-    /// Removes the checkpoint of a backup that was cancelled. A failure must not stop the restore.
-    async fn settle_old_disks(&self, old_vm: VmGuid) -> Result<(), JobError> {
+    /// Removes the checkpoint of a backup that was cancelled. A failure does not stop the restore, and
+    /// is returned.
+    async fn settle_old_disks(&self, old_vm: VmGuid) -> Result<Option<NotStored>, JobError> {
         match cleanup::settle_own_vm(self.context, old_vm).await {
             Err(error) if error.is_superseded() => Err(error),
             Err(error) => {
                 tracing::warn!(%error, "cannot clean up after a backup; replacing the VM regardless");
-                Ok(())
+                Ok(Some(NotStored::new(error.to_string())))
             }
-            Ok(()) => Ok(()),
+            Ok(()) => Ok(None),
         }
     }
 

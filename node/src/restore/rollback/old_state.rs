@@ -70,7 +70,9 @@ impl Rollback<'_> {
 
         match stored.and_then(|state| state.with_disks(slots)) {
             Ok(state) => settled.map(|()| state.manifest),
-            Err(failure) => Err(failure.refuse_rollback(&self.message.vm_name)),
+            Err(failure) => {
+                Err(failure.refuse_rollback(&self.message.vm_name, self.is_here().await))
+            }
         }
     }
 

@@ -1,10 +1,10 @@
 //! A restore in place is cancelled, or fails, at each call that changes something.
 
 use outrider_lab::{DiskSource, Fault, FaultKind, HoldSpec, WaitFor, When};
-use outrider_tests::Fabric;
 use outrider_tests::footprint::RestoreAudit;
 use outrider_tests::restores::cancel_on;
 use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, eventually};
 
 use super::{
     DISK_BYTES, accept_incomplete_points, create_production_vm, create_shared_files, start_fabric,
@@ -55,7 +55,11 @@ async fn interrupt_each_step(incident: Incident, uncaptured_disk: DiskSource, op
 
     let mut audit = RestoreAudit::new(&fabric);
     audit.back_up(VM).await;
-    let command = format!("--vm {VM} --overwrite --power-on {options}");
+    let command = match incident {
+        Incident::Cancellation => format!("--vm {VM} --overwrite --power-on {options}"),
+        // A way back that fails leaves the old files, so the next round would begin differently.
+        Incident::Failure => format!("--vm {VM} --overwrite --power-on --discard {options}"),
+    };
 
     let planned = audit.plan(&command).await;
     let earlier_calls = mutating_calls(&fabric).await.len();
@@ -89,6 +93,9 @@ async fn interrupt_each_step(incident: Incident, uncaptured_disk: DiskSource, op
         }
         fabric.lab.release(hold).await.expect("released");
 
+        fabric.operator.ended(job_id).await;
+        wait_for_cleanup(&fabric).await;
+
         let description = format!("({incident:?} at call {} of {method})", repetitions + 1);
         audit.verify(planned, &job_ids, &description).await;
 
@@ -96,6 +103,18 @@ async fn interrupt_each_step(incident: Incident, uncaptured_disk: DiskSource, op
         assert!(!audit.has_violations(), "the VM is not as it was {description}");
         fabric.lab.start_vm(VM).await.expect("started");
     }
+}
+
+/// The checkpoint of a cancelled way back goes in a job of its own.
+async fn wait_for_cleanup(fabric: &Fabric) {
+    eventually("the VM has no checkpoint", async || {
+        let vm = fabric.seen(VM).await;
+        let mut files = vm.disks.iter().flat_map(|disk| &disk.chain);
+        let has_overlay = files.any(|file| file.extension().is_some_and(|it| it == "avhdx"));
+
+        if has_overlay || !vm.checkpoints.is_empty() { Err(format!("{vm:?}")) } else { Ok(()) }
+    })
+    .await;
 }
 
 async fn mutating_calls(fabric: &Fabric) -> Vec<String> {

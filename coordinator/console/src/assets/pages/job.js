@@ -105,7 +105,7 @@ function wayBack(/** @type {Api.Job} */ job) {
   const name = job.target_name || job.vm_name;
 
   const request = { point_id: point, power_on: command.endsWith("--power-on") };
-  const start = () => (job.type === "rollback" ? ask("POST", "/rollbacks", request) : ask("POST", "/restores", { ...request, overwrite: true, replace: replaces }));
+  const start = () => (job.type === "rollback" ? ask("POST", "/rollbacks", request) : ask("POST", "/restores", { ...request, overwrite: true, replace: replaces, new_guid: replaces !== "" }));
   const submit = async () => (location.hash = jobPage((await start()).job));
   const goBack = () => confirm({ title: t("job.goBackVm", { vm: name }), text: t("job.goBackNote"), name, yes: t("job.goBack"), submit });
 

@@ -173,6 +173,9 @@ impl Staff {
             plan: plan.lines(self.world.vms.realm(&plan.host)),
             ending: ending(job),
         }));
+        for (restore, (_, job)) in restores.iter_mut().zip(jobs) {
+            keep_unstored_files(&mut restore.plan, job, &after);
+        }
         if jobs.len() > 1 {
             renumber_folders(&mut restores, jobs, &before, &after);
         }
@@ -268,6 +271,29 @@ impl Staff {
 
         let names = orphans.flat_map(|orphan| orphan.chain.into_iter().chain([orphan.name]));
         names.map(PathBuf::from).filter(|path| path.has_root()).collect()
+    }
+}
+
+/// A job that cannot store the old state keeps the files that it names, so its disks stay where it has
+/// written them.
+fn keep_unstored_files(plan: &mut footprint::Plan, job: &rpc::Job, after: &Snapshot) {
+    let kept_files = Vec::from_iter(job.warnings.iter().filter_map(|warning| {
+        let (path, _) = warning.split_once(" was kept: its present data could not be stored")?;
+        Some(PathBuf::from(path))
+    }));
+    if kept_files.is_empty() {
+        return;
+    }
+
+    plan.files.retain(|path, action| {
+        *action != footprint::FileAction::Delete
+            || !kept_files.iter().any(|kept| kept.starts_with(path))
+    });
+
+    let id = job.restored_vm.as_ref().map(id_of_key);
+    let Some(vm) = after.world.vms.iter().find(|vm| Some(&vm.guid) == id.as_ref()) else { return };
+    for disk in plan.disks.iter_mut().filter(|disk| kept_files.contains(&disk.path)) {
+        disk.path.clone_from(&vm.disks[SLOT].path);
     }
 }
 
