@@ -109,11 +109,15 @@ impl<'a> Rollback<'a> {
 
     async fn carry_out(&self, outcome: &mut JobOutcome) -> Result<(), JobError> {
         let mut was_running = false;
+        let mut way_back = String::new();
 
         if let Some(mut earlier) = self.commit.file.read().await? {
             self.settle(&mut earlier, &mut outcome.warnings).await?;
 
             match earlier.phase {
+                Phase::Preparing if self.is_own(&earlier) => {
+                    (was_running, way_back) = (earlier.was_running, earlier.way_back);
+                }
                 Phase::Preparing => was_running = earlier.was_running,
                 Phase::Abandoned if self.is_own(&earlier) => return Err(self.abandoned()),
                 _ if self.is_own(&earlier) => return self.start(outcome).await,
@@ -121,7 +125,7 @@ impl<'a> Rollback<'a> {
             }
         }
 
-        let mut record = Box::pin(self.prepare(was_running)).await?;
+        let mut record = Box::pin(self.prepare(was_running, way_back)).await?;
         self.context.phase("writing disks");
         self.commit.complete(&mut record).await?;
         self.repair(&mut record).await?;

@@ -56,16 +56,18 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_whose_merge_is_stuck_is_replaced_and_its_files_stay() {
+async fn a_vm_whose_way_back_is_never_merged_runs_on_with_its_files() {
     let fabric = Fabric::start(Plan { merge_wait: "2s", ..Plan::default() }).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     let old_files = disk_files(&fabric.seen(VM).await);
     fabric.lab.set_fault(Fault::new(FaultKind::StuckMerge)).await.expect("in force");
 
-    let reported = report(&fabric, started_in_place(&point)).await;
-    fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
-    assert!(reported.contains("could not be stored"), "{reported}");
+    // A VM that merges cannot be removed.
+    let job = fabric.operator.restore(started_in_place(&point)).await.expect("started");
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.state == "failed" && job.reason.contains("merge"), "{job:?}");
+    assert_eq!(fabric.seen(VM).await.enabled_state, 2);
     assert!(old_files.iter().all(|file| file.exists()), "{old_files:?}");
 }
 

@@ -102,7 +102,11 @@ async fn disturb_each_step(incident: Incident) {
             }
             Incident::Move => {
                 let other_host = fabric.other_host(&vm.host);
-                fabric.lab.migrate(VM, &other_host, MigrationKind::Quick).await.expect("moved");
+                eventually("the VM moves when its merge has ended", async || {
+                    let moved = fabric.lab.migrate(VM, &other_host, MigrationKind::Quick).await;
+                    moved.map_err(|error| error.to_string())
+                })
+                .await;
             }
         }
         fabric.lab.release(hold).await.expect("released");

@@ -101,6 +101,15 @@ async fn each_overwrite_is_undone_by_the_command_that_its_job_shows() {
         let discarded = content(&fabric, VM).await;
         fabric.lab.release(last_backup).await.expect("released");
 
+        if overwrite.ends_with("--instant") {
+            eventually("the disks are copied", async || {
+                let reason = fabric.operator.job(&id).await.expect("known").reason;
+                if reason.contains("shut the VM down") { Ok(()) } else { Err(reason) }
+            })
+            .await;
+            fabric.lab.stop_vm(VM).await.expect("shut down");
+        }
+
         let job = fabric.operator.done(&id).await;
         assert_eq!(content(&fabric, VM).await, backed_up, "{overwrite}");
         assert!(!job.warnings.concat().contains("was kept"), "{job:?}");
@@ -109,6 +118,10 @@ async fn each_overwrite_is_undone_by_the_command_that_its_job_shows() {
         stored.retain(|point| point["way_back_of"] == id);
         let [way_back] = &stored[..] else { panic!("{overwrite}: {stored:?}") };
         assert!(way_back["stats"]["changed_bytes"].as_u64() <= Some(2 * MIB), "{way_back}");
+
+        let shown =
+            done(&fabric, &["point", "show", way_back["point_id"].as_str().expect("an id")]);
+        assert_eq!(shown["point"]["way_back_of"], id);
 
         fabric.operator.placed_on(VM, "alpha").await;
         let undone = undo(&fabric, &job).await;

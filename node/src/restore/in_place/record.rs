@@ -36,6 +36,9 @@ pub(crate) struct WriteRecord {
     pub(crate) was_running: bool,
     /// Whether it is started if the rollback is completed.
     pub(crate) starts: bool,
+    /// The manifest of the state that the job has stored with the guest halted. Empty: none.
+    #[serde(default)]
+    pub(crate) way_back: String,
     pub(crate) mark: Option<RollbackMark>,
     /// The data in all logs.
     pub(crate) data_bytes: u64,
@@ -96,6 +99,7 @@ impl WriteRecord {
             doubt: String::new(),
             was_running: false,
             starts: false,
+            way_back: String::new(),
             mark: None,
             data_bytes: 0,
             summary: String::new(),

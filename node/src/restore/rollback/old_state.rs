@@ -11,7 +11,7 @@ use crate::backup::changed_ranges::DiskChanges;
 use crate::backup::cleanup;
 use crate::job::JobError;
 use crate::restore::fetch_manifest;
-use crate::restore::in_place::root_of;
+use crate::restore::in_place::{DiskDifference, KnownContent, WriteRecord, root_of, when_free};
 use crate::restore::way_back::{self, GuestState};
 
 impl Rollback<'_> {
@@ -30,6 +30,7 @@ impl Rollback<'_> {
     pub(super) async fn store_halted_vm(
         &self,
         plan: &RollbackPlan,
+        record: &mut WriteRecord,
     ) -> Result<Option<ChunkId>, JobError> {
         if self.work.skips_way_back {
             return Ok(None);
@@ -38,10 +39,21 @@ impl Rollback<'_> {
             self.host.halt(&self.context.lease, self.vm).await?;
         }
 
-        let manifest = self.store(plan, GuestState::Halted).await?;
+        let manifest = match self.store(plan, GuestState::Halted).await {
+            Ok(manifest) => manifest,
+            Err(error) if error.is_superseded() => return Err(error),
+            // Plain QEMU cannot back up a VM that an earlier attempt has turned off.
+            Err(error) => match record.way_back.parse() {
+                Ok(earlier) if matches!(self.disks_hold(plan, earlier).await, Ok(true)) => earlier,
+                _ => return Err(error),
+            },
+        };
         if self.inputs().power().await? == PowerState::Running {
             return Err(self.disturbed());
         }
+
+        record.way_back = manifest.to_string();
+        self.commit.file.write(record).await?;
 
         self.context.phase("turning the VM off");
         Ok(Some(manifest))
@@ -74,6 +86,28 @@ impl Rollback<'_> {
                 Err(failure.refuse_rollback(&self.message.vm_name, self.is_here().await))
             }
         }
+    }
+
+    /// Whether the VM is off, and its disks have exactly the data of this point.
+    async fn disks_hold(&self, plan: &RollbackPlan, manifest: ChunkId) -> Result<bool, JobError> {
+        if self.inputs().power().await? != PowerState::Off {
+            return Ok(false);
+        }
+        let Manifest { disks, chunk_size, .. } = fetch_manifest(&self.reader, manifest).await?;
+
+        for DiskPair { own, .. } in &plan.disks {
+            let stored = disks.iter().find(|disk| disk.slot == own.slot && disk.size == own.size);
+            let Some(stored) = stored else { return Ok(false) };
+
+            let compare = || {
+                let known = KnownContent::ExcludedRanges;
+                DiskDifference::find(&self.reader, stored, chunk_size, &own.access, known)
+            };
+            if !Box::pin(when_free(&self.context.lease, compare)).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// A saved VM writes nothing, and its memory belongs to its state.

@@ -27,7 +27,12 @@ const POWER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Rollback<'_> {
     /// Returns the committed record. `was_running`: an earlier attempt has turned the VM off.
-    pub(super) async fn prepare(&self, was_running: bool) -> Result<WriteRecord, JobError> {
+    /// `way_back` is from the record of that attempt.
+    pub(super) async fn prepare(
+        &self,
+        was_running: bool,
+        way_back: String,
+    ) -> Result<WriteRecord, JobError> {
         self.context.phase("planning");
         cleanup::settle_disks(self.context, self.message, self.vm).await?;
         let plan = self.inputs().plan().await?;
@@ -50,13 +55,14 @@ impl Rollback<'_> {
         let mut record = WriteRecord {
             was_running: was_running || power == PowerState::Running,
             starts: self.work.power_on || self.work.boot_check.is_some(),
+            way_back,
             warnings: plan.warnings.clone(),
             ..WriteRecord::new(job, plan.manifest.point, &self.message.vm_name)
         };
         self.commit.file.write(&record).await?;
 
         self.context.phase("turning the VM off");
-        let way_back = Box::pin(self.store_halted_vm(&plan)).await?;
+        let way_back = Box::pin(self.store_halted_vm(&plan, &mut record)).await?;
         let changes = self.tracked_changes(&plan, way_back, &mut record.warnings).await?;
         self.host.power_off(&self.context.lease, self.vm).await?;
 

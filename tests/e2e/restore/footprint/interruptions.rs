@@ -69,6 +69,10 @@ async fn interrupt_each_step(incident: Incident, uncaptured_disk: DiskSource, op
     assert!(steps.iter().any(|method| method == "DestroySystem"), "{steps:?}");
 
     for (position, method) in steps.iter().enumerate() {
+        // The way back of a VM that has no backup makes other calls, and a folder for checkpoints.
+        if matches!(incident, Incident::Cancellation) {
+            audit.back_up(VM).await;
+        }
         let planned = audit.plan(&command).await;
         let repetitions = steps[..position].iter().filter(|earlier| *earlier == method).count();
 
