@@ -78,7 +78,8 @@ async fn the_next_backup_is_incremental_and_the_replaced_state_can_be_kept() {
     let output = fabric
         .outrider(&format!("rollback --point {point} --again --wait --quick --keep-replaced"));
     let description = shell(&fabric, &format!("qemu-img info {image}"));
-    assert!(!description.contains("bitmaps"), "the job leaves none to remove: {description}");
+    let bitmaps = description.matches("name: outrider-").count();
+    assert_eq!(bitmaps, 1, "only the base of the next backup is left: {description}");
     assert!(!output.contains("was compared") && !vm.is_running(), "{output}");
     assert_holds(&vm, &image, &good_content);
 

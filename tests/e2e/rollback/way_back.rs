@@ -112,7 +112,7 @@ async fn each_overwrite_is_undone_by_the_command_that_its_job_shows() {
 
         let job = fabric.operator.done(&id).await;
         assert_eq!(content(&fabric, VM).await, backed_up, "{overwrite}");
-        assert!(!job.warnings.concat().contains("was kept"), "{job:?}");
+        assert!(!job.warnings.concat().contains("could not be stored"), "{job:?}");
 
         let mut stored = ways_back(&fabric);
         stored.retain(|point| point["way_back_of"] == id);
