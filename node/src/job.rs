@@ -15,7 +15,7 @@ use outrider_hypervisor::Backend;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
-use outrider_proto::ids::{JobId, LeaseEpoch, VmKey};
+use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmKey};
 use outrider_proto::rpc::{SpaceClaim, StandbyReport};
 use outrider_proto::seal::Sealer;
 use tokio::sync::{oneshot, watch};
@@ -91,6 +91,8 @@ pub struct AttemptProgress {
     pub total_bytes: u64,
     /// What a restore has yet to write on each volume; empty until that is known.
     pub space_claims: Vec<SpaceClaim>,
+    /// The VM that was running until this attempt halted it.
+    pub halted_vm: Option<VmGuid>,
 }
 
 impl JobContext {

@@ -24,6 +24,7 @@
 //! | `register` | has the hypervisor make the VM, and replaces an existing one |
 //! | `start` | the start, the boot check, and the hydration of an instant recovery |
 //! | `finish` | deletes replaced files, removes a test VM, and cleans up after a failure |
+//! | `halt` | halts a guest that is overwritten, and resumes it after an outage |
 //! | `way_back` | has the state of a VM stored before it is overwritten |
 //! | `space` | keeps every kind of restore from filling a volume |
 //! | `attempt` | the state that the phases share |
@@ -43,6 +44,7 @@ mod encryption;
 mod error;
 mod files;
 mod finish;
+pub(crate) mod halt;
 pub(crate) mod in_place;
 mod progress;
 mod reader;
@@ -143,7 +145,7 @@ async fn run_for_vm(
         VmAction::Restore => {
             let attempt = Box::pin(async {
                 let restoring = Box::pin(restore_point(context, message, vm, request, reader));
-                let restoring = takeover::follow_vm(context, request, restoring);
+                let restoring = Box::pin(takeover::follow_vm(context, request, restoring));
 
                 let old_vm = request.replacement.map(|old| old.named_vm.unwrap_or(vm.guid));
                 let outcome = in_place::during_replacement(context, old_vm, restoring).await;

@@ -107,8 +107,9 @@ pub fn libfaketime() -> Option<PathBuf> {
 fn build() -> PathBuf {
     eprintln!("building outrider");
     let test = std::env::current_exe().expect("a test has a path");
-    let profile = test.parent().and_then(Path::parent).expect("target/PROFILE/deps/TEST");
-    let target = profile.parent().expect("target/PROFILE");
+    let is_target = |folder: &&Path| folder.join("CACHEDIR.TAG").exists();
+    let target = test.ancestors().find(is_target).expect("set OUTRIDER_BIN for a copied test");
+    let profile = target.join(if cfg!(debug_assertions) { "debug" } else { "release" });
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     // The build script of ring watches this, so all that depends on it would be compiled again.

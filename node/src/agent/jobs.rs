@@ -279,6 +279,8 @@ async fn work(
     if !survived(&lease, attempt).await {
         agent.metrics.jobs_bad.inc();
     }
+    crate::restore::halt::resume_after_outage(&context).boxed().await;
+
     // Closing waits for a volume that does not answer, which must not hold the hook up.
     let cancelled = *cancelled.borrow();
     tokio::join!(backup::after_interruption(&context, &message, cancelled), sources.close()).0

@@ -128,8 +128,8 @@ impl NotStored {
         }
 
         let harm = format!(
-            "the rollback of VM {vm_name:?} could not be undone, because its present state cannot \
-             be stored: {self}"
+            "a rollback would lose the present state of VM {vm_name:?}, which cannot be \
+             stored: {self}"
         );
         Risk::new(harm, DISCARD).refusal().into()
     }

@@ -234,7 +234,8 @@ fn proven(proof: &rpc::Proof) -> String {
 
 async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
-    let points = operator.points("").await?;
+    let request = rpc::ListPointsRequest { vm: String::new(), with_ways_back: true };
+    let points = operator.list_points(request).await?.points;
     let mut found = points.iter().filter(|p| id.len() >= 8 && begins(&p.point_id, id));
     let (Some(p), None) = (found.next(), found.next()) else {
         return Err(CommandError::new(format!("not exactly one recovery point has the id {id:?}"))
@@ -256,6 +257,9 @@ async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     println!("taken       {}", output::time(p.taken_unix_ms));
     println!("committed   {}", output::time(p.committed_unix_ms));
     println!("kind        {}", remarks(text::backup_kind(p.kind()), p));
+    if !p.way_back_of.is_empty() {
+        println!("way back    the state that job {} has discarded", p.way_back_of);
+    }
     println!("replicas    {}", reachable::text(&copies));
     println!("off-site    {}", super::targets::point_copies(p));
     if !p.damage.is_empty() {

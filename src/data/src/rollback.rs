@@ -126,8 +126,7 @@ async fn check_support(operator: &Operator, discards: bool) -> Result<(), Comman
     }
     if !discards && !has_feature(&hosts, HostFeature::WayBack) {
         return Err(CommandError::new(
-            "the rollback could not be undone, because this fabric cannot store the VM's present \
-             state yet",
+            "a rollback would lose the VM's present state, which this fabric cannot store yet",
         )
         .hint("Upgrade the coordinators and the agents, or add --discard.")
         .with_exit(Exit::Refused));

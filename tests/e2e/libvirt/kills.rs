@@ -194,3 +194,25 @@ async fn a_pool_that_is_refreshed_during_a_rollback_finds_its_volume_again() {
     fabric.operator().done(&job.job_id).await;
     assert_eq!(host.virsh("domstate web"), "running");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guest_that_is_paused_for_its_way_back_goes_on_when_the_server_is_lost() {
+    for kind in [SweptJob::Rollback, SweptJob::InPlace] {
+        let Some(mut host) = LibvirtHost::start().await else { return };
+        let point = host.prepare("web").await;
+
+        let mut steps = breakpoints::Breakpoints::set(host.fabric.fabric.dir());
+        host.fabric.operator().restore(kind.request(&point)).await.expect("it starts");
+        let step = steps.until("after send suspend").await;
+        host.fabric.fabric.coordinators[0].kill();
+        drop((step, steps));
+
+        for expected in ["paused", "running"] {
+            eventually(expected, async || match host.fabric.hosts[0].virsh("domstate web") {
+                state if state == expected => Ok(()),
+                state => Err(state),
+            })
+            .await;
+        }
+    }
+}

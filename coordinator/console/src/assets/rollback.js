@@ -20,7 +20,10 @@ export async function rollBack(wanted, pointId = null) {
   if (points.length === 0) throw new Error(t("noPoints"));
   const name = vm?.name ?? points[0].vm_name;
 
-  const point = pointSelect([...points, ...details.ways_back], pointId ?? details.safer_point_id ?? details.latest_point_id);
+  const point = pointSelect(
+    [...points, ...details.ways_back],
+    pointId ?? details.safer_point_id ?? details.latest_point_id,
+  );
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
     h("input", { type: "checkbox", name: key }),
   );

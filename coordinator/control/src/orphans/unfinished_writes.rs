@@ -54,7 +54,7 @@ impl UnfinishedWrite {
         let why = if self.blocks_start {
             "a write into the VM's disks has not finished, so the VM cannot start"
         } else {
-            "a write into the VM's disks has left these files; they do not keep the VM from starting"
+            "a write into the VM's disks has left these files, which do not keep it from starting"
         };
 
         rpc::Orphan {

@@ -40,8 +40,7 @@ impl Planner<'_> {
         }
 
         let harm = format!(
-            "the rollback could not be undone, because the VM's present state cannot be stored: \
-             {reason}"
+            "a rollback would lose the VM's present state, which cannot be stored: {reason}"
         );
         let refusal = Risk::new(harm, DISCARD).refusal();
         findings.obstacles.push(refusal.to_string());

@@ -199,7 +199,7 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return };
         let Some(restore) = job.test_restore() else { return };
         let vm = self.listed_instance(&job.vm).clone();
-        if !self.vms.contains_key(&vm) {
+        if !self.vms.contains_key(&vm) || self.is_way_back(restore.point) {
             return;
         }
         let proven_ms = match result {

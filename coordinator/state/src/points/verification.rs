@@ -115,7 +115,8 @@ impl State {
         let good = report.error_code.is_empty();
         let (point, booted) = (restore.point, good && restore.options.boot_check.is_some());
         // A later attempt skips what earlier ones wrote.
-        let timed = (good && job.attempts.len() == 1).then(|| job.vm.clone());
+        let is_proof = good && job.attempts.len() == 1 && !self.is_way_back(point);
+        let timed = is_proof.then(|| job.vm.clone());
         let check = self.note_job_check(id, point, VerificationLevel::Restore, String::new(), now);
         if booted {
             self.note_job_check(id, point, VerificationLevel::Boot, String::new(), now);

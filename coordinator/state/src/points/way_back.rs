@@ -9,7 +9,7 @@ use outrider_proto::ids::{CleanupTaskId, JobId, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::Point;
-use super::ancestry::{Ancestry, LinePosition};
+use super::ancestry::LinePosition;
 use crate::State;
 use crate::jobs::WayBackJob;
 use crate::retention::{Hold, PendingRemoval};
@@ -31,6 +31,11 @@ pub struct WayBack {
 }
 
 impl State {
+    /// The restore of a way back says nothing about the VM's backups.
+    pub(super) fn is_way_back(&self, id: PointId) -> bool {
+        self.points.get(&id).is_some_and(|point| point.way_back.is_some())
+    }
+
     /// The points with the state that a restore has discarded, oldest first. A restore has several only
     /// if it has halted its VM in several attempts.
     pub fn ways_back_from(&self, restore: JobId) -> Vec<&Point> {
@@ -45,7 +50,7 @@ impl State {
     pub(super) fn add_way_back(&mut self, mut point: Point, work: WayBackJob, now: u64) {
         let WayBackJob { restore, is_halted, is_held, .. } = work;
 
-        let mut ancestry = self.ancestry_of_disks(&point.vm).unwrap_or_else(Ancestry::default);
+        let mut ancestry = self.ancestry_of_disks(&point.vm).unwrap_or_default();
         ancestry.path.push(LinePosition { line: point.id, index: 0 });
         point.ancestry = Some(Arc::new(ancestry));
         point.way_back = Some(WayBack { restore, is_halted, since_ms: now, wants_hold: is_held });

@@ -1,6 +1,7 @@
 //! What has to be known of a VHD before [`VhdWriter`](super::VhdWriter) changes it.
 
 use super::layer::Blocks;
+use super::locator::LocatorEntry;
 use super::writer::ALIGNMENT;
 use super::{SECTOR, VhdLayer, footer, header, table};
 use crate::error::FormatError;
@@ -42,8 +43,7 @@ impl VhdLayer {
     fn parent_path_ranges(&self, blocks: &Blocks) -> RangeSet {
         let mut ranges = RangeSet::new();
         if self.footer.kind == DiskKind::Differencing {
-            for (offset, len) in
-                blocks.header.locators.iter().filter_map(|entry| entry.text_range())
+            for (offset, len) in blocks.header.locators.iter().filter_map(LocatorEntry::text_range)
             {
                 ranges.insert(offset, len as u64);
             }

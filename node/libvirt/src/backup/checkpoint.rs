@@ -228,7 +228,8 @@ impl Host {
         for (index, chain) in chains.iter().enumerate() {
             let (target, scratch) = (escape(&chain.disk.target), scratch_files.xml(index));
             disks += &format!(
-                "<disk name='{target}' backup='yes' type='file' exportname='{target}'>{scratch}</disk>"
+                "<disk name='{target}' backup='yes' type='file' exportname='{target}'>\
+                 {scratch}</disk>"
             );
         }
         let server = format!("<server transport='unix' socket='{}'/>", escape(socket.display()));

@@ -85,7 +85,7 @@ impl Host {
         let begun = self.client.begin_backup(vm, xml, BackupScratch::Existing).await;
         scratch.remove_names();
         if let Err(error) = self.client.undefine_secret(&SecretId::Uuid(*secret)).await {
-            tracing::warn!(%vm, %secret, %error, "the secret of scratch files stays until the next backup");
+            tracing::warn!(%vm, %secret, %error, "the secret of scratch files stays for now");
         }
         begun
     }

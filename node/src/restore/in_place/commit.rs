@@ -79,7 +79,8 @@ impl<'a> VmCommit<'a> {
         }
         if power_of(self.hypervisor, self.vm).await? != PowerState::Off {
             return Err(JobError::TargetTaken(format!(
-                "VM {:?} was started before its disks were written: leave it off, and repeat the {}",
+                "VM {:?} was started before its disks were written: leave it off, and repeat \
+                 the {}",
                 record.vm_name,
                 record.kind()
             )));

@@ -6,6 +6,7 @@ use outrider_proto::ids::VmGuid;
 use crate::backup::cleanup;
 use crate::job::JobError;
 use crate::restore::VmRestore;
+use crate::restore::halt::halt;
 use crate::restore::way_back::{self, GuestState, NotStored};
 
 impl VmRestore<'_> {
@@ -75,7 +76,7 @@ impl VmRestore<'_> {
 
         // A saved VM writes nothing, and its memory belongs to its state.
         if !matches!(self.power_of(old_vm).await?, PowerState::Off | PowerState::Saved) {
-            host.halt(&context.lease, old_vm).await?;
+            halt(context, host, old_vm).await?;
         }
         let stored = way_back::store(context, old_vm, GuestState::Halted).await?;
         self.settle_old_disks(old_vm).await?;
@@ -99,7 +100,7 @@ impl VmRestore<'_> {
         match cleanup::settle_own_vm(self.context, old_vm).await {
             Err(error) if error.is_superseded() => Err(error),
             Err(error) => {
-                tracing::warn!(%error, "cannot clean up after a backup; replacing the VM regardless");
+                tracing::warn!(%error, "cannot clean up after a backup; replacing the VM anyway");
                 Ok(Some(NotStored::new(error.to_string())))
             }
             Ok(()) => Ok(None),

@@ -11,6 +11,7 @@ use crate::backup::changed_ranges::DiskChanges;
 use crate::backup::cleanup;
 use crate::job::JobError;
 use crate::restore::fetch_manifest;
+use crate::restore::halt::halt;
 use crate::restore::in_place::{DiskDifference, KnownContent, WriteRecord, root_of, when_free};
 use crate::restore::way_back::{self, GuestState};
 
@@ -36,7 +37,7 @@ impl Rollback<'_> {
             return Ok(None);
         }
         if !self.is_at_rest().await? {
-            self.host.halt(&self.context.lease, self.vm).await?;
+            halt(self.context, self.host, self.vm).await?;
         }
 
         let manifest = match self.store(plan, GuestState::Halted).await {

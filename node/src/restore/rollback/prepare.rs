@@ -16,6 +16,7 @@ use crate::job::JobError;
 use crate::pipeline::JobCounters;
 use crate::restore::blocking;
 use crate::restore::files::{Stamp, file_stamp};
+use crate::restore::halt::halt;
 use crate::restore::in_place::{
     DiskChange, DiskDifference, KnownContent, WriteRecord, damage_at_rest, when_free,
 };
@@ -123,7 +124,7 @@ impl Rollback<'_> {
         let answer = if let Some(way_back) = way_back {
             self.changes_since_way_back(plan, way_back).await
         } else {
-            self.host.halt(&self.context.lease, self.vm).await?;
+            halt(self.context, self.host, self.vm).await?;
             let chunk_size = plan.manifest.chunk_size;
             let query =
                 changed_ranges::query(self.context, self.message, self.vm, &binding, chunk_size);

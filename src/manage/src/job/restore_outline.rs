@@ -71,7 +71,8 @@ fn stored_state(outline: &rpc::RestoreOutline) -> String {
     let expected =
         plan.expected_bytes.map(|size| format!("about {} at its usual rate, ", bytes(size)));
     format!(
-        "the VM's present state, as a {}way back: what has changed since its last backup, {}at most {}",
+        "the VM's present state, as a {}way back: what has changed since its last backup, \
+         {}at most {}",
         if plan.is_held { "held " } else { "" },
         expected.unwrap_or_default(),
         bytes(plan.max_bytes)

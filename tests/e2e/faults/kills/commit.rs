@@ -6,6 +6,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
+use outrider_tests::process::Process;
 use outrider_tests::restores::files_of_restores;
 use serde_json::Value;
 
@@ -79,7 +80,7 @@ async fn the_agent_completes_a_committed_rollback_without_a_coordinator() {
     let mut rollback = CommittedRollback::new().await;
     let fabric = &mut rollback.host.fabric;
     fabric.coordinators[0].kill();
-    fabric.storage.iter_mut().for_each(|node| node.kill());
+    fabric.storage.iter_mut().for_each(Process::kill);
     fabric.agent(HOST).restart();
 
     eventually("the disk has its name back", async || match rollback.files("being-rolled-back") {

@@ -196,3 +196,21 @@ fn a_way_back_outlasts_its_delay_while_its_restore_runs_and_while_it_is_held() {
     assert_eq!(mark.map(|mark| mark.since_ms), Some(scene.world.now), "its delay begins anew");
     assert!(scene.survives_its_delay(scene.backup), "a backup is never removed that way");
 }
+
+#[test]
+fn only_the_restore_of_a_backup_proves_that_the_vm_can_be_restored() {
+    let mut scene = Scene::new();
+    let way_back = scene.store(true, false);
+    scene.finish(true);
+
+    for (point, is_proof) in [(way_back, false), (scene.backup, true)] {
+        let copy = Restore::copy(point, ChunkId([3; 32]), "hv1".into(), "copy".into());
+        let job = scene.world.create(&scene.vm, Work::Restore(Box::new(copy))).expect("created");
+        let epoch = scene.lease(job);
+
+        let report =
+            AttemptReport { data_safe: true, host_clean: true, ..AttemptReport::default() };
+        scene.world.apply(Change::Finish { job, epoch, report: report.into(), retry_at_ms: None });
+        assert_eq!(scene.world.state.verifications.restores.contains_key(&scene.vm), is_proof);
+    }
+}
