@@ -214,6 +214,7 @@ async fn restore_vm(
     };
 
     context.phase("planning");
+    let request = &request.completed_by(&manifest);
     let inputs = RestoreInputs::of(context, reader, &manifest, request);
     let mut warnings = Vec::new();
     let checked = match Box::pin(check::run(context, message, inputs, &mut warnings)).await {

@@ -67,6 +67,25 @@ impl BackupFigures {
         }
     }
 
+    /// As if this backup had also sent the new data of an earlier job.
+    fn including(self, earlier: RunStats) -> Self {
+        let own = self.stats;
+        let earlier_bytes = Self { stats: earlier, ..self }.touched_bytes();
+        let new_bytes = self.touched_bytes().saturating_add(earlier_bytes);
+        let read_bytes = own.read_bytes.max(own.zero_bytes.saturating_add(new_bytes));
+
+        let stats = RunStats {
+            read_bytes,
+            known_bytes: read_bytes.saturating_sub(own.zero_bytes).saturating_sub(new_bytes),
+            chunks_new: own.chunks_new.saturating_add(earlier.chunks_new),
+            sampled_chunks: 0,
+            sent_bytes: own.sent_bytes.saturating_add(earlier.sent_bytes),
+            patch_saved_bytes: own.patch_saved_bytes.saturating_add(earlier.patch_saved_bytes),
+            ..own
+        };
+        Self { stats, ..self }
+    }
+
     /// The new data before compression, bytes.
     fn plain_bytes(&self) -> u64 {
         self.touched_bytes().saturating_sub(self.stats.patch_saved_bytes)
@@ -222,8 +241,9 @@ fn assess_after(
         });
     }
 
-    let unmeasured_bytes = unmeasured_bytes(state, previous, backup)
-        .saturating_add(way_back_bytes(state, previous, ancestry));
+    let unmeasured_bytes = unmeasured_bytes(state, previous, backup);
+    let stored_earlier = ways_back_on_disks(state, previous, ancestry);
+    let backup = &stored_earlier.into_iter().fold(*backup, BackupFigures::including);
     let before = (previous.id, parent, previous.taken_ms);
     let assessment = advance(history.clone(), before, backup, unmeasured_bytes, is_reported);
 
@@ -263,31 +283,42 @@ fn unmeasured_bytes(state: &State, previous: &Point, backup: &BackupFigures) -> 
     if bytes >= MIN_LIMIT_BYTES && state.jobs.iter().any(was_interrupted) { bytes } else { 0 }
 }
 
-/// How much new data of these disks a way back has stored, so that the backup's figures lack it. That
-/// happens if its restore has failed, or was undone. The files then decide.
-fn way_back_bytes(state: &State, previous: &Point, ancestry: Option<&Ancestry>) -> u64 {
-    let parent = ancestry.and_then(|own| state.points.get(&own.parent?));
-    let is_undone = parent.is_some_and(|parent| parent.way_back.is_some());
-
+/// The figures of the ways back whose data is still or again on the disks, so that a backup finds it
+/// stored. That happens if their restore has failed, or was undone.
+fn ways_back_on_disks(
+    state: &State,
+    previous: &Point,
+    ancestry: Option<&Ancestry>,
+) -> Vec<RunStats> {
     // Most commits need no search of all jobs.
     if state.points.ways_back().next().is_none() {
-        return 0;
+        return Vec::new();
     }
 
-    let mut bytes = 0_u64;
-    for job in state.jobs.iter().filter(|job| job.created_ms > previous.committed_ms) {
-        let Some(restore) = job.way_back().and_then(|work| state.jobs.get(work.restore)) else {
-            continue;
-        };
+    let parent = ancestry.and_then(|own| state.points.get(&own.parent?));
+    let undone_restore = parent.and_then(|parent| parent.way_back).map(|mark| mark.restore);
+    let mut jobs = Vec::from_iter(state.jobs.iter().filter(|job| {
+        job.way_back().is_some()
+            && job.created_ms > previous.committed_ms
+            && state.workload_id(&job.vm) == state.workload_id(&previous.vm)
+    }));
+    jobs.sort_by_key(|job| job.created_ms);
 
-        let is_on_disks = is_undone || restore.restored_vm.is_none();
-        if is_on_disks && state.workload_id(&job.vm) == state.workload_id(&previous.vm) {
-            let figures =
-                BackupFigures { stats: job.stats, taken_ms: 0, is_full: false, files: None };
-            bytes = bytes.saturating_add(figures.touched_bytes());
+    let mut brought_back = Vec::new();
+    let mut not_overwritten = Vec::new();
+    for job in jobs {
+        not_overwritten.push(job.stats);
+
+        let restore = job.way_back().and_then(|work| state.jobs.get(work.restore));
+        match restore.filter(|restore| restore.restored_vm.is_some()) {
+            Some(restore) if Some(restore.id) == undone_restore => {
+                brought_back.append(&mut not_overwritten);
+            }
+            Some(_) => not_overwritten.clear(),
+            None => {}
         }
     }
-    if bytes >= MIN_LIMIT_BYTES { bytes } else { 0 }
+    [brought_back, not_overwritten].concat()
 }
 
 /// The history of a VM whose points were made before it had one, or by the VM that it continues.

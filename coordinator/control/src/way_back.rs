@@ -179,6 +179,16 @@ pub(crate) fn time_limit_ms(state: &State, work: &WayBackJob) -> Option<u64> {
     (restore.kind == RestoreKind::Instant).then_some(INSTANT_TIME_LIMIT_MS)
 }
 
+/// Whether the restore that a backup serves puts another file in the place of this disk. A way back needs
+/// such a disk even if it is excluded from backups by now.
+pub(crate) fn replaces_disk(state: &State, backup: &Job, disk_id: &str) -> bool {
+    let served_job = backup.way_back().and_then(|work| state.jobs.get(work.restore));
+    let Some(Work::Restore(restore)) = served_job.map(|job| &job.work) else { return false };
+
+    let point = state.points.get(&restore.point).filter(|_| !restore.is_rollback());
+    point.is_some_and(|point| point.disks.iter().any(|disk| disk.id == disk_id))
+}
+
 /// Whether a restore is to store the state of a VM that it overwrites.
 pub(crate) fn is_wanted(state: &State, restore: &Restore) -> bool {
     let options = &restore.options;

@@ -209,6 +209,20 @@ impl RestoreJob {
 }
 
 impl RestoreRequest {
+    /// A replacement is undone with the checkpoints that it has ended.
+    pub(crate) fn completed_by(&self, manifest: &Manifest) -> Self {
+        let source = &self.source;
+        let is_undo = manifest.way_back.is_some() && self.replacement.is_some();
+        let has_checkpoints = !manifest.tree.checkpoints.is_empty()
+            && source.content == PointContent::Vm
+            && !source.zeroes_lost_data;
+
+        let mut request = self.clone();
+        request.source.with_checkpoints |=
+            is_undo && has_checkpoints && self.mode == RestoreMode::Full;
+        request
+    }
+
     /// A full restore as a new VM that stays off.
     pub(crate) fn new(point: PointId, manifest: ChunkId) -> Self {
         Self {

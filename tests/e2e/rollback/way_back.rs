@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::disks::{RUNNING, VM, backed_up_vm, backed_up_vm_in, spoil};
 use super::interruptions::{hold_next_call, wait_until_held};
 use crate::retention::lifecycle::quick;
+use crate::retention::unusual_change::encrypt;
 
 const WBEM_E_ACCESS_DENIED: u32 = 0x8004_1003;
 /// The last call of the backup of the running VM.
@@ -279,4 +280,69 @@ async fn a_way_back_stays_one_when_only_its_root_record_is_left() {
     fabric.operator.placed_on(VM, "alpha").await;
     undo(&fabric, &job).await;
     assert_eq!(content(&fabric, VM).await, discarded);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encryption_that_only_a_way_back_has_stored_is_noticed_once_it_is_back_on_the_disks() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm(VM, "alpha", 40 * MIB).await;
+    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    encrypt(&fabric, VM, 20 * MIB).await;
+
+    let rollback = run(&fabric, &format!("rollback --vm {VM} --power-on")).await;
+    fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    assert_eq!(fabric.operator.vm(VM).await.expect("listed").unusual_change, None);
+
+    encrypt_anew(&fabric).await;
+    let second = run(&fabric, &format!("rollback --vm {VM} --again --power-on")).await;
+    assert_ne!(second.way_back, rollback.way_back);
+    undo(&fabric, &second).await;
+    fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    fabric.alarm("unusual-change").await;
+}
+
+/// With data that no recovery point has.
+async fn encrypt_anew(fabric: &Fabric) {
+    let write = GuestWrite { incompressible: true, ..GuestWrite::at(VM, 0, 0, 20 * MIB, 77) };
+    fabric.lab.guest_write(write).await.expect("written");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_undo_of_a_replacement_returns_checkpoints_and_a_disk_that_was_excluded_meanwhile() {
+    let (fabric, _) = backed_up_vm().await;
+    done(&fabric, &["vm", "exclude-disk", VM, "2"]);
+    fabric.lab.user_checkpoint(VM, "before the update").await.expect("made");
+    spoil(&fabric, 2).await;
+    let discarded = content_after_restart(&fabric, VM).await;
+
+    let job = run(&fabric, &format!("restore --vm {VM} --overwrite --force")).await;
+    fabric.operator.placed_on(VM, "alpha").await;
+    undo(&fabric, &job).await;
+
+    assert_eq!(content(&fabric, VM).await, discarded);
+    assert_eq!(fabric.seen(VM).await.checkpoints.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rollback_of_a_group_is_undone_with_one_command() {
+    let fabric = Fabric::start(Plan::default()).await;
+    let names = ["db", "web"];
+    let mut discarded = Vec::new();
+    for name in names {
+        fabric.vm(name, "alpha", 4 * MIB).await;
+        fabric.operator.backed_up(name, BackupKind::Full).await;
+        fabric.write(name, MIB, 7).await;
+        discarded.push(content_after_restart(&fabric, name).await);
+    }
+    fabric.operator.group("gold", &names, rpc::Policy::default()).await;
+    done(&fabric, &words("rollback --group gold --power-on --wait"));
+
+    let option = |point: &Value| format!("--point={}", point["point_id"].as_str().expect("an id"));
+    let points = Vec::from_iter(ways_back(&fabric).iter().map(option));
+    done(&fabric, &words(&format!("rollback {} --wait", points.join(" "))));
+
+    for (name, discarded) in names.into_iter().zip(discarded) {
+        assert_eq!(content(&fabric, name).await, discarded, "{name}");
+    }
 }

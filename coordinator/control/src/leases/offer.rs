@@ -124,6 +124,7 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
     match (work, &job.work) {
         (WireWork::Backup(mut backup), _) => {
             backup.excluded_disks = excluded(&job.vm).collect();
+            backup.excluded_disks.retain(|id| !way_back::replaces_disk(state, job, id));
             if job.is_urgent {
                 // The VM is off or about to be overwritten, so a hook has no guest to prepare.
                 backup.before_command.clear();

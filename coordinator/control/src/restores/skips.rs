@@ -202,7 +202,10 @@ impl<'a> EarlierJobs<'a> {
 
         let occasion = if earlier.point == intent.point.id {
             "from this recovery point"
-        } else if intent.spec.selection != Selection::Only && self.is_recent(job) {
+        } else if intent.spec.selection != Selection::Only
+            && self.is_recent(job)
+            && intent.point.way_back.is_none()
+        {
             "recently"
         } else {
             return None;
@@ -398,6 +401,7 @@ impl<'a> EarlierJobs<'a> {
 
         is_in_place(intent)
             && intent.spec.pins_point
+            && intent.point.way_back.is_none()
             && restore.turn.is_some()
             && restored_point.is_some_and(|point| point.committed_ms < intent.point.committed_ms)
     }

@@ -66,6 +66,7 @@ pub(crate) async fn run(
     let work = required("RestorePreviewRequest", "work", question.work.as_ref())?;
     let request = &RestoreRequest::parse(work)?;
     let manifest = &inputs::manifest(hypervisor, reader, request).await?;
+    let request = &request.completed_by(manifest);
     let inputs =
         RestoreInputs { hypervisor, host: host.name, state_dir, reader, manifest, request };
 
