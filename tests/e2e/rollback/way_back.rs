@@ -346,3 +346,34 @@ async fn the_rollback_of_a_group_is_undone_with_one_command() {
         assert_eq!(content(&fabric, name).await, discarded, "{name}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_vm_replaces_another_one_of_its_name_without_further_options() {
+    let (fabric, point) = backed_up_vm().await;
+    fabric.lab.stop_vm(VM).await.expect("stopped");
+    fabric.lab.delete_vm(VM).await.expect("deleted");
+    let other = fabric.vm(VM, "alpha", 4 * MIB).await.id;
+
+    let command = format!("restore --point {} --replace {other} --wait", point.point_id);
+    eventually("the other VM is replaced", async || match cli(&fabric, &words(&command)) {
+        outcome if outcome.code == Some(0) => Ok(()),
+        outcome => Err(format!("{outcome:?}")),
+    })
+    .await;
+    fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_disk_in_the_place_of_a_missing_one_is_not_called_an_old_file() {
+    let (fabric, point) = backed_up_vm().await;
+    fabric.lab.stop_vm(VM).await.expect("stopped");
+    std::fs::remove_file(&fabric.seen(VM).await.disks[1].chain[0]).expect("removed");
+
+    let job = run(&fabric, &format!("restore --vm {VM} --overwrite")).await;
+    let vm = fabric.seen(VM).await;
+    fabric.assert_disks_are(&vm, &point).await;
+    for disk in &vm.disks {
+        let advice = format!("{} was kept", disk.chain[0].display());
+        assert!(!job.warnings.concat().contains(&advice), "{job:?}");
+    }
+}

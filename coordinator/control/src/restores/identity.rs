@@ -29,7 +29,9 @@ pub(super) fn decide(
     }
 
     if !intent.spec.new_guid {
-        options.keep_guid |= is_guid_free(state, intent, host, replaced_id);
+        // A host lets a VM that keeps its GUID replace only itself.
+        let replaces_other_vm = replaced_id.is_some_and(|vm| vm.guid != intent.instance.guid);
+        options.keep_guid |= !replaces_other_vm && is_guid_free(state, intent, host, replaced_id);
         options.keep_addresses = !options.keep_guid;
     }
 

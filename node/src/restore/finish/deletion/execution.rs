@@ -228,6 +228,9 @@ fn attached_files<'a>(replaced: &'a ReplacedVm, renames: &'a DiskRenames) -> Vec
         disks.chain(replaced.chains.iter().flatten()).map(|file| renames.of_old(file)),
     );
 
+    // A disk that was missing has left its path to the restored one.
+    files.retain(|file| !renames.destinations().any(|restored| is_same(restored, file)));
+
     files.sort();
     files.dedup();
     files
