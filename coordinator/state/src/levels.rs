@@ -246,6 +246,11 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Guest { .. } => GUESTS,
         Change::Standby(change) => change.level(),
         Change::RunGroup { jobs, .. }
+            if jobs.iter().any(|job| matches!(job.work, Work::WayBack(_))) =>
+        {
+            WAYS_BACK
+        }
+        Change::RunGroup { jobs, .. }
             if jobs.iter().any(|job| matches!(job.work, Work::Standby(_))) =>
         {
             STANDBYS
