@@ -5,4 +5,4 @@ mod disks;
 mod interruptions;
 mod planning;
 mod unfinished;
-mod way_back;
+pub(crate) mod way_back;

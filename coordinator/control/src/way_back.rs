@@ -1,6 +1,7 @@
 //! Has the present state of a VM stored for the restore that discards it, and says how to go back
 //! (docs/internals/way-back.md). Pure.
 
+use outrider_proto::error_code::{BACKUP_WINDOW_CLOSED, LOW_SPACE};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmKey, VmRole};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
@@ -114,13 +115,16 @@ fn overwritten_vm<'j>(
 
 fn result(state: &State, backup: &Job) -> rpc::StoreWayBackReply {
     let Some(point) = backup.committed.and_then(|id| state.points.get(&id)) else {
-        if backup.error_code == outrider_proto::error_code::BACKUP_WINDOW_CLOSED.code {
+        if backup.error_code == BACKUP_WINDOW_CLOSED.code {
             return failure("that would have delayed the instant recovery for too long".to_owned());
         }
         if backup.message.is_empty() {
             return failure(format!("job {} has left no recovery point", backup.id));
         }
-        return failure(job_messages::readable(backup, &backup.message));
+        return rpc::StoreWayBackReply {
+            lacks_space: backup.error_code == LOW_SPACE.code,
+            ..failure(job_messages::readable(backup, &backup.message))
+        };
     };
 
     rpc::StoreWayBackReply {

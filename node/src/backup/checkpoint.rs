@@ -98,7 +98,10 @@ pub(super) async fn make(backup: BackupAttempt<'_>, late: bool) -> Result<NewChe
     let (mut state, mut warnings, plan, duty, (checkpoint, way)) = loop {
         // Checked again in each round: the VM may have been started, stopped or changed during the
         // wait.
-        let space = SpaceRequirement::of(work.checkpoint_space, message.expected_change);
+        let space = match &work.way_back {
+            Some(way_back) if way_back.is_halted => SpaceRequirement::Halted,
+            _ => SpaceRequirement::of(work.checkpoint_space, message.expected_change),
+        };
         let (mut state, mut warnings) =
             wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
         // An urgent backup follows the shutdown of a VM whose guest has just written to its disks.

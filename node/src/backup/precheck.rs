@@ -14,6 +14,8 @@ use outrider_proto::model::OmittedDisk;
 
 /// Minimum free space for a checkpoint in bytes, for disks of any size.
 const MIN_FREE_BYTES: u64 = 1 << 30;
+/// The same for a halted guest, which leaves the new files of its checkpoint empty.
+const HALTED_FREE_BYTES: u64 = 64 << 20;
 /// Divisor for the share of its data that a guest may write while the checkpoint is open, if nothing
 /// was measured yet.
 const CHURN_DIVISOR: u64 = 20;
@@ -56,6 +58,8 @@ pub enum SpaceRequirement {
     Measured(u64),
     /// Nothing was measured yet.
     Unknown,
+    /// The guest writes nothing.
+    Halted,
 }
 
 impl SpaceRequirement {
@@ -75,6 +79,7 @@ impl SpaceRequirement {
             // A guest can overwrite its disks, and no more.
             Self::Measured(bytes) => MIN_FREE_BYTES.max(bytes.min(disk_bytes)),
             Self::Unknown => MIN_FREE_BYTES.max(disk_bytes / CHURN_DIVISOR),
+            Self::Halted => HALTED_FREE_BYTES,
         }
     }
 }

@@ -38,6 +38,7 @@ pub(crate) struct StoredState {
 pub(crate) struct NotStored {
     reason: String,
     has_moved: bool,
+    lacks_space: bool,
 }
 
 /// Starts the backup of the running VM. [`store`] waits for it, and reports a failure.
@@ -58,11 +59,11 @@ pub(crate) async fn store(
     });
 
     loop {
-        let StoreWayBackReply { manifest_id, slots, failure, has_moved } =
+        let StoreWayBackReply { manifest_id, slots, failure, has_moved, lacks_space } =
             ask(context, vm, guest, true).await?;
 
         if !failure.is_empty() {
-            return Ok(Err(NotStored { reason: failure, has_moved }));
+            return Ok(Err(NotStored { reason: failure, has_moved, lacks_space }));
         }
         if !manifest_id.is_empty() {
             let manifest = parse("StoreWayBackReply", "manifest_id", &manifest_id)?;
@@ -117,7 +118,12 @@ impl StoredState {
 
 impl NotStored {
     pub(crate) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), has_moved: false }
+        Self { reason: reason.into(), has_moved: false, lacks_space: false }
+    }
+
+    /// Whether the backup of the halted VM can still succeed, because its guest writes nothing.
+    pub(crate) fn ends_with_halt(&self) -> bool {
+        self.lacks_space
     }
 
     /// The error of a rollback. It goes on where the VM is if that has moved.

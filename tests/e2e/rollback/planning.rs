@@ -6,6 +6,7 @@ use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
+use super::way_back::assert_marks_with_ways_back;
 use crate::offsite::targets::target;
 use crate::retention::lifecycle::{collected, quick};
 use crate::retention::unusual_change::encrypt;
@@ -136,7 +137,7 @@ async fn after_a_quick_rollback_of_an_attack_all_data_is_compared_and_no_new_ala
     fabric.assert_disks_are(&fabric.seen("erp").await, clean).await;
 
     let cleared = done(&fabric, &["vm", "clear-change", "erp"]);
-    assert_eq!(cleared["marked_point_ids"], serde_json::json!([encrypted.point_id]));
+    assert_marks_with_ways_back(&fabric, &cleared, &encrypted);
 
     let next = fabric.operator.backed_up("erp", BackupKind::Incremental).await;
     assert_ne!(next.kind(), BackupKind::Incremental);

@@ -63,6 +63,15 @@ fn ways_back(fabric: &Fabric) -> Vec<Value> {
     listed.into_iter().filter(|point| point["way_back_of"] != "").collect()
 }
 
+/// The way back of a recovery from an attack has the attack's data, too.
+pub(crate) fn assert_marks_with_ways_back(fabric: &Fabric, answer: &Value, encrypted: &rpc::Point) {
+    let mut expected = vec![Value::from(encrypted.point_id.as_str())];
+    expected.extend(ways_back(fabric).iter().map(|point| point["point_id"].clone()));
+    expected.sort_by_key(Value::to_string);
+
+    assert_eq!(answer["marked_point_ids"], Value::from(expected));
+}
+
 fn latest(fabric: &Fabric) -> Value {
     let plan = done(fabric, &["restore", "--vm", VM, "--name", "copy", "--dry-run"]);
 
@@ -218,6 +227,25 @@ async fn a_rollback_without_a_way_back_is_refused_while_the_vm_runs_and_a_replac
 
     let alarms = fabric.operator.status().await.expect("answered").alarm_list;
     assert!(alarms.iter().all(|alarm| !alarm.code.contains("backup")), "{alarms:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_room_for_the_checkpoint_of_a_running_guest_the_halted_vm_is_stored() {
+    let (fabric, _) = backed_up_vm().await;
+    let policy = rpc::Policy { checkpoint_space: 1 << 50, ..rpc::Policy::default() };
+    fabric.operator.group("gold", &[VM], policy).await;
+
+    for (seed, overwrite) in (2..).zip(["rollback", "restore --overwrite"]) {
+        spoil(&fabric, seed).await;
+        let discarded = content_after_restart(&fabric, VM).await;
+
+        let job = run(&fabric, &format!("{overwrite} --vm {VM} --again --power-on")).await;
+        assert_ne!(content(&fabric, VM).await, discarded, "{overwrite}");
+
+        fabric.operator.placed_on(VM, "alpha").await;
+        undo(&fabric, &job).await;
+        assert_eq!(content(&fabric, VM).await, discarded, "{overwrite}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{RUNNING, Sites, content, holds, host_is_lost, move_original, reaches, refuses, run};
+use crate::rollback::way_back::assert_marks_with_ways_back;
 
 pub(super) const NO_START: u64 = 2;
 
@@ -337,7 +338,7 @@ async fn a_change_that_a_restore_has_discarded_never_reaches_the_standby() {
     let encrypted = encrypt(fabric).await;
     run(fabric, "restore --vm web --before-change --overwrite --keep-guid --power-on --wait");
     let preview = run(fabric, "vm clear-change web --dry-run");
-    assert_eq!(preview["marked_point_ids"], serde_json::json!([encrypted.point_id]));
+    assert_marks_with_ways_back(fabric, &preview, &encrypted);
     run(fabric, "vm clear-change web");
     run(fabric, "standby update --vm web");
     assert_eq!(reaches(fabric, "ready").await["point_id"], clean.point_id);

@@ -4,6 +4,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::risk::Risk;
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::facts::DiskInfo;
 use outrider_state::jobs::{Restore, RestorePurpose, WayBackChoice};
 
 use super::{Findings, Planner};
@@ -55,12 +56,17 @@ impl Planner<'_> {
 /// What a plan and its job show. `None` if no state is stored.
 pub(super) fn outline(state: &State, restore: &Restore) -> Option<rpc::WayBackPlan> {
     let vm = overwritten_vm(restore).filter(|_| is_wanted(state, restore))?;
-    let sizes = state.vms.get(vm).into_iter().flat_map(|vm| &vm.disks).map(|disk| disk.size_bytes);
+    let size_of =
+        |disks: &[DiskInfo]| disks.iter().map(|disk| disk.size_bytes).fold(0, u64::saturating_add);
+
+    // A host reports no size for a disk that a restore has hidden or is serving.
+    let reported_bytes = state.vms.get(vm).map_or(0, |vm| size_of(&vm.disks));
+    let point_bytes = state.points.get(&restore.point).map_or(0, |point| size_of(&point.disks));
 
     Some(rpc::WayBackPlan {
         is_held: restore.options.way_back == WayBackChoice::Hold,
         expected_bytes: None,
-        max_bytes: sizes.fold(0, u64::saturating_add),
+        max_bytes: reported_bytes.max(point_bytes),
     })
 }
 

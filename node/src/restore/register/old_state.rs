@@ -22,6 +22,7 @@ impl VmRestore<'_> {
     pub(super) async fn await_way_back(&self) -> Result<Option<NotStored>, JobError> {
         let Some(old_vm) = self.vm_to_store() else { return Ok(None) };
         let failure = way_back::store(self.context, old_vm, GuestState::Running).await?.err();
+        let failure = failure.filter(|failure| !failure.ends_with_halt());
 
         // The next backup would wait for the same merge, and the VM would be down meanwhile.
         let obstacle = self.settle_old_disks(old_vm).await?;

@@ -13,10 +13,10 @@ use crate::job::JobError;
 use crate::restore::fetch_manifest;
 use crate::restore::halt::halt;
 use crate::restore::in_place::{DiskDifference, KnownContent, WriteRecord, root_of, when_free};
-use crate::restore::way_back::{self, GuestState};
+use crate::restore::way_back::{self, GuestState, NotStored, StoredState};
 
 impl Rollback<'_> {
-    /// Returns the manifest of a preliminary point, unless the VM is at rest or needs no way back.
+    /// Returns the manifest of a preliminary point, if one is needed and there is room to make it.
     pub(super) async fn store_running_vm(
         &self,
         plan: &RollbackPlan,
@@ -24,7 +24,11 @@ impl Rollback<'_> {
         if self.work.skips_way_back || self.is_at_rest().await? {
             return Ok(None);
         }
-        self.store(plan, GuestState::Running).await.map(Some)
+
+        match way_back::store(self.context, self.vm, GuestState::Running).await? {
+            Err(failure) if failure.ends_with_halt() => Ok(None),
+            stored => self.accept(plan, stored).await.map(Some),
+        }
     }
 
     /// Halts the VM, and returns the manifest of the way back. The stop must be recorded.
@@ -40,7 +44,8 @@ impl Rollback<'_> {
             halt(self.context, self.host, self.vm).await?;
         }
 
-        let manifest = match self.store(plan, GuestState::Halted).await {
+        let stored = way_back::store(self.context, self.vm, GuestState::Halted).await?;
+        let manifest = match self.accept(plan, stored).await {
             Ok(manifest) => manifest,
             Err(error) if error.is_superseded() => return Err(error),
             // Plain QEMU cannot back up a VM that an earlier attempt has turned off.
@@ -76,9 +81,13 @@ impl Rollback<'_> {
         Ok(changes.collect())
     }
 
-    async fn store(&self, plan: &RollbackPlan, guest: GuestState) -> Result<ChunkId, JobError> {
+    /// Waits for the backup's merge, and refuses the rollback unless the point has all its disks.
+    async fn accept(
+        &self,
+        plan: &RollbackPlan,
+        stored: Result<StoredState, NotStored>,
+    ) -> Result<ChunkId, JobError> {
         let slots = plan.disks.iter().map(|pair| &pair.own.slot);
-        let stored = way_back::store(self.context, self.vm, guest).await?;
         let settled = cleanup::settle_disks(self.context, self.message, self.vm).await;
 
         match stored.and_then(|state| state.with_disks(slots)) {
