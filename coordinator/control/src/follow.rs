@@ -8,6 +8,7 @@
 mod absence;
 mod clones;
 pub(crate) mod controller;
+mod hidden_disks;
 mod hosts;
 pub(crate) mod messages;
 mod placement;
@@ -393,6 +394,7 @@ impl PlacementTracker {
         if let Some(vm) = known.filter(|_| clustered && facts.traits.cluster_group.is_empty()) {
             facts.traits.cluster_group.clone_from(&vm.traits.cluster_group);
         }
+        hidden_disks::keep_known_facts(&mut facts, state);
         if speaks && !known.is_some_and(|vm| vm.shows(&facts)) {
             changes.push(Change::VmSeen(Box::new(facts)));
         }

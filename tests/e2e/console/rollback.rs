@@ -30,10 +30,10 @@ async fn the_restore_page_offers_a_rollback_whose_plan_comes_before_its_start() 
 
     browser.press("Roll back").await;
     browser.shows("The VM is off for about").await;
-    browser.click("//dialog//input[@name='keep']").await;
-    browser.shows("The present state is kept").await;
-    browser.click("//dialog//input[@name='keep']").await;
+    browser.click("//dialog//input[@name='discard-present']").await;
     browser.shows("after the recovery point is lost").await;
+    browser.click("//dialog//input[@name='discard-present']").await;
+    browser.shows("The present state is stored first").await;
     is_open_to_all(&browser, "the plan of a rollback");
     picture(&browser, "rollback-dialog");
 
