@@ -124,7 +124,7 @@ async fn a_domain_and_a_single_disk_come_back_encrypted_on_a_host_that_has_lost_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_guest_overwrites_during_a_backup_is_in_no_file_in_the_clear() {
-    let Some(site) = LibvirtFabric::start(1, "max_read_rate = \"1 MiB\"").await else { return };
+    let Some(site) = LibvirtFabric::start(1, "max_read_rate = \"256 KiB\"").await else { return };
     let host = &site.hosts[0];
     back_up_domain(&site, &["qcow2", "raw"], true).await;
     let secrets = host.virsh("secret-list");

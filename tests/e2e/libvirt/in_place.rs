@@ -54,14 +54,21 @@ fn listed(plan: &Value, list: &str, value: impl Into<Value>, key: &str) -> BTree
     found.map(|entry| entry[key].as_str().expect("a text").to_owned()).collect()
 }
 
+/// Lists each file with its inode, because a restored disk may have the path and the content of the old
+/// one. Of an image only the guest's data counts, because the way back adds a dirty bitmap.
+const CHECKSUMS: &str = r#"data=$(mktemp)
+    find $PWD -type f | while read -r file; do
+        qemu-img convert -O raw --image-opts "driver=qcow2,backing=,file.filename=$file" $data \
+            2>/dev/null || cp "$file" $data
+        echo "$(stat -c %i "$file")-$(md5sum <$data | cut -c-32)  $file"
+    done
+    rm $data"#;
+
 /// Restores a domain that is off, and compares the images with the plan. Returns the
 /// files that are gone.
 async fn restore_as_planned(fabric: &LibvirtFabric, point: &rpc::Point) -> Vec<String> {
-    let checksums = || -> BTreeSet<String> {
-        // A restored disk may have the path and the content of the old one, but not its inode.
-        let listing = shell(fabric, r"find $PWD -type f -printf '%i-' -exec md5sum {} \;");
-        listing.lines().map(str::to_owned).collect()
-    };
+    let checksums =
+        || -> BTreeSet<String> { shell(fabric, CHECKSUMS).lines().map(str::to_owned).collect() };
     let before = checksums();
     let plan = plan(fabric, point);
     assert_eq!(checksums(), before, "a plan changes nothing");

@@ -237,6 +237,21 @@ impl DeletionPlan {
         self.keep_where(|_| Some(reason.clone()));
     }
 
+    /// The files that are kept because they may hold other disks by now.
+    pub(crate) fn exchanged_disks(&self) -> Vec<PathBuf> {
+        let other_content = KeepReason::OtherContent.to_string();
+        let exchanged = self.keep.iter().filter(|(_, reason)| *reason == other_content);
+
+        exchanged.map(|(file, _)| file.clone()).collect()
+    }
+
+    /// Keeps the files that an earlier plan has found exchanged.
+    pub(crate) fn keep_exchanged(&mut self, files: &[PathBuf]) {
+        let is_exchanged = |image: &ImageFile| files.contains(&PathBuf::from(&image.path));
+
+        self.keep_where(|image| is_exchanged(image).then_some(KeepReason::OtherContent));
+    }
+
     fn keep_where(&mut self, reason_of: impl Fn(&ImageFile) -> Option<KeepReason>) {
         for image in std::mem::take(&mut self.delete) {
             let Some(reason) = reason_of(&image) else {

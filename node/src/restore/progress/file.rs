@@ -63,6 +63,10 @@ pub(crate) struct ProgressFile {
     /// moves then deletes the same files as the plan.
     #[serde(default)]
     pub(crate) restored_images: Option<Vec<RestoredImage>>,
+    /// Set before the way back begins, on a host with dirty bitmaps: the files of the VM to be replaced
+    /// that may hold other disks by now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) exchanged_disks: Option<Vec<PathBuf>>,
     /// Set before the VM to be replaced is turned off.
     #[serde(default)]
     pub(crate) stopped: Option<StoppedVm>,
@@ -211,6 +215,7 @@ impl ProgressFile {
             registration: None,
             writes: Some(Vec::new()),
             unfinished: None,
+            exchanged_disks: None,
             stopped: None,
             deletions: None,
             replaced: None,

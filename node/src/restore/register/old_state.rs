@@ -6,16 +6,31 @@ use outrider_proto::ids::VmGuid;
 use crate::backup::cleanup;
 use crate::job::JobError;
 use crate::restore::VmRestore;
+use crate::restore::finish::deletion;
 use crate::restore::halt::halt;
 use crate::restore::way_back::{self, GuestState, NotStored};
 
 impl VmRestore<'_> {
     /// Starts the backup of the old VM, which runs on while the new disks are written.
-    pub(crate) async fn begin_way_back(&self) -> Result<(), JobError> {
-        match self.vm_to_store() {
-            Some(old_vm) => way_back::begin(self.context, old_vm).await,
-            None => Ok(()),
+    pub(crate) async fn begin_way_back(&mut self) -> Result<(), JobError> {
+        let Some(old_vm) = self.vm_to_store() else { return Ok(()) };
+
+        Box::pin(self.record_exchanged_disks(old_vm)).await?;
+        way_back::begin(self.context, old_vm).await
+    }
+
+    /// An image without Outrider's dirty bitmap may hold another disk. The way back gives it one.
+    async fn record_exchanged_disks(&mut self, old_vm: VmGuid) -> Result<(), JobError> {
+        let hypervisor = &self.context.hypervisor;
+        if hypervisor.dirty_bitmaps().is_none() || self.progress.exchanged_disks.is_some() {
+            return Ok(());
         }
+
+        let files = hypervisor.vm_files(old_vm).await?;
+        let deletions = deletion::plan(self.inputs(), &self.target, old_vm, &files).await?;
+
+        self.progress.exchanged_disks = Some(deletions.exchanged_disks());
+        self.save_progress().await
     }
 
     /// Waits for that backup. Returns why it has failed, if it has.

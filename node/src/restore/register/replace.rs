@@ -148,6 +148,7 @@ impl VmRestore<'_> {
         };
         let files = self.context.hypervisor.vm_files(old_vm).await?;
         let mut deletions = deletion::plan(self.inputs(), &self.target, old_vm, &files).await?;
+        deletions.keep_exchanged(self.progress.exchanged_disks.as_deref().unwrap_or_default());
         deletions.keep_files_of_other_hosts(self.context).await?;
 
         self.progress.deletions = Some(deletions);
