@@ -204,7 +204,12 @@ impl SweptHost for PlainHost {
         let (vm, _process) = self.vm.take().expect("prepared");
         if victim == Victim::Agent {
             assert_eq!(vm.processes().len(), 1, "it runs");
-            assert!(vm.old_disk.is_deleted(), "the replaced disk is removed");
+
+            // An attempt that finds QEMU ended cannot store the VM's state, and keeps its disk.
+            let jobs = self.fabric.operator.jobs(&vm.name).await;
+            let mut warnings = jobs.iter().flat_map(|job| &job.warnings);
+            let is_kept = warnings.any(|text| text.contains("the VM is off, and its host backs"));
+            assert_eq!(vm.old_disk.is_deleted(), !is_kept, "{jobs:?}");
         }
         let file = self.fabric.dir().join(format!("vms/{}.json", vm.name));
         let definition: Value =
