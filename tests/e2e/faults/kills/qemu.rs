@@ -208,7 +208,7 @@ impl SweptHost for PlainHost {
             // An attempt that finds QEMU ended cannot store the VM's state, and keeps its disk.
             let jobs = self.fabric.operator.jobs(&vm.name).await;
             let mut warnings = jobs.iter().flat_map(|job| &job.warnings);
-            let is_kept = warnings.any(|text| text.contains("the VM is off, and its host backs"));
+            let is_kept = warnings.any(|text| text.contains("could not be stored"));
             assert_eq!(vm.old_disk.is_deleted(), !is_kept, "{jobs:?}");
         }
         let file = self.fabric.dir().join(format!("vms/{}.json", vm.name));
