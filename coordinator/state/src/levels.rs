@@ -25,6 +25,9 @@ use crate::points::imports::ImportChange;
 use crate::retention::RetentionChange;
 use crate::storage::desired_layout::LayoutChange;
 
+/// The level of the oldest release that can be a member. A leader raises the log to it first.
+pub const FLOOR: u32 = 13;
+
 /// The highest level that this release understands. Raise it with the first new command after a release.
 pub const LEVEL: u32 = 14;
 

@@ -57,6 +57,8 @@ impl World {
     #[allow(clippy::new_without_default, reason = "a populated world is not a default")]
     pub fn new() -> Self {
         let mut world = Self { state: State::default(), now: 1_000 };
+        world.apply(Change::RaiseLevel { level: crate::levels::LEVEL });
+
         for host in ["hv1", "hv2", "hv3"] {
             world.attach(host, "cluster");
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::settings::SharedSettings;
-use crate::{Outcome, State, levels};
+use crate::{Change, Outcome, State, levels};
 
 /// The coordinators of this fabric.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,13 @@ pub struct Members {
     pub known: BTreeSet<u64>,
     #[serde(skip_serializing_if = "SharedSettings::is_empty")]
     pub settings: SharedSettings,
+}
+
+impl Members {
+    /// Whether all members understand this command. Until they do, it cannot be proposed.
+    pub fn knows(&self, change: &Change) -> bool {
+        levels::level_of(change) <= self.level
+    }
 }
 
 impl State {
