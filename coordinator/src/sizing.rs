@@ -12,6 +12,7 @@ use outrider_control::settings::{JobLimits, RetentionConfig};
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
+use outrider_proto::time::DAY_MS;
 use outrider_settings::retention::RetentionRule;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::groups::{BackupPolicy, NewGroup};
@@ -22,8 +23,6 @@ use outrider_state::retention::policy::{RetentionCandidate, RetentionVerdict, ju
 use outrider_state::{Change, Command, State};
 
 use crate::leader::backup;
-
-const DAY_MS: u64 = 86_400_000;
 
 /// A generated state.
 pub struct MadeUp(State);

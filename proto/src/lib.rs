@@ -37,6 +37,7 @@ pub mod target;
 mod target_url;
 pub mod test_vms;
 pub mod ticket;
+pub mod time;
 pub mod time_window;
 pub mod time_zone;
 pub mod tree;

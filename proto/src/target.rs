@@ -11,8 +11,8 @@ use crate::record::{Kind, Record};
 use crate::rpc;
 use crate::seal::{SealError, Sealer};
 pub use crate::target_url::{BucketUrl, TargetUrl};
+use crate::time::DAY;
 
-const DAY: Duration = Duration::from_secs(86_400);
 /// Longest lock period. A lock cannot be shortened, so a mistake costs storage for this long.
 /// Points that are kept longer stay locked by renewal.
 pub const MAX_LOCK_PERIOD: Duration = DAY.saturating_mul(400);

@@ -220,10 +220,9 @@ fn decode(bytes: &[u8]) -> Option<LockFile> {
 #[cfg(test)]
 mod tests {
     use outrider_process::runtime::clock::ManualClock;
+    use outrider_proto::time::HOUR;
 
     use super::*;
-
-    const HOUR: Duration = Duration::from_secs(3600);
 
     fn open(dir: &Path, clock: &Arc<ManualClock>) -> PointLocks {
         PointLocks::open(dir, Arc::clone(clock) as Arc<dyn Clock>).expect("opens")

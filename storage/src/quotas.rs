@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use outrider_proto::ids::DomainId;
+use outrider_proto::time::DAY;
 use parking_lot::Mutex;
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// For each domain with a quota: when its day began by the monotonic clock, and the bytes since.
 #[derive(Debug, Default)]

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use outrider_process::io::fs;
+use outrider_proto::time::DAY_MS;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// File in the data folder.
 const FILE: &str = "usage";
-const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days that are remembered.
 const HISTORY_DAYS: usize = 8;
 

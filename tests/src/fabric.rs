@@ -2,13 +2,13 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, LabControl, VmState};
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::net::ports;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use tempfile::TempDir;
 
 use crate::binary::Program;
@@ -19,8 +19,6 @@ use crate::operator::Operator;
 use crate::plan::Plan;
 use crate::process::Process;
 
-/// Validity of the identities in a test.
-pub const DAY: Duration = Duration::from_secs(24 * 3600);
 /// One MiB in bytes.
 pub const MIB: u64 = 1 << 20;
 

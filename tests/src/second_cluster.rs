@@ -2,11 +2,12 @@
 
 use outrider_lab::LabControl;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 
 use crate::Plan;
 use crate::config::ConfigWriter;
 use crate::eventually;
-use crate::fabric::{DAY, Fabric, identity_dir, only_address};
+use crate::fabric::{Fabric, identity_dir, only_address};
 use crate::process::Process;
 
 /// A cluster of one host. Its first VM has the same GUID as the first VM of the other cluster if

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::jobs::{JobStage, Work};
 
-const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days to judge by.
 const SAMPLE_DAYS: usize = 7;
 

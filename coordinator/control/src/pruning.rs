@@ -1,12 +1,12 @@
 //! Removes ended jobs and other outdated entries from the state, in small batches.
 
+use outrider_proto::time::DAY_MS;
 use outrider_state::Change;
 use outrider_state::pruning::PruneBatch;
 
 use crate::action::{Action, FollowUp, Scan};
 use crate::context::Context;
 
-const DAY_MS: u64 = 24 * 3_600_000;
 const MONTH_MS: u64 = 30 * DAY_MS;
 /// Jobs wait for the report on their month for so long at most.
 const MAX_REPORT_WAIT_MS: u64 = 4 * MONTH_MS;

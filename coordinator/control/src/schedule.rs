@@ -20,6 +20,7 @@ use backup_window::{BackupWindows, ClosedWindow};
 use futile::SkipRules;
 use load::Load;
 use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
+use outrider_proto::time::HOUR_MS;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
@@ -130,8 +131,6 @@ pub enum WaitReason {
     Switch,
 }
 
-/// A retry time that is farther ahead than any back-off was set by a leader whose clock was wrong.
-const HOUR_MS: u64 = 3_600_000;
 /// A VM that disappeared from all hosts more recently than this may be moving to another host.
 pub const MAX_MIGRATION_GAP_MS: u64 = 30_000;
 

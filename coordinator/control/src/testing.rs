@@ -11,6 +11,7 @@ use outrider_proto::ids::{
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down, storage_up};
 use outrider_proto::ticket::Ticket;
+use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::access::keys::DedupDomain;
 use outrider_state::access::secrets::SealedSecret;
 use outrider_state::facts::BackupKind;
@@ -34,8 +35,6 @@ use crate::time::{Now, millis};
 use crate::{Action, Context, Controllers, FabricKeys, Feedback, Round, scan};
 
 pub(crate) const NODES: [&str; 3] = ["s1", "s2", "s3"];
-pub(crate) const SECOND: Duration = Duration::from_secs(1);
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// A leader of three hosts and three storage nodes, none of them attached, without state backups.
 pub(crate) struct TestLeader {

@@ -16,6 +16,7 @@ mod tests;
 
 use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::rpc::FileChanges;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::jobs::{Job, Work};
@@ -23,7 +24,6 @@ use outrider_state::points::Point;
 use outrider_state::points::ancestry::{Ancestry, LinePosition};
 use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
 
-const DAY_MS: u64 = 24 * 3_600_000;
 /// Days with backups that a history keeps: enough to contain a monthly task.
 const MAX_DAYS: usize = 35;
 /// Days with backups that show what is usual, including a weekly task.

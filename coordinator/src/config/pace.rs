@@ -48,9 +48,10 @@ impl NotificationTimes {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
+
     use super::*;
 
-    const HOUR_MS: u64 = 3_600_000;
     /// Thursday, 2026-12-24, 00:00 UTC.
     const DAY: u64 = 1_798_070_400_000;
 

@@ -9,6 +9,7 @@ use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
+use outrider_proto::time::DAY_MS;
 use outrider_raft::Consensus;
 use outrider_state::access::enrolment::EnrolmentCa;
 use outrider_storage_client::transport::ChunkTransport;
@@ -28,8 +29,6 @@ use crate::metrics::Metrics;
 use crate::recovery::UnlistedPointFinder;
 use crate::state_backups::seal::StateBackupSealer;
 use crate::state_backups::writer::StateBackupWriter;
-
-const DAY_MS: u64 = 24 * 3_600_000;
 
 /// What the components run on.
 pub struct Environment {

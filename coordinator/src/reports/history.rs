@@ -10,6 +10,7 @@ use outrider_api::reports::{NOT_RECORDED, ProtectionGap, ReportDay, VmProtection
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
 use outrider_state::conditions::ConditionHistory;
@@ -21,8 +22,6 @@ use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
 
 use super::gaps::{outages, with_verdict};
 use super::recorder::{MAX_SILENCE_MS, until_now};
-
-const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The period with its VMs, those that need attention first.
 pub(super) struct ProtectionHistory {
@@ -274,6 +273,7 @@ fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use outrider_api::reports::{NO_COORDINATOR, RETIRED};
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
     use outrider_state::conditions::ConditionUpdate;
     use outrider_state::groups::{BackupPolicy, Group};
@@ -281,8 +281,6 @@ mod tests {
 
     use super::*;
     use crate::reports::recorder::replay;
-
-    const HOUR_MS: u64 = DAY_MS / 24;
 
     /// A VM in a daily group, with its first backup on day 100.
     struct Site(World, VmKey);

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use change::{MemberFilters, PauseRecord};
 use outrider_proto::ids::{DomainId, GroupId, VmKey};
+use outrider_proto::time::HOUR_MS;
 use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupOptions;
 use patterns::VmProperties;
@@ -118,7 +119,6 @@ impl Group {
     /// Whether the next run is so far away that only a wrong clock can have set it. Clocks that
     /// differ by an hour are tolerated.
     pub fn is_beyond_reason(&self, next_run_ms: u64, now_ms: u64) -> bool {
-        const HOUR_MS: u64 = 3_600_000;
         let farthest = self.policy.every_ms.saturating_mul(2).saturating_add(HOUR_MS);
         // A single run may be any time ahead.
         self.policy.every_ms > 0 && next_run_ms > now_ms.saturating_add(farthest)

@@ -63,10 +63,11 @@ impl TokenBucket {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::MINUTE;
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const MINUTE: Duration = Duration::from_secs(60);
 
     /// Transfers records of `size` from `from` to `to` as fast as the limit allows; returns their
     /// bytes. Every wait ends `late`.

@@ -148,16 +148,15 @@ impl Coverage {
 #[cfg(test)]
 mod tests {
     use outrider_disk::ByteRange;
+    use outrider_proto::time::{DAY_MS, HOUR_MS};
 
     use super::*;
 
     const CHUNK: u32 = 256 << 10;
     const MIB: u64 = 1 << 20;
     const SIZE: u64 = 4096 * MIB;
-    const HOUR: u64 = 3_600_000;
-    const DAY: u64 = 24 * HOUR;
-    const PERIOD: u64 = 30 * DAY;
-    const START: u64 = 1000 * DAY;
+    const PERIOD: u64 = 30 * DAY_MS;
+    const START: u64 = 1000 * DAY_MS;
 
     fn thin() -> RangeSet {
         [ByteRange::new(0, 100 * MIB), ByteRange::new(3000 * MIB, 200 * MIB)].into_iter().collect()
@@ -187,28 +186,29 @@ mod tests {
 
     #[test]
     fn every_byte_is_compared_within_the_period_and_frequent_backups_read_no_more() {
-        for intervals in [&[HOUR][..], &[DAY], &[DAY, DAY, DAY, DAY, 3 * DAY]] {
+        for intervals in [&[HOUR_MS][..], &[DAY_MS], &[DAY_MS, DAY_MS, DAY_MS, DAY_MS, 3 * DAY_MS]]
+        {
             let read = run(intervals, |_| thin());
             let sum: u64 = read.iter().sum();
             assert!((880 * MIB..1000 * MIB).contains(&sum), "{intervals:?}: {} MiB", sum / MIB);
         }
-        assert_eq!(run(&[DAY], |_| thin())[..28], [10 * MIB; 28]);
-        for intervals in [[7 * DAY], [13 * DAY], [29 * DAY]] {
+        assert_eq!(run(&[DAY_MS], |_| thin())[..28], [10 * MIB; 28]);
+        for intervals in [[7 * DAY_MS], [13 * DAY_MS], [29 * DAY_MS]] {
             run(&intervals, |_| thin());
         }
     }
 
     #[test]
     fn a_disk_that_fills_up_is_compared_in_time() {
-        run(&[DAY], |age| RangeSet::single(0, (age / DAY * 40 * MIB).min(SIZE)));
+        run(&[DAY_MS], |age| RangeSet::single(0, (age / DAY_MS * 40 * MIB).min(SIZE)));
     }
 
     #[test]
     fn a_slice_that_was_not_compared_is_added_to_the_next_one() {
         let timing = |day| CoverageTiming {
-            now: START + day * DAY,
-            elapsed: DAY,
-            next_in: DAY,
+            now: START + day * DAY_MS,
+            elapsed: DAY_MS,
+            next_in: DAY_MS,
             period: PERIOD,
         };
         let skipped = Coverage::complete(SIZE, START).after(&RangeSet::new(), &thin(), timing(1));
@@ -217,9 +217,13 @@ mod tests {
 
     #[test]
     fn turning_the_comparison_on_or_upgrading_does_not_read_everything_at_once() {
-        let on =
-            CoverageTiming { now: START + 91 * DAY, elapsed: DAY, next_in: DAY, period: PERIOD };
-        let off = CoverageTiming { now: START + 90 * DAY, period: 0, ..on };
+        let on = CoverageTiming {
+            now: START + 91 * DAY_MS,
+            elapsed: DAY_MS,
+            next_in: DAY_MS,
+            period: PERIOD,
+        };
+        let off = CoverageTiming { now: START + 90 * DAY_MS, period: 0, ..on };
         let old = Coverage::complete(SIZE, START);
         assert!(old.slice(&thin(), CHUNK, off).is_empty());
         for coverage in

@@ -191,13 +191,13 @@ mod tests {
     use outrider_process::runtime::clock::ManualClock;
     use outrider_proto::ids::{JobId, LeaseEpoch};
     use outrider_proto::page::Links;
+    use outrider_proto::time::HOUR;
 
     use super::*;
     use crate::fakes::{MemoryStore, sealer};
     use crate::metrics::NodeMetrics;
 
     const DEADLINE: Duration = Duration::from_secs(60);
-    const HOUR: Duration = Duration::from_secs(3600);
 
     /// A host whose limits are paused on Thursdays, on a Thursday at 23:00.
     struct Host {

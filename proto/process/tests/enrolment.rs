@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::{
@@ -13,13 +12,13 @@ use outrider_process::identity::token::{JoinToken, token_key_of};
 use outrider_process::identity::{Identity, IdentityError, PeerError, Validity, peer_of, unix_now};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
 const FABRIC: &str = "fab-1";
 
 struct Fabric {

@@ -18,12 +18,12 @@ use outrider_process::identity::{
 };
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tonic::transport::{Channel, Server};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
 const DEADLINE: Duration = Duration::from_secs(30);
 const ALPN: &[&[u8]] = &[b"outrider-test/1"];
 const KOREAN: &str = "호스트-서울 1";

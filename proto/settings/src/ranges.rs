@@ -7,41 +7,41 @@ use std::time::Duration;
 
 use outrider_proto::quantity::{self, QuantityError};
 use outrider_proto::risk::{Risk, UnacceptedRisk};
+use outrider_proto::time::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-const SECOND: u64 = 1000;
-const MINUTE: u64 = 60 * SECOND;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const PIB: u64 = 1 << 50;
 
 /// The longest lock that needs no confirmation.
-const MAX_USUAL_LOCK: u64 = 400 * DAY;
+const MAX_USUAL_LOCK: u64 = 400 * DAY_MS;
 
 /// Each range with the names of its settings: the keys in JSON, and the fields of flags.
 const RANGES: [(&[&str], PlausibleRange); 17] = [
-    (&["every"], time(5 * MINUTE, 31 * DAY)),
-    (&["lock_for_ms", "lock_until"], time(HOUR, MAX_USUAL_LOCK).of_lock()),
-    (&["immutable_for_ms"], time(DAY, MAX_USUAL_LOCK).of_lock()),
-    (&["min_billed_age_ms", "min_immutability_ms"], time(DAY, 400 * DAY)),
+    (&["every"], time(5 * MINUTE_MS, 31 * DAY_MS)),
+    (&["lock_for_ms", "lock_until"], time(HOUR_MS, MAX_USUAL_LOCK).of_lock()),
+    (&["immutable_for_ms"], time(DAY_MS, MAX_USUAL_LOCK).of_lock()),
+    (&["min_billed_age_ms", "min_immutability_ms"], time(DAY_MS, 400 * DAY_MS)),
     (
         &["every_ms", "test_every", "test_every_ms", "verify_every_ms", "max_restore_age_ms"],
-        time(HOUR, 400 * DAY),
+        time(HOUR_MS, 400 * DAY_MS),
     ),
-    (&["check_within_ms", "compare_within_ms", "hold_for_ms"], time(HOUR, 400 * DAY)),
-    (&["max_point_age_ms", "max_copy_age_ms", "alarm_after_ms"], time(15 * MINUTE, 100 * DAY)),
-    (&["max_lag", "max_lag_ms", "after_ms", "digest_ms"], time(SECOND, 14 * DAY)),
+    (&["check_within_ms", "compare_within_ms", "hold_for_ms"], time(HOUR_MS, 400 * DAY_MS)),
+    (
+        &["max_point_age_ms", "max_copy_age_ms", "alarm_after_ms"],
+        time(15 * MINUTE_MS, 100 * DAY_MS),
+    ),
+    (&["max_lag", "max_lag_ms", "after_ms", "digest_ms"], time(SECOND_MS, 14 * DAY_MS)),
     (
         &["timeout", "storage_timeout", "connect_timeout", "connect", "wait", "boot_check"],
-        time(1, 14 * DAY),
+        time(1, 14 * DAY_MS),
     ),
-    (&["delay_ms"], time(1, DAY)),
-    (&["valid"], time(15 * MINUTE, 3700 * DAY)),
+    (&["delay_ms"], time(1, DAY_MS)),
+    (&["valid"], time(15 * MINUTE_MS, 3700 * DAY_MS)),
     (
         &["bandwidth", "bandwidth_limit", "backups", "backup_limit", "restores", "restore_limit"],
         PlausibleRange::new(Measure::Rate, 64 * KIB, 50 * GIB),
@@ -97,7 +97,7 @@ const fn size(min: u64, max: u64) -> PlausibleRange {
 
 impl PlausibleRange {
     /// For a duration without a range of its own, of which only a length of months is doubtful.
-    pub const BELOW_A_MONTH: Self = time(1, 30 * DAY);
+    pub const BELOW_A_MONTH: Self = time(1, 30 * DAY_MS);
 
     const fn new(measure: Measure, min: u64, max: u64) -> Self {
         Self { measure, min, max, is_lock: false }
@@ -273,7 +273,7 @@ pub fn read_interval(rule: &str) -> Result<Option<QuantityReading>, QuantityErro
 pub fn check_lock(length_ms: u64, is_accepted: bool) -> Result<(), UnacceptedRisk> {
     let harm = format!(
         "a lock of {} days is unusually long; nobody can shorten it, or free its space",
-        length_ms.div_ceil(DAY)
+        length_ms.div_ceil(DAY_MS)
     );
 
     Risk::new(harm, "--long-lock").unless(is_accepted || length_ms <= MAX_USUAL_LOCK)
@@ -384,8 +384,8 @@ mod tests {
     #[test]
     fn only_a_long_lock_needs_a_confirmation() {
         assert!(read("lock_until", "30months").needs_confirmation);
-        assert!(check_lock(401 * DAY, false).is_err());
-        assert_eq!(check_lock(401 * DAY, true).and(check_lock(400 * DAY, false)), Ok(()));
+        assert!(check_lock(401 * DAY_MS, false).is_err());
+        assert_eq!(check_lock(401 * DAY_MS, true).and(check_lock(400 * DAY_MS, false)), Ok(()));
 
         for (setting, text) in [("lock_until", "30min"), ("lock_until", "1y"), ("every", "3y")] {
             assert!(!read(setting, text).needs_confirmation, "{setting} {text}");

@@ -2,6 +2,7 @@
 
 use outrider_proto::quantity::{self, QuantityError};
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use serde::{Deserialize, Deserializer};
 
 /// Parses a duration into milliseconds.
@@ -32,7 +33,6 @@ pub(crate) fn texts(list: Option<Vec<String>>) -> Option<rpc::Texts> {
 /// Formats a setting that is a duration, such as `30d` or `1h 30m`.
 #[must_use]
 pub fn period(ms: u64) -> String {
-    const DAY_MS: u64 = 86_400_000;
     match ms % DAY_MS {
         0 => format!("{}d", ms / DAY_MS),
         _ => humantime::format_duration(std::time::Duration::from_millis(ms)).to_string(),

@@ -195,8 +195,7 @@ fn may_replace(path: &Path, new: &RecoveryKit) -> bool {
 mod tests {
     use super::*;
     use outrider_process::identity::Identity;
-
-    const DAY: Duration = Duration::from_secs(86_400);
+    use outrider_proto::time::DAY;
 
     #[test]
     fn a_kit_replaces_only_one_whose_keys_it_has() {

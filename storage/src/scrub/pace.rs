@@ -39,11 +39,11 @@ impl ScrubPace {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::DAY;
     use proptest::prelude::*;
 
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
     const PART: u64 = 4 << 20;
 
     /// Simulates a pass over `total` bytes on a node that is `away` for a while after the first

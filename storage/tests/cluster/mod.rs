@@ -20,6 +20,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::role::Role;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
+use outrider_proto::time::DAY;
 use outrider_storage::StorageServer;
 use outrider_storage::config::{Config, Limits};
 use outrider_storage_client::quic::QuicTransport;
@@ -27,7 +28,6 @@ use outrider_storage_client::{ClientRole, JobAccess, JobStore, StoreClient};
 use tokio::sync::watch;
 
 pub const DEADLINE: Duration = Duration::from_secs(30);
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 pub struct Cluster {
     pub fabric: FabricId,

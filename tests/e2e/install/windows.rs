@@ -5,8 +5,9 @@
 use outrider_lab::DiskSource;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
+use outrider_proto::time::DAY;
 use outrider_tests::binary::Program;
-use outrider_tests::fabric::{DAY, MIB, identity_dir};
+use outrider_tests::fabric::{MIB, identity_dir};
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, http};
 

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::time::DAY;
 use outrider_qemulab::{Installation, Network};
 use outrider_tests::binary::Program;
 use outrider_tests::config::{ConfigWriter, QemuHost};
-use outrider_tests::fabric::{DAY, MIB};
+use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Operator;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually};

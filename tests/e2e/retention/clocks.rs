@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use outrider_process::identity::Identity;
 use outrider_process::secret::kek::load_kek;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use outrider_tests::command::done;
-use outrider_tests::fabric::DAY;
 use outrider_tests::{Fabric, eventually};
 
 use super::lifecycle::quick;

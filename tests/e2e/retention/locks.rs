@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::time::HOUR;
 use outrider_storage::locks::PointLocks;
 use outrider_tests::binary::Program;
 use outrider_tests::command::{cli, done, refused};
@@ -15,7 +16,6 @@ use serde_json::Value;
 use crate::retention::lifecycle::{collected, quick};
 
 const VM: &str = "ledger";
-const HOUR: Duration = Duration::from_secs(3600);
 
 pub(super) async fn started(plan: Plan) -> Fabric {
     let fabric = Fabric::start(plan).await;

@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use jiff::tz::TimeZone;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use outrider_tests::command::{cli, done, refused};
-use outrider_tests::fabric::DAY;
 use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::{Fabric, eventually};
 

@@ -3,20 +3,19 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use outrider_prerequisites::program;
 use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 
 use super::disk::{Disk, History};
 use super::machine::{AttachedDisk, Machine, Port, Tools};
 use crate::binary::outrider;
 use crate::fabric::TestFolder;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Smallest size that `mkfs.xfs` accepts, in bytes; the image is sparse.
 pub const DISK: u64 = 320 << 20;
 

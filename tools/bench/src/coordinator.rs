@@ -22,6 +22,7 @@ use outrider_coordinator::sizing::MadeUp;
 use outrider_process::identity::Identity;
 use outrider_process::io::fs;
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 
 use self::fleet::Fleet;
 use self::members::CoordinatorProcesses;
@@ -39,7 +40,6 @@ const DECISION_GOAL: Duration = Duration::from_millis(200);
 const FAILOVER_GOAL: Duration = Duration::from_secs(3);
 /// Size of one append in the benchmark of the disk alone: about that of a small Raft entry.
 const LOG_ENTRY_BYTES: usize = 4096;
-const DAY: Duration = Duration::from_secs(86_400);
 const NOTE: &str = "all processes share this machine: compare runs on one machine only";
 
 /// Goal for one decision about what is due.

@@ -15,6 +15,7 @@ use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{FabricId, LeaseEpoch};
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
+use outrider_proto::time::DAY;
 use outrider_terminal::CommandError;
 
 use super::sample::CHUNK;
@@ -24,8 +25,6 @@ use super::tier::{IN_FLIGHT, StorageTier};
 const READ_BYTES: usize = 4 << 20;
 const BARRIER_BYTES: u64 = 256 << 20;
 const BARRIER_INTERVAL: Duration = Duration::from_secs(5);
-/// A validity that exceeds any run.
-const DAY: Duration = Duration::from_secs(86_400);
 
 /// Inputs of a run.
 pub(super) struct EndToEndRun<'a> {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::{collection_interval, expired};
+use outrider_proto::time::HOUR_MS;
 use outrider_settings::retention::RetentionRule;
 use outrider_storage::DiskType;
 use outrider_storage::gc::GcStep;
@@ -38,7 +39,6 @@ use crate::facts::Facts;
 
 /// Midnight of 1 January 2025, a Wednesday.
 const START_MS: u64 = 1_735_689_600_000;
-const HOUR_MS: u64 = 3_600_000;
 /// What each VM keeps.
 const RETENTION: RetentionRule = RetentionRule {
     last: 0,

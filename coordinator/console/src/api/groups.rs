@@ -13,6 +13,7 @@ use outrider_control::protection::Condition;
 use outrider_control::schedule::timing;
 use outrider_control::wire;
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::time::DAY_MS;
 use outrider_proto::{model, rpc};
 use outrider_settings::group::{GroupSettings, policy_of_member};
 use outrider_settings::retention::RetentionRule;
@@ -28,7 +29,6 @@ use crate::http::route::Route;
 /// Of runs that are listed.
 const DEFAULT_DAYS: u32 = 30;
 const MAX_DAYS: u32 = 366;
-const DAY_MS: u64 = 24 * 3_600_000;
 /// Members and runs in an answer. The total number of members is always given.
 const MAX_LISTED: usize = 200;
 

@@ -10,6 +10,7 @@ use outrider_api::jobs::{
 use outrider_coordinator::api::operator::access::users;
 use outrider_coordinator::api::operator::{JobFilter, job_view};
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::access::users::UserChange;
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -21,8 +22,6 @@ use crate::http::call::{Call, DEFAULT_PAGE_SIZE};
 use crate::http::output::JsonOrCsv;
 use crate::http::route::Route;
 use crate::http::spreadsheet::{self, Spreadsheet};
-
-const DAY_MS: u64 = 24 * 3_600_000;
 
 pub(super) fn routes() -> Vec<Route> {
     outrider_api::job_calls!(Route)

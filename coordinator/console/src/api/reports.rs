@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use outrider_api::verification::{SignedReport, VerificationReportQuery};
 use outrider_proto::error_code::INTERNAL;
 use outrider_proto::rpc;
+use outrider_proto::time::{DAY_MS, HOUR_MS};
 
 use self::protection::show as protection;
 use self::statistics::show as statistics;
@@ -16,9 +17,6 @@ use self::trends::show as trends;
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
 use crate::http::route::Route;
-
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
 
 pub(super) fn routes() -> Vec<Route> {
     outrider_api::report_calls!(Route)

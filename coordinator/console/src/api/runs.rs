@@ -13,6 +13,7 @@ use outrider_api::runs::{
 use outrider_control::job_messages;
 use outrider_control::runs::{self, Run, RunBackup};
 use outrider_coordinator::api::operator::job_view;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::jobs::{Job, JobEnd, JobStage};
 
@@ -20,7 +21,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::http::call::{Call, MAX_PAGE_SIZE, page_size};
 use crate::http::route::Route;
 
-const DAY_MS: u64 = 24 * 3_600_000;
 const SUMMARY_DAYS: i32 = 14;
 const MAX_SUMMARY_RUNS: usize = 10;
 const MAX_NAMED_FAILURES: usize = 3;

@@ -71,6 +71,7 @@ fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm
 mod tests {
     use std::collections::BTreeSet;
 
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
     use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::jobs::AttemptReport;
@@ -81,16 +82,15 @@ mod tests {
 
     #[test]
     fn a_failed_test_restore_and_one_twice_as_old_as_required_are_alarms() {
-        const HOUR: u64 = 3_600_000;
         let mut w = World::new();
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let proof = TestRestorePolicy {
-            every_ms: HOUR,
+            every_ms: HOUR_MS,
             after_backup: false,
             host: String::new(),
             folder: String::new(),
             boot: true,
-            since_ms: HOUR,
+            since_ms: HOUR_MS,
         };
         w.apply(Change::CreateGroup(Box::new(NewGroup {
             id: GroupId::random(),
@@ -111,8 +111,8 @@ mod tests {
         let codes = |w: &World, now: u64| -> Vec<AlarmCode> {
             alarms(w, now).into_iter().map(|alarm| alarm.code).collect()
         };
-        assert_eq!(codes(&w, 3 * HOUR), []);
-        assert_eq!(codes(&w, 3 * HOUR + 1), [AlarmCode::ProofLate]);
+        assert_eq!(codes(&w, 3 * HOUR_MS), []);
+        assert_eq!(codes(&w, 3 * HOUR_MS + 1), [AlarmCode::ProofLate]);
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
         let failed = AttemptReport {
             host_clean: true,
@@ -120,12 +120,12 @@ mod tests {
             ..AttemptReport::default()
         };
         attempt(&mut w, job, failed, None);
-        assert_eq!(codes(&w, 3 * HOUR + 1), [AlarmCode::ProofFailed]);
-        let text = alarms(&w, HOUR)[0].to_string();
+        assert_eq!(codes(&w, 3 * HOUR_MS + 1), [AlarmCode::ProofFailed]);
+        let text = alarms(&w, HOUR_MS)[0].to_string();
         assert!(text.contains("no memory") && text.contains(&job.to_string()), "{text}");
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
         let good = AttemptReport { data_safe: true, host_clean: true, ..AttemptReport::default() };
         attempt(&mut w, job, good, None);
-        assert_eq!(codes(&w, HOUR), []);
+        assert_eq!(codes(&w, HOUR_MS), []);
     }
 }

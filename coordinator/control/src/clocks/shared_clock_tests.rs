@@ -2,13 +2,14 @@
 
 use outrider_proto::ids::{CleanupTaskId, PointId, VmKey};
 use outrider_proto::rpc;
+use outrider_proto::time::{DAY_MS, HOUR, SECOND};
 use outrider_settings::retention::RetentionRule;
 use outrider_state::Outcome;
 use outrider_state::retention::{DeleteMode, RetentionChange};
 
 use crate::alarm::AlarmCode;
 use crate::retention::keep;
-use crate::testing::{HOUR, NODES, SECOND, TestLeader};
+use crate::testing::{NODES, TestLeader};
 use crate::{Controllers, Round};
 
 struct Site {
@@ -131,7 +132,6 @@ fn no_step_shortens_or_extends_the_delete_delay() {
 
 #[test]
 fn the_announced_end_of_a_delay_stands_while_it_is_true_and_in_the_future() {
-    const DAY_MS: u64 = 86_400_000;
     for (days, shift) in [(1, 0), (20, 20), (-20, -20)] {
         let mut site = Site::new(true);
         let date_ms = site.delete_first();

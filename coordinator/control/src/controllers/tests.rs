@@ -1,6 +1,7 @@
 //! Tests of the controllers that have only a few decisions.
 
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down};
+use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::Change;
 use outrider_state::facts::RunStats;
 use outrider_state::groups::{BackupPolicy, NewGroup};
@@ -9,7 +10,7 @@ use outrider_state::testing::backed_up;
 
 use super::*;
 use crate::events::FollowEvent;
-use crate::testing::{HOUR, SECOND, TestLeader, proposals, to_agent, to_storage};
+use crate::testing::{TestLeader, proposals, to_agent, to_storage};
 use crate::time::millis;
 
 fn group(leader: &mut TestLeader, policy: BackupPolicy) {

@@ -1,11 +1,11 @@
 mod rounds;
 
+use outrider_proto::time::{HOUR, SECOND};
+
 use super::stages::MAX_INTERVAL_WHEN_FULL;
 use super::*;
 use crate::settings::RetentionConfig;
 use crate::time::Now;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Storage nodes that complete every step at once.
 struct GcFixture {
@@ -70,7 +70,6 @@ fn gc_starts_when_something_was_removed_and_it_is_due() {
 
 #[test]
 fn what_retention_removes_is_collected_when_it_is_a_hundredth_of_the_store() {
-    const HOUR: Duration = Duration::from_secs(3600);
     let after_hours = |garbage| interval(2 * HOUR, garbage, 1000 << 30).as_secs() / 3600;
     assert_eq!(after_hours(5 << 30), 4, "half of it in two hours");
     assert_eq!(after_hours(40 << 30), 0, "as often as the settings allow");

@@ -1,8 +1,9 @@
 use outrider_proto::rpc::agent_up;
+use outrider_proto::time::{HOUR, SECOND};
 
 use super::*;
 use crate::state_backups::StateBackupController;
-use crate::testing::{HOUR, SECOND, TestLeader, proposals, to_agent};
+use crate::testing::{TestLeader, proposals, to_agent};
 
 /// A leader whose agent on `hv1` has been offered a backup.
 fn running() -> (TestLeader, SessionId, JobId) {

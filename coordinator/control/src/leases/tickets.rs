@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, VmGuid};
 use outrider_proto::ticket::{self, Operations, Ticket};
+use outrider_proto::time::DAY;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{Job, Lease, Work};
@@ -12,7 +13,6 @@ use outrider_state::points::Point;
 use crate::context::{Context, FabricKeys};
 use crate::time::millis;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Validity of a backup's ticket for agents that cannot renew it. The first backup of a large VM
 /// takes days.
 const MAX_BACKUP_TIME: Duration = Duration::from_secs(60 * DAY.as_secs());

@@ -4,6 +4,7 @@ mod reading;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::storage_up;
 use outrider_proto::rpc::target_job::Work;
+use outrider_proto::time::{DAY, HOUR, SECOND};
 use outrider_settings::retention::RetentionRule;
 use outrider_state::offsite::{CopyPolicySettings, Repository};
 use outrider_state::testing::{add_target, back_up_compared, store_copy};
@@ -11,11 +12,9 @@ use outrider_state::testing::{add_target, back_up_compared, store_copy};
 use super::*;
 use crate::alarm::AlarmCode;
 use crate::state_backups::{Objection, StateBackupController};
-use crate::testing::{HOUR, SECOND, TestLeader};
+use crate::testing::TestLeader;
 use crate::time::millis;
 use crate::{Controllers, Round};
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A VM, and a target that keeps three of its points under locks of 30 days.
 struct Scene {

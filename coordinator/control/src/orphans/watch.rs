@@ -152,14 +152,15 @@ fn time(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::{Change, Command};
 
     use super::super::tests::found;
     use super::super::{Checkpoint, DiskChain};
     use super::*;
 
-    const HOUR: u64 = 3_600_000;
-    const BOUNDS: OrphanLimits = OrphanLimits { checkpoint_ms: 24 * HOUR, merge_ms: 4 * HOUR };
+    const BOUNDS: OrphanLimits =
+        OrphanLimits { checkpoint_ms: 24 * HOUR_MS, merge_ms: 4 * HOUR_MS };
 
     fn vm(children: usize, checkpoints: &[(&str, u64)], merging: bool) -> VmSurvey {
         let files = (0..=children).rev().map(|n| format!("d{n}.avhdx")).collect();
@@ -191,7 +192,7 @@ mod tests {
 
     impl Led {
         fn surveyed(&mut self, host: &str, found: Vec<VmSurvey>, hour: u64) {
-            let at_ms = hour * HOUR;
+            let at_ms = hour * HOUR_MS;
             if let Some(vms) = self.watch.surveyed(host, found, &self.state, at_ms) {
                 let change = Change::Stuck { host: host.into(), vms };
                 self.state.apply(Command { at_ms, change });
@@ -200,7 +201,7 @@ mod tests {
         }
 
         fn alarms(&self, hour: u64) -> Vec<String> {
-            let alarms = self.watch.alarms(&self.state, &BOUNDS, hour * HOUR);
+            let alarms = self.watch.alarms(&self.state, &BOUNDS, hour * HOUR_MS);
             alarms.iter().map(ToString::to_string).collect()
         }
     }
@@ -233,7 +234,7 @@ mod tests {
             ),
             (
                 "old when seen first",
-                vec![(90, vm(1, &[("a", HOUR)], false))],
+                vec![(90, vm(1, &[("a", HOUR_MS)], false))],
                 &["3days 18h", "90h"],
             ),
             (
@@ -306,7 +307,7 @@ mod tests {
         let alarms = led.alarms(7);
         assert!(alarms.len() == 1 && alarms[0].contains("7h") && alarms[0].contains("beta"));
         // Only what hosts do not report is replicated. Checkpoints have their own creation times.
-        led.surveyed("beta", vec![vm(1, &[("a", 5 * HOUR)], false)], 8);
+        led.surveyed("beta", vec![vm(1, &[("a", 5 * HOUR_MS)], false)], 8);
         assert!(led.state.stuck.is_empty());
     }
 }

@@ -157,6 +157,7 @@ fn strength(consistency: Consistency) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::standby::StandbyPolicy;
     use outrider_state::testing::World;
 
@@ -164,8 +165,6 @@ mod tests {
         BackupFrequency, Hooks, LockPeriod, Locks, Objectives, ScheduledBackups, Standby,
     };
     use super::*;
-
-    const HOUR_MS: u64 = 3_600_000;
 
     /// A VM in the group "old", which has a standby policy, and the id of that group.
     fn protected_vm() -> (World, VmKey, GroupId) {

@@ -236,6 +236,7 @@ pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> rpc::Recove
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::{ChunkId, PointId, TargetId};
+    use outrider_proto::time::DAY_MS;
     use outrider_settings::objectives::RecoveryObjectives;
     use outrider_state::offsite::{OffsiteCopy, Repository, Target};
     use outrider_state::testing::World;
@@ -244,19 +245,17 @@ mod tests {
     use crate::alarm::AlarmCode;
     use crate::protection::{ProtectionOverview, Severity};
 
-    const DAY: u64 = 24 * 3_600_000;
-
     /// A VM with a point of day 100, and objectives of 1, 2, 3 and 4 days.
     fn world() -> (World, VmKey) {
         let mut w = World::new();
-        w.now = 100 * DAY;
+        w.now = 100 * DAY_MS;
         let vm = w.vm(1, "hv1");
         let group = w.group_with("gold", &vm);
         w.state.groups.get_mut(&group).unwrap().objectives = RecoveryObjectives {
-            max_point_age_ms: DAY,
-            max_copy_age_ms: 2 * DAY,
-            min_immutability_ms: 3 * DAY,
-            max_restore_age_ms: 4 * DAY,
+            max_point_age_ms: DAY_MS,
+            max_copy_age_ms: 2 * DAY_MS,
+            min_immutability_ms: 3 * DAY_MS,
+            max_restore_age_ms: 4 * DAY_MS,
         };
         let (job, epoch) = w.leased(&vm, "hv1");
         w.commit(job, epoch);
@@ -274,12 +273,12 @@ mod tests {
     }
 
     fn copy(vm: &VmKey, taken_day: u64, locked_until_day: u64) -> OffsiteCopy {
-        let copy = OffsiteCopy::new(vm.clone(), ChunkId::HOLE, taken_day * DAY);
-        OffsiteCopy { immutable_until_ms: locked_until_day * DAY, ..copy }
+        let copy = OffsiteCopy::new(vm.clone(), ChunkId::HOLE, taken_day * DAY_MS);
+        OffsiteCopy { immutable_until_ms: locked_until_day * DAY_MS, ..copy }
     }
 
     fn at_noon(w: &World, vm: &VmKey, day: u64) -> Protection {
-        ProtectionOverview::of(&w.state, day * DAY + DAY / 2).vms[vm].clone()
+        ProtectionOverview::of(&w.state, day * DAY_MS + DAY_MS / 2).vms[vm].clone()
     }
 
     #[test]
@@ -309,7 +308,10 @@ mod tests {
         add_copy(&mut w, OffsiteCopy { partial: true, ..copy(&vm, 100, 200) }, false);
         add_copy(&mut w, copy(&vm, 150, 200), false);
         let found = at_noon(&w, &vm, 100).recovery;
-        assert_eq!((found.copy_ms, found.immutable_until_ms), (Some(99 * DAY), Some(200 * DAY)));
+        assert_eq!(
+            (found.copy_ms, found.immutable_until_ms),
+            (Some(99 * DAY_MS), Some(200 * DAY_MS))
+        );
         assert_eq!(found.missed, [Objective::Immutability]);
         add_copy(&mut w, copy(&vm, 99, 200), false);
         add_copy(&mut w, copy(&vm, 100, 0), false);

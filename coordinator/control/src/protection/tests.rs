@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::model::OmittedDisk;
+use outrider_proto::time::{DAY_MS, HOUR_MS, MINUTE_MS};
 use outrider_state::conditions::ConditionUpdate;
 use outrider_state::groups::calendar::Schedule;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
@@ -15,10 +16,6 @@ use outrider_state::testing::{World, attempt, backed_up, sighting, test_restore}
 use outrider_state::{Change, Command, Outcome};
 
 use super::*;
-
-const MINUTE: u64 = 60_000;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
 
 fn group(w: &mut World, name: &str, vms: &[&VmKey], every_ms: u64) -> GroupId {
     let id = GroupId::random();
@@ -66,10 +63,10 @@ fn edit(w: &mut World, id: GroupId, edit: GroupEdit) {
 /// A VM that has just been backed up, in a daily group that takes it by its name.
 fn protected() -> (World, VmKey, GroupId) {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
     let vm = w.vm(1, "hv1");
-    let id = group(&mut w, "daily", &[], DAY);
+    let id = group(&mut w, "daily", &[], DAY_MS);
     edit(&mut w, id, GroupEdit { patterns: Some(vec!["vm*".into()]), ..GroupEdit::default() });
     back_up(&mut w, &vm);
     assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
@@ -102,7 +99,8 @@ fn a_point_that_lacks_a_disk_or_the_vm_does_not_protect_even_if_the_group_accept
     assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![AlarmCode::BackupIncomplete]));
     assert!(flaws::obstacles(&w.state, &point, &[])[0].contains("outrider export --point"));
 
-    let policy = BackupPolicy { every_ms: DAY, accept_incomplete: true, ..BackupPolicy::default() };
+    let policy =
+        BackupPolicy { every_ms: DAY_MS, accept_incomplete: true, ..BackupPolicy::default() };
     edit(
         &mut w,
         id,
@@ -198,9 +196,9 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
     for (condition, stop) in stops {
         let (mut w, vm, id) = protected();
         stop(&mut w, &vm, id);
-        w.now += 3 * DAY;
+        w.now += 3 * DAY_MS;
         assert_eq!(verdict(&w, &vm), (condition, vec![]));
-        w.now += 7 * HOUR;
+        w.now += 7 * HOUR_MS;
         assert_eq!(verdict(&w, &vm), (condition, vec![AlarmCode::BackupStopped]));
         let successor = w.vm(2, "hv2");
         w.apply(Change::VmSeen(Box::new(sighting(&successor, "vm1"))));
@@ -260,12 +258,13 @@ fn reschedule(w: &mut World, id: GroupId, rule: &str, every_ms: u64) {
 #[test]
 fn a_schedule_that_starts_anew_all_the_time_does_not_hide_an_old_point() {
     // The first case postpones a run that is due, and the second one never lets any become due.
-    for (passed, protected_steps) in [(&[DAY, 7 * HOUR][..], 1), (&[20 * HOUR; 3][..], 2)] {
+    for (passed, protected_steps) in [(&[DAY_MS, 7 * HOUR_MS][..], 1), (&[20 * HOUR_MS; 3][..], 2)]
+    {
         let (mut w, vm, id) = protected();
         observe(&mut w, &vm);
         for (step, passed) in passed.iter().enumerate() {
             w.now += passed;
-            reschedule(&mut w, id, "every 24h", DAY);
+            reschedule(&mut w, id, "every 24h", DAY_MS);
             let expected =
                 if step < protected_steps { Condition::Protected } else { Condition::Late };
             assert_eq!(observe(&mut w, &vm), expected, "step {step}");
@@ -277,23 +276,23 @@ fn a_schedule_that_starts_anew_all_the_time_does_not_hide_an_old_point() {
 fn a_changed_schedule_makes_a_vm_late_only_when_it_misses_a_new_run() {
     // The point is of midnight, and the schedule changes at 10:00.
     let cases = [
-        ("daily at 01:00", DAY, 31 * HOUR),
-        ("daily at 09:00", DAY, 39 * HOUR),
-        ("every 1h", HOUR, 11 * HOUR + 30 * MINUTE),
+        ("daily at 01:00", DAY_MS, 31 * HOUR_MS),
+        ("daily at 09:00", DAY_MS, 39 * HOUR_MS),
+        ("every 1h", HOUR_MS, 11 * HOUR_MS + 30 * MINUTE_MS),
     ];
     for (rule, every_ms, late_after_ms) in cases {
         let (mut w, vm, id) = protected();
         observe(&mut w, &vm);
-        w.now = 100 * DAY + 10 * HOUR;
+        w.now = 100 * DAY_MS + 10 * HOUR_MS;
         reschedule(&mut w, id, rule, every_ms);
         assert_eq!(observe(&mut w, &vm), Condition::Protected, "{rule}");
 
-        w.now = 100 * DAY + late_after_ms - MINUTE;
+        w.now = 100 * DAY_MS + late_after_ms - MINUTE_MS;
         assert_eq!(observe(&mut w, &vm), Condition::Protected, "{rule}");
-        w.now += 2 * MINUTE;
+        w.now += 2 * MINUTE_MS;
         assert_eq!(observe(&mut w, &vm), Condition::Late, "{rule}");
 
-        reschedule(&mut w, id, "every 30days", 30 * DAY);
+        reschedule(&mut w, id, "every 30days", 30 * DAY_MS);
         assert_eq!(observe(&mut w, &vm), Condition::Late, "a missed run stays missed");
     }
 }
@@ -301,24 +300,24 @@ fn a_changed_schedule_makes_a_vm_late_only_when_it_misses_a_new_run() {
 #[test]
 fn a_vm_owes_no_run_from_before_it_joined_its_group() {
     let (mut w, vm, daily) = protected();
-    let hourly = group(&mut w, "hourly", &[], HOUR);
+    let hourly = group(&mut w, "hourly", &[], HOUR_MS);
     observe(&mut w, &vm);
-    w.now += 10 * HOUR;
+    w.now += 10 * HOUR_MS;
     observe(&mut w, &vm);
 
     edit(&mut w, hourly, GroupEdit { add: [vm.clone()].into(), ..GroupEdit::default() });
     assert_ne!(seen(&w, &vm).group, Some(daily));
     assert_eq!(observe(&mut w, &vm), Condition::Protected);
-    w.now += 2 * HOUR;
+    w.now += 2 * HOUR_MS;
     assert_eq!(observe(&mut w, &vm), Condition::Late);
 }
 
 #[test]
 fn a_run_is_owed_again_when_its_point_is_damaged() {
     let (mut w, vm, _) = protected();
-    w.now += DAY;
+    w.now += DAY_MS;
     back_up(&mut w, &vm);
-    w.now += 7 * HOUR;
+    w.now += 7 * HOUR_MS;
     assert_eq!(observe(&mut w, &vm), Condition::Protected);
 
     let newest = w.state.latest(&vm).expect("backed up").id;
@@ -341,7 +340,7 @@ fn no_backup_is_advised_for_a_vm_whose_first_backup_is_running() {
 #[test]
 fn a_restored_copy_is_neutral_until_it_misses_a_run_or_its_original_is_gone() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     let (original, point) = backed_up(&mut w, 1, "hv1");
     let (copy, new) = (w.vm(2, "hv1"), w.vm(3, "hv1"));
     let manifest = w.state.points.get(&point).expect("committed").manifest;
@@ -351,7 +350,7 @@ fn a_restored_copy_is_neutral_until_it_misses_a_run_or_its_original_is_gone() {
     let report =
         AttemptReport { data_safe: true, host_clean: true, restored_vm, ..Default::default() };
     attempt(&mut w, job, report, None);
-    group(&mut w, "daily", &[&copy, &new], DAY);
+    group(&mut w, "daily", &[&copy, &new], DAY_MS);
     assert!(seen(&w, &copy).why.starts_with("is a restored copy of"), "{:?}", seen(&w, &copy));
     assert!(seen(&w, &new).why.starts_with("was never backed up"));
     assert_eq!(verdict(&w, &copy), (Condition::Restored, vec![]));
@@ -360,22 +359,22 @@ fn a_restored_copy_is_neutral_until_it_misses_a_run_or_its_original_is_gone() {
     assert!(seen(&w, &copy).why.starts_with("was created by a restore"));
     assert_eq!(verdict(&w, &copy), (Condition::Never, vec![]));
     w.state = beside;
-    w.now += 2 * DAY;
+    w.now += 2 * DAY_MS;
     assert_eq!(verdict(&w, &copy), (Condition::Never, vec![AlarmCode::BackupMissing]));
 }
 
 #[test]
 fn only_a_point_that_is_young_enough_protects_a_vm() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     let vm = w.vm(1, "hv1");
     assert_eq!(seen(&w, &vm).condition, Condition::Ungrouped);
-    group(&mut w, "daily", &[&vm], DAY);
+    group(&mut w, "daily", &[&vm], DAY_MS);
     let begun = w.now;
     let found = seen(&w, &vm);
     assert_eq!((found.condition, found.alarm), (Condition::Never, None), "no run was due yet");
     assert!(found.why.ends_with("its first run is due in 23h 50m"), "{}", found.why);
-    w.now = begun + DAY + 7 * HOUR;
+    w.now = begun + DAY_MS + 7 * HOUR_MS;
     let found = seen(&w, &vm);
     assert_eq!((found.condition, found.alarm), (Condition::Never, Some(AlarmCode::BackupMissing)));
     back_up(&mut w, &vm);
@@ -383,9 +382,9 @@ fn only_a_point_that_is_young_enough_protects_a_vm() {
     let table = [
         (0, Condition::Protected, None),
         // Due 17 hours after the point. The run has six hours to create a new one.
-        (17 * HOUR + 5 * HOUR, Condition::Protected, None),
-        (17 * HOUR + 7 * HOUR, Condition::Late, Some(AlarmCode::BackupLate)),
-        (30 * DAY, Condition::Late, Some(AlarmCode::BackupLate)),
+        (17 * HOUR_MS + 5 * HOUR_MS, Condition::Protected, None),
+        (17 * HOUR_MS + 7 * HOUR_MS, Condition::Late, Some(AlarmCode::BackupLate)),
+        (30 * DAY_MS, Condition::Late, Some(AlarmCode::BackupLate)),
     ];
     for (passed, condition, alarm) in table {
         w.now = taken + passed;
@@ -405,9 +404,9 @@ fn only_a_point_that_is_young_enough_protects_a_vm() {
 #[test]
 fn a_vm_whose_last_run_failed_is_failing_until_one_succeeds_also_after_a_restart() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     let vm = w.vm(1, "hv1");
-    group(&mut w, "daily", &[&vm], DAY);
+    group(&mut w, "daily", &[&vm], DAY_MS);
     back_up(&mut w, &vm);
     fail(&mut w, &vm);
     let found = seen(&w, &vm);
@@ -436,13 +435,13 @@ fn a_vm_whose_last_run_failed_is_failing_until_one_succeeds_also_after_a_restart
 #[test]
 fn a_point_from_a_wrong_clocks_future_protects_nothing() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     let vm = w.vm(1, "hv1");
-    group(&mut w, "hourly", &[&vm], HOUR);
+    group(&mut w, "hourly", &[&vm], HOUR_MS);
     let right = w.now;
-    w.now += 30 * DAY;
+    w.now += 30 * DAY_MS;
     back_up(&mut w, &vm);
-    w.now = right + 3 * HOUR;
+    w.now = right + 3 * HOUR_MS;
     let found = seen(&w, &vm);
     assert_eq!((found.condition, found.newest_ms), (Condition::Late, None), "{found:?}");
     assert!(found.why.contains("a clock was ahead"), "{found:?}");
@@ -451,9 +450,9 @@ fn a_point_from_a_wrong_clocks_future_protects_nothing() {
 #[test]
 fn vms_that_cannot_be_backed_up_are_never_called_protected() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     let (gone, off, asked, copy) = (w.vm(1, "hv1"), w.vm(2, "hv2"), w.vm(3, "hv1"), w.vm(4, "hv1"));
-    group(&mut w, "daily", &[&gone, &off, &copy], DAY);
+    group(&mut w, "daily", &[&gone, &off, &copy], DAY_MS);
     group(&mut w, "asked", &[&asked], 0);
     for vm in [&gone, &asked, &copy] {
         back_up(&mut w, vm);
@@ -509,12 +508,12 @@ fn a_semicolon_in_the_cause_of_a_blocker_does_not_begin_its_remedy() {
 #[test]
 fn a_vm_that_left_its_group_behind_in_another_cluster_is_an_alarm_until_it_has_it_again() {
     let mut w = World::new();
-    w.now = 100 * DAY;
+    w.now = 100 * DAY_MS;
     w.apply(Change::RaiseLevel { level: outrider_state::levels::INHERITING });
     w.attach("far", "other");
     let old = w.vm(1, "hv1");
     let new = VmKey { realm: "other".into(), ..old.clone() };
-    group(&mut w, "daily", &[&old], DAY);
+    group(&mut w, "daily", &[&old], DAY_MS);
     back_up(&mut w, &old);
     w.apply(Change::VmGone { vm: old.clone() });
     w.apply(Change::VmSeen(Box::new(sighting(&new, "vm1"))));

@@ -110,28 +110,33 @@ impl EnforcedLock {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::DAY_MS;
+
     use super::*;
 
-    const DAY: u64 = 86_400_000;
-
     fn day(days: u64) -> Duration {
-        Duration::from_millis(days * DAY)
+        Duration::from_millis(days * DAY_MS)
     }
 
     fn lock(from: u64, until: u64) -> PointLock {
-        PointLock { by: "ann".to_owned(), at_ms: from * DAY, until_ms: until * DAY, revision: 1 }
+        PointLock {
+            by: "ann".to_owned(),
+            at_ms: from * DAY_MS,
+            until_ms: until * DAY_MS,
+            revision: 1,
+        }
     }
 
     fn report(point: PointId, until: u64, left: u64) -> rpc::PointLock {
         let point_id = point.to_string();
-        rpc::PointLock { point_id, until_unix_ms: until * DAY, duration_ms: left * DAY }
+        rpc::PointLock { point_id, until_unix_ms: until * DAY_MS, duration_ms: left * DAY_MS }
     }
 
     #[test]
     fn a_new_node_gets_the_remaining_time_whatever_the_clock_says() {
         let (point, mut ledger) = (PointId::random(), LockLedger::default());
         let remaining = |ledger: &LockLedger, lock: &PointLock, wall: u64| {
-            ledger.remaining_ms(&point, lock, day(5), wall * DAY) / DAY
+            ledger.remaining_ms(&point, lock, day(5), wall * DAY_MS) / DAY_MS
         };
         let month = lock(100, 130);
         assert_eq!(remaining(&ledger, &month, 120), 10, "no node has reported it");
@@ -147,7 +152,7 @@ mod tests {
         assert_eq!(ledger.remaining_ms(&point, &month, day(20), 0), 0, "it does not begin again");
         assert_eq!(
             ledger.remaining_ms(&point, &lock(90, 91), day(20), 0),
-            DAY,
+            DAY_MS,
             "a new lock, dated earlier"
         );
     }
@@ -157,7 +162,7 @@ mod tests {
         let (point, mut ledger) = (PointId::random(), LockLedger::default());
         ledger.record("s1", &report(point, 130, 12), day(2));
         let node = "s1".to_owned();
-        let found = [ReportedLock { point, node, until_ms: 130 * DAY, left_ms: 11 * DAY }];
+        let found = [ReportedLock { point, node, until_ms: 130 * DAY_MS, left_ms: 11 * DAY_MS }];
         assert_eq!(ledger.check(day(3)), found);
         assert!(!ledger.is_settled());
         ledger.checked([point].into_iter());

@@ -1,11 +1,12 @@
 use outrider_proto::ids::CleanupTaskId;
 use outrider_proto::rpc::storage_up;
+use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::testing::backed_up;
 
 use super::*;
 use crate::Round;
 use crate::state_backups::{Objection, StateBackupController};
-use crate::testing::{HOUR, NODES, SECOND, TestLeader, proposals, to_storage};
+use crate::testing::{NODES, TestLeader, proposals, to_storage};
 
 /// A point whose `delete_delay` has passed.
 fn deleted(leader: &mut TestLeader) -> PointId {

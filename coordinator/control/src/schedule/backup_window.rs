@@ -124,6 +124,7 @@ impl<'s> BackupWindows<'s> {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::JobId;
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::facts::BackupKind;
     use outrider_state::groups::change::{GroupChange, PauseRecord};
     use outrider_state::groups::{BackupPolicy, Group};
@@ -137,13 +138,12 @@ mod tests {
     use crate::settings::JobLimits;
     use crate::testing::backup;
 
-    const HOUR: u64 = 3_600_000;
     /// Monday, 1 June 2026, at midnight.
     const MONDAY: u64 = 1_780_272_000_000;
 
     /// A group with one VM, and the job of its run on Monday at 21:00.
     fn scheduled(w: &mut World, schedule: Schedule) -> (GroupId, VmKey, JobId) {
-        w.now = MONDAY + 20 * HOUR;
+        w.now = MONDAY + 20 * HOUR_MS;
         let vm = w.vm(1, "hv1");
         let id = GroupId::random();
         let schedule = Schedule {
@@ -154,16 +154,16 @@ mod tests {
         let group = Group {
             vms: [vm.clone()].into(),
             schedule: Some(schedule),
-            next_run_ms: Some(MONDAY + 21 * HOUR),
+            next_run_ms: Some(MONDAY + 21 * HOUR_MS),
             ..Group::new(
                 "g".into(),
-                BackupPolicy { every_ms: 24 * HOUR, ..BackupPolicy::default() },
+                BackupPolicy { every_ms: 24 * HOUR_MS, ..BackupPolicy::default() },
                 w.now,
             )
         };
         let create = GroupChange::Create { id, group: Box::new(group), take: false, keys: None };
         w.apply(Change::Group(Box::new(create)));
-        w.now = MONDAY + 21 * HOUR;
+        w.now = MONDAY + 21 * HOUR_MS;
         let job = backup(vm.clone(), Some(id), BackupKind::Incremental, "scheduled");
         let job = NewJob { scheduled: true, ..job };
         let Outcome::Jobs(jobs) = w.apply(Change::CreateJob(Box::new(job))) else {
@@ -184,13 +184,13 @@ mod tests {
         let mut w = World::new();
         let first = Schedule { first_full_window: vec!["sat,sun".into()], ..Schedule::default() };
         let (group, vm, job) = scheduled(&mut w, first);
-        let saturday = MONDAY + 5 * 24 * HOUR;
+        let saturday = MONDAY + 5 * 24 * HOUR_MS;
         let closed = ClosedWindow { first: true, opens_ms: saturday };
         assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::BackupWindow(closed)));
         assert_eq!(waits_for(&w, job, saturday), None);
         // The runs until then leave the VM out, and do not count it as skipped.
         let run =
-            decide(&w.state, &LeaderFacts::default(), &JobLimits::default(), MONDAY + 45 * HOUR);
+            decide(&w.state, &LeaderFacts::default(), &JobLimits::default(), MONDAY + 45 * HOUR_MS);
         let Some(ScheduleDecision::RunGroup { vms, skipped, .. }) = run.first() else {
             panic!("{run:?}")
         };
@@ -202,10 +202,10 @@ mod tests {
         let begun = w.state.jobs.get(job).expect("there");
         let gates = BackupWindows::new(&w.state);
         assert_eq!(gates.time_left(begun, saturday), None, "it runs to its end");
-        assert_eq!(gates.holds(begun, saturday + 3 * 24 * HOUR), None);
+        assert_eq!(gates.holds(begun, saturday + 3 * 24 * HOUR_MS), None);
         w.commit(job, epoch);
         w.finish(job, epoch, true, None);
-        assert!(!BackupWindows::new(&w.state).defers(group, &vm, MONDAY + 8 * 24 * HOUR));
+        assert!(!BackupWindows::new(&w.state).defers(group, &vm, MONDAY + 8 * 24 * HOUR_MS));
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         let mut w = World::new();
         let (_, _, job) = scheduled(&mut w, Schedule { stops: true, ..Schedule::default() });
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
-        let (morning, evening) = (MONDAY + 30 * HOUR, MONDAY + 44 * HOUR);
+        let (morning, evening) = (MONDAY + 30 * HOUR_MS, MONDAY + 44 * HOUR_MS);
         let found = w.state.jobs.get(job).expect("there");
         let left = BackupWindows::new(&w.state).time_left(found, w.now);
         assert_eq!(left, Some(morning - w.now));

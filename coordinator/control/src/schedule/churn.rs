@@ -57,6 +57,7 @@ pub fn since_last_backup(state: &State, vm: &VmKey, now_ms: u64) -> Option<u64> 
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::facts::RunStats;
     use outrider_state::testing::World;
     use outrider_state::{Change, Outcome};
@@ -65,7 +66,6 @@ mod tests {
 
     #[test]
     fn the_space_follows_from_what_changed_and_how_long_backups_take() {
-        const HOUR: u64 = 3_600_000;
         const GIB: u64 = 1 << 30;
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
@@ -81,12 +81,16 @@ mod tests {
             w.finish(job, epoch, true, None);
             expected(&w.state, &vm)
         };
-        assert_eq!(back_up(HOUR, BackupKind::Full, 900 * GIB), 0, "a full backup measures nothing");
-        let found = back_up(25 * HOUR, BackupKind::Incremental, 24 * GIB);
+        assert_eq!(
+            back_up(HOUR_MS, BackupKind::Full, 900 * GIB),
+            0,
+            "a full backup measures nothing"
+        );
+        let found = back_up(25 * HOUR_MS, BackupKind::Incremental, 24 * GIB);
         assert!(found.abs_diff(GIB) < GIB / 100, "1 GiB an hour: {found}");
-        let found = back_up(27 * HOUR, BackupKind::Incremental, 20 * GIB);
+        let found = back_up(27 * HOUR_MS, BackupKind::Incremental, 20 * GIB);
         assert!(found.abs_diff(10 * GIB) < GIB / 10, "the highest rate counts: {found}");
-        let found = back_up(26 * HOUR, BackupKind::Incremental, 20 * GIB);
+        let found = back_up(26 * HOUR_MS, BackupKind::Incremental, 20 * GIB);
         assert!(found.abs_diff(10 * GIB) < GIB / 10, "a clock was set back: {found}");
     }
 }

@@ -77,13 +77,11 @@ fn spread(vm: &VmKey) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::{DAY_MS, HOUR_MS};
     use outrider_state::testing::World;
     use outrider_state::{Change, Outcome};
 
     use super::*;
-
-    const DAY: u64 = 24 * 60 * 60 * 1000;
-    const HOUR: u64 = DAY / 24;
 
     fn crashed() -> IncrementalBase {
         let mut w = World::new();
@@ -92,33 +90,33 @@ mod tests {
         let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
         w.bind(job, epoch, point);
         w.apply(Change::TrackingUnproven { vm: vm.clone() });
-        IncrementalBase { unproven_since_ms: Some(10 * DAY), ..w.state.bases[&vm].clone() }
+        IncrementalBase { unproven_since_ms: Some(10 * DAY_MS), ..w.state.bases[&vm].clone() }
     }
 
     #[test]
     fn the_check_comes_at_the_vms_share_of_the_time_and_never_too_late() {
         let base = crashed();
-        let hourly = BackupPolicy { every_ms: HOUR, ..BackupPolicy::default() };
-        let weekly = BackupPolicy { every_ms: 7 * DAY, ..BackupPolicy::default() };
+        let hourly = BackupPolicy { every_ms: HOUR_MS, ..BackupPolicy::default() };
+        let weekly = BackupPolicy { every_ms: 7 * DAY_MS, ..BackupPolicy::default() };
         let at_once = BackupPolicy { check_within_ms: 0, ..hourly.clone() };
         let asked = BackupPolicy::default();
         // Policy, time of the bound point, spread, now, due?
         let table = [
-            (&hourly, 9 * DAY, 0, 10 * DAY + HOUR, false, "first the quick one"),
-            (&hourly, 11 * DAY, 0, 10 * DAY + 20 * HOUR, false, "its share is later"),
-            (&hourly, 11 * DAY, 0, 11 * DAY + HOUR, true, "its share has come"),
-            (&hourly, 11 * DAY, 128, 11 * DAY + HOUR, false, "its share is later"),
-            (&hourly, 11 * DAY, 128, 14 * DAY, true, "its share has come"),
-            (&hourly, 9 * DAY, 255, 17 * DAY - HOUR, true, "no run would follow in time"),
-            (&weekly, 9 * DAY, 255, 10 * DAY + HOUR, true, "no run would follow in time"),
-            (&at_once, 9 * DAY, 255, 10 * DAY + 1, true, "the policy says so"),
-            (&asked, 11 * DAY, 128, 11 * DAY, false, "not yet"),
-            (&asked, 9 * DAY, 255, 20 * DAY, true, "too late already"),
+            (&hourly, 9 * DAY_MS, 0, 10 * DAY_MS + HOUR_MS, false, "first the quick one"),
+            (&hourly, 11 * DAY_MS, 0, 10 * DAY_MS + 20 * HOUR_MS, false, "its share is later"),
+            (&hourly, 11 * DAY_MS, 0, 11 * DAY_MS + HOUR_MS, true, "its share has come"),
+            (&hourly, 11 * DAY_MS, 128, 11 * DAY_MS + HOUR_MS, false, "its share is later"),
+            (&hourly, 11 * DAY_MS, 128, 14 * DAY_MS, true, "its share has come"),
+            (&hourly, 9 * DAY_MS, 255, 17 * DAY_MS - HOUR_MS, true, "no run would follow in time"),
+            (&weekly, 9 * DAY_MS, 255, 10 * DAY_MS + HOUR_MS, true, "no run would follow in time"),
+            (&at_once, 9 * DAY_MS, 255, 10 * DAY_MS + 1, true, "the policy says so"),
+            (&asked, 11 * DAY_MS, 128, 11 * DAY_MS, false, "not yet"),
+            (&asked, 9 * DAY_MS, 255, 20 * DAY_MS, true, "too late already"),
         ];
         for (policy, taken, share, now, expected, why) in table {
             assert_eq!(due(&base, policy, taken, share, now), expected, "{why} ({share})");
         }
         let old = IncrementalBase { unproven_since_ms: None, ..base };
-        assert!(due(&old, &hourly, 11 * DAY, 255, 11 * DAY), "marked by an earlier release");
+        assert!(due(&old, &hourly, 11 * DAY_MS, 255, 11 * DAY_MS), "marked by an earlier release");
     }
 }

@@ -135,6 +135,7 @@ fn is_busy(state: &State, vm: &VmKey) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
     use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::testing::World;
@@ -144,7 +145,6 @@ mod tests {
     #[test]
     fn groups_that_do_not_fit_into_a_tick_start_in_the_next_ones_in_the_order_in_which_they_came_due()
      {
-        const HOUR: u64 = 3_600_000;
         let mut w = World::new();
         let mut groups = Vec::new();
         for n in 0..4 {
@@ -154,13 +154,13 @@ mod tests {
                 name: format!("group-{n}"),
                 vms: [w.vm(2 * n + 1, "hv1"), w.vm(2 * n + 2, "hv1")].into(),
                 patterns: Vec::new(),
-                policy: BackupPolicy { every_ms: HOUR, ..BackupPolicy::default() },
+                policy: BackupPolicy { every_ms: HOUR_MS, ..BackupPolicy::default() },
                 created_ms: w.now,
             };
             groups.push(group.id);
             w.apply(Change::CreateGroup(Box::new(group)));
         }
-        w.now += HOUR;
+        w.now += HOUR_MS;
         let mut runs = Runs::default();
         let mut tick = |w: &mut World| {
             let started = runs.tick_within(&w.state, w.now, 1).into_iter().map(|run| {

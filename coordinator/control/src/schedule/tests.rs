@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_state::groups::{BackupPolicy, NewGroup, calendar};
 use outrider_state::jobs::RestoreKind;
 use outrider_state::jobs::cleanup::CleanupState;
@@ -83,10 +84,9 @@ fn a_group_runs_at_its_interval_and_missed_runs_are_one() {
 
 #[test]
 fn a_run_that_a_wrong_clock_put_off_for_a_year_is_due_and_an_hour_between_clocks_is_not() {
-    const HOUR: u64 = 3_600_000;
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
-    let id = group(&mut w, &[&vm], HOUR);
+    let id = group(&mut w, &[&vm], HOUR_MS);
     let next = |w: &World| w.state.groups[&id].next_run_ms;
     let run = |w: &mut World, now: u64| {
         let decided = decide(&w.state, &all(), &JobLimits::default(), now);
@@ -98,13 +98,13 @@ fn a_run_that_a_wrong_clock_put_off_for_a_year_is_due_and_an_hour_between_clocks
         w.state.apply(Command { at_ms: now, change: run });
         true
     };
-    let (today, in_a_year) = (HOUR * 10, HOUR * 9_000);
+    let (today, in_a_year) = (HOUR_MS * 10, HOUR_MS * 9_000);
     assert!(run(&mut w, in_a_year), "a leader's clock is a year ahead");
     assert!(next(&w).is_some_and(|at| at > in_a_year));
     assert!(run(&mut w, today), "the next leader's is right");
-    assert_eq!(next(&w), Some(today + HOUR));
-    assert!(!run(&mut w, today - HOUR), "one that is an hour behind runs nothing twice");
-    assert_eq!(next(&w), Some(today + HOUR));
+    assert_eq!(next(&w), Some(today + HOUR_MS));
+    assert!(!run(&mut w, today - HOUR_MS), "one that is an hour behind runs nothing twice");
+    assert_eq!(next(&w), Some(today + HOUR_MS));
 }
 
 #[test]
@@ -376,12 +376,10 @@ const MONDAY: u64 = 1_767_571_200_000;
 
 #[test]
 fn a_calendar_runs_at_its_times_within_its_window_and_not_while_the_group_is_paused() {
-    const HOUR: u64 = 3_600_000;
-    const DAY: u64 = 24 * HOUR;
     let mut w = World::new();
     w.now = MONDAY;
     let vm = w.vm(1, "hv1");
-    let id = group(&mut w, &[&vm], DAY);
+    let id = group(&mut w, &[&vm], DAY_MS);
     let found = w.state.groups.get_mut(&id).expect("made");
     found.schedule = Some(calendar::Schedule {
         rules: vec!["full sun at 12:00".into(), "daily at 22:00".into()],
@@ -396,24 +394,24 @@ fn a_calendar_runs_at_its_times_within_its_window_and_not_while_the_group_is_pau
         Some((kind, next_run_ms))
     };
     let incremental = BackupKind::Incremental;
-    assert_eq!(run(&w, MONDAY + 22 * HOUR - 1), None);
-    assert_eq!(run(&w, MONDAY + 22 * HOUR), Some((incremental, MONDAY + DAY + 22 * HOUR)));
+    assert_eq!(run(&w, MONDAY + 22 * HOUR_MS - 1), None);
+    assert_eq!(run(&w, MONDAY + 22 * HOUR_MS), Some((incremental, MONDAY + DAY_MS + 22 * HOUR_MS)));
     // The group missed its runs for two days, and noon is outside its backup window.
-    assert_eq!(run(&w, MONDAY + 2 * DAY + 12 * HOUR), None);
+    assert_eq!(run(&w, MONDAY + 2 * DAY_MS + 12 * HOUR_MS), None);
     assert_eq!(
-        run(&w, MONDAY + 2 * DAY + 20 * HOUR),
-        Some((incremental, MONDAY + 2 * DAY + 22 * HOUR))
+        run(&w, MONDAY + 2 * DAY_MS + 20 * HOUR_MS),
+        Some((incremental, MONDAY + 2 * DAY_MS + 22 * HOUR_MS))
     );
     // Sunday's run was due at noon and waits for the evening.
-    let sunday = MONDAY + 6 * DAY;
+    let sunday = MONDAY + 6 * DAY_MS;
     let found = w.state.groups.get_mut(&id).expect("made");
     found.next_run_ms = timing::next_run(found, sunday);
-    assert_eq!(found.next_run_ms, Some(sunday + 20 * HOUR));
-    assert_eq!(timing::first_run_after(found, sunday + 21 * HOUR), Some(sunday + 22 * HOUR));
-    assert_eq!(run(&w, sunday + 20 * HOUR), Some((BackupKind::Full, sunday + 22 * HOUR)));
+    assert_eq!(found.next_run_ms, Some(sunday + 20 * HOUR_MS));
+    assert_eq!(timing::first_run_after(found, sunday + 21 * HOUR_MS), Some(sunday + 22 * HOUR_MS));
+    assert_eq!(run(&w, sunday + 20 * HOUR_MS), Some((BackupKind::Full, sunday + 22 * HOUR_MS)));
     w.state.groups.get_mut(&id).expect("made").paused =
         Some(outrider_state::groups::change::PauseRecord { by: "op".into(), since_ms: 0 });
-    assert_eq!(run(&w, sunday + 20 * HOUR), None);
+    assert_eq!(run(&w, sunday + 20 * HOUR_MS), None);
 }
 
 #[test]

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use outrider_proto::time::MINUTE_MS;
 use outrider_state::facts::BackupKind;
 use outrider_state::groups::calendar::{Calendar, PlannedRun};
 use outrider_state::groups::{Group, NO_MORE_RUNS};
 
-const MINUTE_MS: u64 = 60_000;
 /// Longest time that a run may have waited for its backup window, minutes.
 const MAX_WAIT_MINUTES: u64 = 60 * 24 * 60;
 

@@ -1,9 +1,10 @@
 use outrider_proto::rpc::{agent_down, agent_up, storage_down};
+use outrider_proto::time::SECOND;
 
 use super::*;
 use crate::Round;
 use crate::alarm::AlarmCode;
-use crate::testing::{SECOND, TestLeader, proposals, to_agent, to_storage};
+use crate::testing::{TestLeader, proposals, to_agent, to_storage};
 
 fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) {
     leader

@@ -1,5 +1,7 @@
+use outrider_proto::time::HOUR;
+
 use super::*;
-use crate::testing::{HOUR, TestLeader};
+use crate::testing::TestLeader;
 
 fn begin(leader: &mut TestLeader, term: Option<u64>) -> Option<BackupRound> {
     let now = leader.now();

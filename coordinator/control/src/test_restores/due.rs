@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::source::is_guest;
+use outrider_proto::time::HOUR_MS;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
@@ -24,7 +25,6 @@ use crate::schedule::LeaderFacts;
 const MAX_CONCURRENT: usize = 2;
 /// Time after which a test restore that did not succeed is repeated. Most causes need a person.
 const RETRY_INTERVAL_MS: u64 = 24 * HOUR_MS;
-const HOUR_MS: u64 = 3_600_000;
 
 /// A test restore that starts now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,6 +208,7 @@ pub fn oldest_by_group(state: &State, overview: &ProtectionOverview) -> BTreeMap
 #[cfg(test)]
 mod tests {
     use outrider_proto::rpc::{self, agent_down, agent_up};
+    use outrider_proto::time::DAY_MS;
     use outrider_state::Change;
     use outrider_state::facts::DiskInfo;
     use outrider_state::groups::{BackupPolicy, NewGroup};
@@ -217,12 +218,10 @@ mod tests {
     use super::*;
     use crate::testing::{TestLeader, to_agent};
 
-    const DAY: u64 = 24 * HOUR_MS;
-
     fn rule(host: &str) -> TestRestorePolicy {
         let host = host.to_owned();
         TestRestorePolicy {
-            every_ms: 30 * DAY,
+            every_ms: 30 * DAY_MS,
             after_backup: false,
             host,
             folder: String::new(),
@@ -277,23 +276,23 @@ mod tests {
         let vms: Vec<_> = [(1, "hv1"), (2, "hv1"), (3, "hv2"), (4, "hv3")]
             .map(|(n, h)| backed_up(&mut w, n, h))
             .into();
-        assert_eq!(starts(&w, &all, DAY), [], "no group wants it");
+        assert_eq!(starts(&w, &all, DAY_MS), [], "no group wants it");
         group(&mut w, rule(""));
-        tested(&mut w, &vms[0], 2 * DAY, "");
-        tested(&mut w, &vms[2], DAY, "");
-        tested(&mut w, &vms[3], 3 * DAY, "");
+        tested(&mut w, &vms[0], 2 * DAY_MS, "");
+        tested(&mut w, &vms[2], DAY_MS, "");
+        tested(&mut w, &vms[3], 3 * DAY_MS, "");
         let at = |n: usize, host: &str| (vms[n].0.clone(), host.to_owned());
-        assert_eq!(starts(&w, &all, 4 * DAY), [at(1, "hv1")], "the others have passed");
-        assert_eq!(starts(&w, &all, 40 * DAY), [at(1, "hv1"), at(2, "hv2")]);
+        assert_eq!(starts(&w, &all, 4 * DAY_MS), [at(1, "hv1")], "the others have passed");
+        assert_eq!(starts(&w, &all, 40 * DAY_MS), [at(1, "hv1"), at(2, "hv2")]);
         let (vm, point) = &vms[1];
         let job = w.create(vm, test_restore(*point, "hv1")).expect("created");
-        assert_eq!(starts(&w, &all, 40 * DAY), [at(2, "hv2")], "there is room for one more");
+        assert_eq!(starts(&w, &all, 40 * DAY_MS), [at(2, "hv2")], "there is room for one more");
         w.create(&vms[2].0, test_restore(vms[2].1, "hv2")).expect("created");
-        assert_eq!(starts(&w, &all, 40 * DAY), []);
+        assert_eq!(starts(&w, &all, 40 * DAY_MS), []);
         // A VM that cannot be removed blocks its host only.
         let stuck = AttemptReport { data_safe: true, ..AttemptReport::default() };
         attempt(&mut w, job, stuck, None);
-        assert_eq!(starts(&w, &all, 40 * DAY), [at(3, "hv3")]);
+        assert_eq!(starts(&w, &all, 40 * DAY_MS), [at(3, "hv3")]);
     }
 
     #[test]
@@ -303,12 +302,12 @@ mod tests {
             let all = live(&["hv1", "hv2", "hv3"]);
             let vm = backed_up(&mut w, 1, "hv1");
             group(&mut w, TestRestorePolicy { after_backup, ..rule("") });
-            tested(&mut w, &vm, DAY, "");
-            assert_eq!(starts(&w, &all, 2 * DAY), []);
+            tested(&mut w, &vm, DAY_MS, "");
+            assert_eq!(starts(&w, &all, 2 * DAY_MS), []);
             let (job, epoch) = w.leased(&vm.0, "hv1");
             w.commit(job, epoch);
             w.finish(job, epoch, true, None);
-            assert_eq!(starts(&w, &all, 2 * DAY).len(), usize::from(after_backup));
+            assert_eq!(starts(&w, &all, 2 * DAY_MS).len(), usize::from(after_backup));
         }
     }
 
@@ -359,13 +358,13 @@ mod tests {
         let all = live(&["hv1", "hv2", "hv3"]);
         let vm = backed_up(&mut w, 1, "hv1");
         group(&mut w, rule(""));
-        tested(&mut w, &vm, 2 * DAY, "OUT-N-0025");
-        assert_eq!(starts(&w, &all, 3 * DAY - 1), []);
-        assert_eq!(starts(&w, &all, 3 * DAY).len(), 1);
-        assert_eq!(starts(&w, &all, DAY).len(), 1, "a clock was a day ahead");
-        tested(&mut w, &vm, 3 * DAY, "");
-        assert_eq!(starts(&w, &all, 33 * DAY - 1), []);
-        assert_eq!(starts(&w, &all, 33 * DAY).len(), 1);
+        tested(&mut w, &vm, 2 * DAY_MS, "OUT-N-0025");
+        assert_eq!(starts(&w, &all, 3 * DAY_MS - 1), []);
+        assert_eq!(starts(&w, &all, 3 * DAY_MS).len(), 1);
+        assert_eq!(starts(&w, &all, DAY_MS).len(), 1, "a clock was a day ahead");
+        tested(&mut w, &vm, 3 * DAY_MS, "");
+        assert_eq!(starts(&w, &all, 33 * DAY_MS - 1), []);
+        assert_eq!(starts(&w, &all, 33 * DAY_MS).len(), 1);
     }
 
     #[test]
@@ -376,30 +375,35 @@ mod tests {
         let (vm, _) = backed_up(&mut w, 1, "hv1");
         let id = group(&mut w, rule(""));
         let without_one = live(&["hv1", "hv2", "spare"]);
-        assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is unreachable");
+        assert_eq!(starts(&w, &without_one, DAY_MS), [], "hv3 is unreachable");
         let policy = BackupPolicy { test_restore: Some(rule("spare")), ..BackupPolicy::default() };
         w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
-        assert_eq!(starts(&w, &without_one, DAY), [(vm.clone(), "spare".to_owned())]);
+        assert_eq!(starts(&w, &without_one, DAY_MS), [(vm.clone(), "spare".to_owned())]);
         let full =
             Work::Backup { kind: BackupKind::Full, why: String::new(), point: PointId::random() };
         let job = w.create(&vm, full).expect("created");
-        assert_eq!(starts(&w, &all, DAY), []);
+        assert_eq!(starts(&w, &all, DAY_MS), []);
         w.apply(Change::Cancel { job, by: "ann".into() });
-        assert_eq!(starts(&w, &all, DAY).len(), 1);
+        assert_eq!(starts(&w, &all, DAY_MS).len(), 1);
         w.apply(Change::RetireHost { host: "spare".into(), by: "ann".into() });
-        assert_eq!(starts(&w, &all, DAY), [], "it leaves");
+        assert_eq!(starts(&w, &all, DAY_MS), [], "it leaves");
     }
 
     #[test]
     fn the_test_restore_age_of_a_group_is_that_of_its_worst_vm() {
         let mut w = World::new();
         let vms = [backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1")];
-        let id = group(&mut w, TestRestorePolicy { since_ms: 5 * DAY, ..rule("") });
-        let oldest =
-            |w: &World| oldest_by_group(&w.state, &ProtectionOverview::of(&w.state, 9 * DAY))[&id];
-        assert_eq!(oldest(&w), 5 * DAY, "no test restore has passed since the group requires it");
-        tested(&mut w, &vms[0], 7 * DAY, "");
-        tested(&mut w, &vms[1], 6 * DAY, "");
-        assert_eq!(oldest(&w), 6 * DAY);
+        let id = group(&mut w, TestRestorePolicy { since_ms: 5 * DAY_MS, ..rule("") });
+        let oldest = |w: &World| {
+            oldest_by_group(&w.state, &ProtectionOverview::of(&w.state, 9 * DAY_MS))[&id]
+        };
+        assert_eq!(
+            oldest(&w),
+            5 * DAY_MS,
+            "no test restore has passed since the group requires it"
+        );
+        tested(&mut w, &vms[0], 7 * DAY_MS, "");
+        tested(&mut w, &vms[1], 6 * DAY_MS, "");
+        assert_eq!(oldest(&w), 6 * DAY_MS);
     }
 }

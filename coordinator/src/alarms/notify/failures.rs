@@ -11,6 +11,7 @@ use outrider_control::alarm::AlarmCode;
 use outrider_control::alarm::AlarmCode::*;
 use outrider_proto::error_code as error;
 use outrider_proto::ids::VmKey;
+use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_state::Change;
 use outrider_state::groups::change::PauseRecord;
 use outrider_state::inventory::guardians::GuardianReport;
@@ -19,7 +20,7 @@ use outrider_state::jobs::{AttemptReport, Work};
 use outrider_state::points::unusual_change;
 use outrider_state::storage::disks::DiskState;
 use outrider_state::testing::{add_target, attempt, sighting, store_copy};
-use scene::{DAY, HOUR, Scene};
+use scene::Scene;
 
 type Harm = fn(&mut Scene);
 
@@ -45,35 +46,35 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
             s.fail(&error::STORAGE_FULL);
         }
     }),
-    ("the schedule does not run", BackupLate, |s| s.w.now += 2 * DAY),
+    ("the schedule does not run", BackupLate, |s| s.w.now += 2 * DAY_MS),
     ("a backup waits for ever", BackupLate, |s| {
         s.w.backup(&s.vm).expect("created");
-        s.w.now += 2 * DAY;
+        s.w.now += 2 * DAY_MS;
     }),
     ("a backup hangs", BackupLate, |s| {
         s.w.leased(&s.vm, "hv1");
-        s.w.now += 2 * DAY;
+        s.w.now += 2 * DAY_MS;
     }),
     ("the day's backup is cancelled", BackupLate, |s| {
-        s.w.now += DAY;
+        s.w.now += DAY_MS;
         let job = s.w.backup(&s.vm).expect("created");
         s.w.apply(Change::Cancel { job, by: "ann".into() });
-        s.w.now += 7 * HOUR;
+        s.w.now += 7 * HOUR_MS;
     }),
     ("the old host commits after a migration", BackupLate, |s| {
-        s.w.now += 2 * DAY;
+        s.w.now += 2 * DAY_MS;
         let (job, epoch) = s.w.leased(&s.vm, "hv1");
         s.w.place(&s.vm, "hv2");
         s.w.commit(job, epoch);
     }),
     ("a wrong clock dated the newest point into the future", BackupLate, |s| {
-        s.w.now += 30 * DAY;
+        s.w.now += 30 * DAY_MS;
         s.back_up();
-        s.w.now -= 28 * DAY;
+        s.w.now -= 28 * DAY_MS;
     }),
     ("a new VM misses its first run", BackupMissing, |s| {
         s.vm = s.w.vm(2, "hv1");
-        s.w.now += 2 * DAY;
+        s.w.now += 2 * DAY_MS;
     }),
     ("the VM leaves its group behind in another cluster", BackupMissing, |s| {
         s.w.attach("far", "other");
@@ -90,11 +91,11 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
     }),
     ("a pause is forgotten", BackupStopped, |s| {
         s.w.state.groups.values_mut().for_each(|g| g.paused = Some(PauseRecord { by: "ann".into(), since_ms: 1 }));
-        s.w.now += 4 * DAY;
+        s.w.now += 4 * DAY_MS;
     }),
     ("the pause of one VM is forgotten", BackupStopped, |s| {
         s.w.apply(Change::PauseVm { vm: s.vm.clone(), by: Some("ann".into()) });
-        s.w.now += 4 * DAY;
+        s.w.now += 4 * DAY_MS;
     }),
     ("a move to another cluster is not confirmed", VmMoved, |s| {
         s.w.apply(Change::VmGone { vm: s.vm.clone() });
@@ -102,11 +103,11 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
     }),
     ("the VM stays away", BackupStopped, |s| {
         s.w.apply(Change::VmGone { vm: s.vm.clone() });
-        s.w.now += 4 * DAY;
+        s.w.now += 4 * DAY_MS;
     }),
     ("the only point is damaged", PointDamaged, |s| s.damage(&[s.point])),
     ("the newest point is damaged, and the one before is too old", PointDamaged, |s| {
-        s.w.now += 2 * DAY;
+        s.w.now += 2 * DAY_MS;
         let newest = s.back_up();
         s.damage(&[newest]);
     }),
@@ -128,7 +129,7 @@ const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
 #[rustfmt::skip]
 const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
-    ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
+    ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY_MS; s.back_up(); }),
     ("imported history is not copied off-site", ImportNotCopied, |s| {
         let former_copy = Some(outrider_state::points::imports::FormerCopy::Mutable);
         let (by, why) = Default::default();
@@ -140,19 +141,19 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         store_copy(&mut s.w, target, s.point);
     }),
     ("an objective is missed", ObjectiveMissed, |s| {
-        s.w.state.groups.values_mut().for_each(|g| g.objectives.max_copy_age_ms = HOUR);
-        s.w.now += 2 * HOUR;
+        s.w.state.groups.values_mut().for_each(|g| g.objectives.max_copy_age_ms = HOUR_MS);
+        s.w.now += 2 * HOUR_MS;
     }),
     ("a cleanup fails", HostNotClean, |s| {
         s.leave_checkpoint();
         let job = s.w.create(&s.vm, Work::Cleanup { why: String::new() }).expect("created");
         attempt(&mut s.w, job, AttemptReport::default(), None);
     }),
-    ("another product forgets a checkpoint", CheckpointOld, |s| s.survey(1, Some(DAY), false)),
-    ("a checkpoint without a date stays", CheckpointOld, |s| { s.survey(1, Some(0), false); s.w.now += 25 * HOUR; }),
-    ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR; }),
+    ("another product forgets a checkpoint", CheckpointOld, |s| s.survey(1, Some(DAY_MS), false)),
+    ("a checkpoint without a date stays", CheckpointOld, |s| { s.survey(1, Some(0), false); s.w.now += 25 * HOUR_MS; }),
+    ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR_MS; }),
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
-    ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
+    ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR_MS; }),
     ("a rollback cannot finish its write", WriteUnfinished, Scene::hide_disks),
     ("a guest encrypts its files", UnusualChange, |s| {
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
@@ -165,7 +166,7 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
             compare_with: Some(s.point),
         };
         s.w.state.changes.pending.insert(s.vm.clone(), (s.point, open));
-        s.w.now += 2 * HOUR;
+        s.w.now += 2 * HOUR_MS;
     }),
     ("an old key file is put back", KeyFileOutdated, |s| {
         s.w.apply(Change::CreateKeys(Box::new(outrider_state::testing::keys())));

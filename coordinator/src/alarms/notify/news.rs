@@ -220,10 +220,9 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use outrider_control::alarm::AlarmCode;
+    use outrider_proto::time::MINUTE;
 
     use super::*;
-
-    const MINUTE: Duration = Duration::from_secs(60);
 
     fn alarm(object: &str) -> Alarm {
         Alarm::new(AlarmCode::StorageOffline, object, format!("{object} is away"), "start it")

@@ -11,6 +11,7 @@ use outrider_control::schedule::timing;
 use outrider_control::wire;
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use outrider_settings::ranges::check_lock;
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::groups::Group;
@@ -27,7 +28,6 @@ use crate::api::refused;
 
 /// Maximum number of runs in a preview.
 const MAX_PREVIEWED_RUNS: usize = 1_000;
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl OperatorService {
     fn keys_of_group(&self, own: bool) -> Result<GroupKeys, Status> {

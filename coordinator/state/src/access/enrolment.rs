@@ -261,20 +261,19 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::HOUR_MS;
     use proptest::prelude::*;
 
     use super::*;
     use crate::testing::World;
     use crate::{Change, Outcome, Refusal};
 
-    const HOUR: u64 = 3_600_000;
-
     fn new_token(n: u8, uses: u32) -> NewToken {
         NewToken {
             public_key: [n; 32],
             role: Role::Node,
             name: None,
-            valid_ms: HOUR,
+            valid_ms: HOUR_MS,
             uses,
             replace: false,
             by: "ann".into(),
@@ -356,7 +355,7 @@ mod tests {
         world.apply(Change::RevokeToken { public_key: [2; 32], by: "bob".into() });
         let text = refusal(enrol(&mut world, 2, "n", "k")).to_string();
         assert!(text.contains("revoked by bob"), "{text}");
-        world.now += HOUR + 5 * 60_000;
+        world.now += HOUR_MS + 5 * 60_000;
         let text = refusal(enrol(&mut world, 1, "n", "k")).to_string();
         assert!(text.contains("expired") && text.contains("5m"), "{text}");
         // After that time the token is forgotten, and then unknown.
@@ -387,7 +386,7 @@ mod tests {
             2 => (0u8..4, 0u32..4, any::<bool>()).prop_map(|(t, u, r)| Act::Create(t, u, r)),
             1 => (0u8..4).prop_map(Act::Revoke),
             8 => (0u8..4, 0u8..4, 0u8..3).prop_map(|(t, n, k)| Act::Enrol(t, n, k)),
-            1 => (0u64..HOUR / 2).prop_map(Act::Wait),
+            1 => (0u64..HOUR_MS / 2).prop_map(Act::Wait),
         ]
     }
 

@@ -521,9 +521,9 @@ impl UserDirectory {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use outrider_proto::time::HOUR_MS;
 
-    const HOUR: u64 = 3_600_000;
+    use super::*;
 
     fn with_user(name: &str) -> UserDirectory {
         let mut people = UserDirectory::default();
@@ -541,7 +541,7 @@ mod tests {
 
     fn begin(people: &mut UserDirectory, digest: &str, now: u64) {
         let (digest, user) = (digest.to_owned(), "ann".to_owned());
-        let begin = UserChange::BeginSession { digest, user, valid_ms: HOUR };
+        let begin = UserChange::BeginSession { digest, user, valid_ms: HOUR_MS };
         people.change(begin, now).expect("a user");
     }
 
@@ -550,8 +550,8 @@ mod tests {
         let mut people = with_user("ann");
         begin(&mut people, "a", 10);
         begin(&mut people, "b", 20);
-        assert!(people.session("a", 10 + HOUR - 1).is_some());
-        assert!(people.session("a", 10 + HOUR).is_none(), "its time is over");
+        assert!(people.session("a", 10 + HOUR_MS - 1).is_some());
+        assert!(people.session("a", 10 + HOUR_MS).is_none(), "its time is over");
         let password = Some("other".to_owned());
         let change = |keep: Option<&str>| UserChange::ChangeUser {
             name: "ann".into(),
@@ -569,7 +569,7 @@ mod tests {
     fn a_setup_link_works_once_and_expires() {
         let mut directory = UserDirectory::default();
         let link =
-            |digest: &str| UserChange::CreateSetupLink { digest: digest.into(), valid_ms: HOUR };
+            |digest: &str| UserChange::CreateSetupLink { digest: digest.into(), valid_ms: HOUR_MS };
         let first = |digest: &str| UserChange::AddFirstUser {
             digest: digest.into(),
             name: "ann".into(),
@@ -580,8 +580,8 @@ mod tests {
         directory.change(link("old"), 0).expect("no user yet");
         directory.change(link("new"), 0).expect("no user yet");
         assert_eq!(directory.change(first("old"), 1), invalid, "replaced");
-        assert_eq!(directory.change(first("new"), HOUR), invalid, "expired");
-        directory.change(first("new"), HOUR - 1).expect("valid");
+        assert_eq!(directory.change(first("new"), HOUR_MS), invalid, "expired");
+        directory.change(first("new"), HOUR_MS - 1).expect("valid");
         assert_eq!(directory.users["ann"].role, UserRole::Admin);
         assert_eq!(directory.change(first("new"), 2), Err(UserRefusal::HasUsers));
         assert_eq!(directory.change(link("third"), 2), Err(UserRefusal::HasUsers));
@@ -606,16 +606,16 @@ mod tests {
             digest: digest.into(),
             name: "grafana".into(),
             role: UserRole::Viewer,
-            valid_ms: HOUR,
+            valid_ms: HOUR_MS,
             by: "ann".into(),
             ancestors: BTreeSet::new(),
             groups: BTreeSet::new(),
         };
         people.change(add("x"), 0).expect("new");
         assert!(matches!(people.change(add("y"), 1), Err(UserRefusal::TokenExists(_))));
-        assert!(people.token("x", HOUR - 1).is_some() && people.token("x", HOUR).is_none());
-        people.change(add("y"), HOUR).expect("the old one has ended");
-        people.change(UserChange::RemoveToken { name: "grafana".into() }, HOUR).expect("there");
+        assert!(people.token("x", HOUR_MS - 1).is_some() && people.token("x", HOUR_MS).is_none());
+        people.change(add("y"), HOUR_MS).expect("the old one has ended");
+        people.change(UserChange::RemoveToken { name: "grafana".into() }, HOUR_MS).expect("there");
         assert!(people.tokens.is_empty());
 
         let issuer = ExternalSubject::DIRECTORY_PREFIX.to_owned();

@@ -20,6 +20,7 @@ use blackout::Blackout;
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
+use outrider_proto::time::DAY_MS;
 use outrider_proto::time_window::{TimeWindow, TimeWindowError};
 use rules::{DaySelection, Recurrence, ScheduleRule};
 use serde::{Deserialize, Serialize};
@@ -32,7 +33,6 @@ const HORIZON_DAYS: u32 = 9 * 366;
 /// Maximum number of texts of one kind in a schedule, and maximum characters in one of them.
 const MAX_RULES: usize = 50;
 const MAX_RULE_LEN: usize = 200;
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A group's schedule, as stored and displayed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,14 +4,13 @@ mod streams;
 mod verdicts;
 
 use outrider_proto::ids::CleanupTaskId;
+use outrider_proto::time::HOUR_MS;
 
 use super::*;
 use crate::groups::change::{GroupChange, GroupEdit, MemberFilters};
 use crate::retention::{DeleteMode, RetentionChange};
 use crate::testing::{World, add_target, back_up_compared, backed_up, sighting, store_copy};
 use crate::{Change, Outcome, levels};
-
-const HOUR_MS: u64 = 3_600_000;
 
 /// A VM whose group keeps three points, and a target with the policy `p` for it.
 struct Scene {

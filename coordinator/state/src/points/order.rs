@@ -98,6 +98,8 @@ pub fn taken_by(history: &[&Point]) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::DAY_MS;
+
     use super::*;
     use crate::testing::World;
     use crate::{Change, Outcome, levels};
@@ -116,7 +118,6 @@ mod tests {
 
     #[test]
     fn a_point_from_a_clock_that_was_ahead_is_not_the_latest_one() {
-        const DAY: u64 = 86_400_000;
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: levels::HOLDS });
         let vm = w.vm(1, "hv1");
@@ -127,15 +128,15 @@ mod tests {
             w.finish(job, epoch, true, None);
             point
         };
-        let points = [back_up(DAY), back_up(31 * DAY), back_up(2 * DAY)];
+        let points = [back_up(DAY_MS), back_up(31 * DAY_MS), back_up(2 * DAY_MS)];
         let history = w.state.history(&vm);
         assert_eq!(history.iter().map(|point| point.id).collect::<Vec<_>>(), points);
         assert_eq!(w.state.latest(&vm).map(|point| point.id), Some(points[2]));
         let times = taken_by(&history);
-        assert!(times[1] == times[2] && times[2] < 3 * DAY, "{times:?}");
-        let misdated = w.state.candidates(&vm, 3 * DAY).into_iter().map(|point| point.misdated);
+        assert!(times[1] == times[2] && times[2] < 3 * DAY_MS, "{times:?}");
+        let misdated = w.state.candidates(&vm, 3 * DAY_MS).into_iter().map(|point| point.misdated);
         assert_eq!(Vec::from_iter(misdated), [false, true, false]);
-        let backdated = w.state.date_conflicts(40 * DAY).backdated;
+        let backdated = w.state.date_conflicts(40 * DAY_MS).backdated;
         assert_eq!(backdated, [points[2]].into(), "it may be of a clock that was behind");
     }
 }

@@ -1,13 +1,13 @@
 //! What is removed when it is old, and what stays forever.
 
+use outrider_proto::time::DAY_MS;
+
 use super::*;
 use crate::pruning::{MIN_KEPT_ATTEMPTS, outdated};
 
-const DAY: u64 = 24 * 3_600_000;
-
 /// Removes all entries that ended up to now.
 fn prune(w: &mut World) {
-    w.now += DAY;
+    w.now += DAY_MS;
     let prune = outdated(&w.state, w.now);
     w.apply(Change::Prune(Box::new(prune)));
 }

@@ -123,9 +123,9 @@ pub fn unix_now() -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use outrider_proto::time::DAY;
 
-    const DAY: Duration = Duration::from_secs(86_400);
+    use super::*;
 
     fn validity(days: u64) -> Validity {
         let (begin, end) =

@@ -104,12 +104,12 @@ impl Drop for RequestEntry<'_> {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
+    use outrider_proto::time::HOUR;
     use tokio::time::sleep;
 
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(30);
-    const HOUR: Duration = Duration::from_secs(3600);
 
     async fn answer_after(time: Duration) -> Result<(), ()> {
         sleep(time).await;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use outrider_proto::time::HOUR_MS;
+
 use crate::format::{self, Digest, ObjectKind, ObjectName};
 use crate::objects::StoredObject;
-use crate::repository::HOUR_MS;
 use crate::{OffsiteError, Repository};
 
 /// For how long others respect a lease, by the target's clock.

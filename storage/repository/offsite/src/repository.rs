@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 use outrider_proto::ids::FabricId;
 use outrider_proto::target::Usage;
+use outrider_proto::time::HOUR_MS;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -16,7 +17,6 @@ use crate::{OffsiteError, RepositoryId, TargetConfig, blocking};
 
 /// With a greater difference between the target's clock and this machine's, one of them is wrong.
 const MAX_CLOCK_SKEW_MS: u64 = 24 * HOUR_MS;
-pub(crate) const HOUR_MS: u64 = 3_600_000;
 
 /// The recovery points of one fabric in one target. Clones share everything. All calls may run at
 /// the same time, also in several processes, and may be cancelled by dropping them.

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::time::DAY;
 use outrider_tests::config::{ConfigWriter, QemuHost};
-use outrider_tests::fabric::DAY;
 use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::process::Process;
 use outrider_tests::restores::OldFile;

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use outrider_prerequisites::{have, program};
 use outrider_proto::role::Role;
+use outrider_proto::time::DAY;
 use outrider_tests::Fabric;
 use outrider_tests::binary::outrider;
-use outrider_tests::fabric::{DAY, free_address};
+use outrider_tests::fabric::free_address;
 use outrider_tests::power::machine::{AttachedDisk, MACHINE_TIMEOUT, Machine, Port, Tools};
 use outrider_tests::power::site::strip;
 use outrider_tests::wait::within;

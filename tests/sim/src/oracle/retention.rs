@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-const DAY_MS: u64 = 86_400_000;
+use outrider_proto::time::DAY_MS;
+
 const ALWAYS_KEPT: usize = 3;
 
 /// The options of `group retention set` that stories use. Days begin at midnight UTC.

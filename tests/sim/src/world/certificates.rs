@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use outrider_process::identity::Validity;
+use outrider_proto::time::DAY;
 
 use super::World;
 use super::vms::HOSTS;
-
-const DAY: Duration = Duration::from_secs(86_400);
 
 impl World {
     /// Renews what is due, after time has passed or a clock has changed.

@@ -8,6 +8,7 @@ use outrider_client::{JobProgress, has_ended};
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::page::FANOUT;
 use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::time::HOUR;
 use outrider_proto::{rpc, ticket};
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +24,6 @@ const SHAPE: &str = r#"{"seed": 1, "coordinators": 1, "nodes": 1, "replicas": 1,
     "pgs": 1, "vms": 1, "clustered": true, "delete_delay_minutes": 0}"#;
 const VM: &str = "large";
 const GROUP: &str = "nightly";
-const HOUR: Duration = Duration::from_secs(3600);
 /// Garbage collection waits for the attempts that it finds running, so it sweeps at these times.
 const MIGRATION_HOUR: u64 = 26;
 const RETURN_HOUR: u64 = 2 * MIGRATION_HOUR;

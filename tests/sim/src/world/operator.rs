@@ -12,6 +12,7 @@ use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::retention_client::RetentionClient;
 use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
 use outrider_proto::rpc::{self, LayoutAction};
+use outrider_proto::time::DAY_MS;
 use tonic::Status;
 
 use super::World;
@@ -20,7 +21,6 @@ use crate::oracle::retention::KeepRule;
 use crate::storage::DiskFault;
 use crate::story::Command;
 
-const DAY_MS: u64 = 86_400_000;
 const OPERATOR: &str = "operator";
 
 impl World {

@@ -7,14 +7,13 @@ use outrider_client::has_ended;
 use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_lab::{Fault, FaultKind};
 use outrider_proto::rpc;
+use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_terminal::{CommandError, output};
 
 use super::write;
 use crate::fabric::LabDemo;
 use crate::processes::Processes;
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
 /// Of UTC.
 const BACKUP_HOUR: u64 = 22;
 const NIGHTLY_BYTES: u64 = 128 << 10;

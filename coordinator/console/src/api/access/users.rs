@@ -7,13 +7,13 @@ use outrider_api::access::{
 use outrider_api::list;
 use outrider_coordinator::api::operator::access::users;
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 
 use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
 use crate::http::route::Route;
 
-const DAY_MS: u64 = 24 * 3_600_000;
 const MAX_TOKEN_DAYS: u64 = 366;
 
 pub(crate) fn routes() -> Vec<Route> {

@@ -6,6 +6,7 @@ use outrider_api::reports::{
     BackupStatistics, BackupTotals, PeriodTotals, StatisticsAnswer, StatisticsQuery,
 };
 use outrider_proto::ids::VmKey;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::jobs::statistics::{BackupSums, MAX_MONTHS, month_of};
 
@@ -13,7 +14,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
 use crate::http::spreadsheet;
 
-const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days that are listed.
 const LISTED_DAYS: u64 = 30;
 

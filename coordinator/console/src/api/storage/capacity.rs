@@ -2,13 +2,13 @@
 
 use outrider_api::storage::StorageCapacity;
 use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 
 use crate::console::Console;
 
 /// The recovery points of so many days are used to estimate how fast storage fills.
 const GROWTH_DAYS: u64 = 7;
-const DAY_MS: u64 = 24 * 3_600_000;
 /// How long that estimate is reused. It reads all recovery points, and changes slowly.
 const GROWTH_MAX_AGE_MS: u64 = 10 * 60_000;
 

@@ -1,5 +1,6 @@
 //! Rule F17: a VM that moves to another cluster.
 
+use outrider_proto::time::HOUR_MS;
 use outrider_state::facts::DiskInfo;
 use outrider_state::levels;
 
@@ -8,7 +9,6 @@ use crate::alarm::AlarmCode;
 use crate::protection::ProtectionOverview;
 
 const HOSTS: [&str; 3] = ["hv1", "hv2", "hv3"];
-const HOUR_MS: u64 = 3_600_000;
 
 fn with_disk(vm: &VmKey, host: &str, disk: &str) -> VmInstance {
     let mut instance = clustered(vm, host);

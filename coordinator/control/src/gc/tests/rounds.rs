@@ -3,12 +3,13 @@
 use outrider_proto::ids::{ChunkId, PointId, VmGuid, VmIncarnation};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::agent_up;
+use outrider_proto::time::HOUR;
 use outrider_state::Outcome;
 
 use super::*;
 use crate::Round;
 use crate::alarm::AlarmCode;
-use crate::testing::{HOUR, NODES, TestLeader, to_storage};
+use crate::testing::{NODES, TestLeader, to_storage};
 
 fn root_of(point: PointId, job: JobId, taken_unix_ms: u64) -> Root {
     Root {

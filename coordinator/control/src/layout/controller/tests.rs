@@ -1,10 +1,11 @@
 use outrider_proto::rpc::LayoutSeen;
+use outrider_proto::time::{HOUR, SECOND};
 
 use super::*;
 use crate::Round;
 use crate::alarm::AlarmCode;
 use crate::state_backups::{Objection, StateBackupController};
-use crate::testing::{HOUR, SECOND, TestLeader, proposals};
+use crate::testing::{TestLeader, proposals};
 
 fn changes(leader: &mut TestLeader) -> Vec<Change> {
     let actions = leader.round(Round::Dispatch);

@@ -1,10 +1,11 @@
 use outrider_proto::rpc::{DiskHealth, PathFault, StorageStatus};
+use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::Change;
 use outrider_state::storage::desired_layout::LayoutChange;
 
 use super::*;
 use crate::Round;
-use crate::testing::{HOUR, SECOND, TestLeader};
+use crate::testing::TestLeader;
 
 fn status(probe_ms: u64, waiting_s: u64, unreachable: &[&str]) -> Option<StorageStatus> {
     let (probe_us, waiting_ms) = (vec![probe_ms * 1000; 4], waiting_s * 1000);

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use outrider_proto::time::SECOND;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -10,8 +11,6 @@ use crate::health::diagnosis::outlier;
 use crate::health::{CHECKS_BEFORE_HANDOVER, FlushHistory, HealthReport, millis};
 use crate::latency::LatencyMeter;
 use crate::peers::MemberFacts;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Draws the time of a flush.
 type Disk = fn(&mut StdRng) -> Duration;

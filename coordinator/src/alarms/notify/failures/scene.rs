@@ -14,6 +14,7 @@ use outrider_control::settings::OrphanLimits;
 use outrider_proto::error_code::ErrorCode;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
+use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_raft::peers::{MemberFacts, PeerView};
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::jobs::AttemptReport;
@@ -27,9 +28,6 @@ use crate::alarms::notify::POLL_INTERVAL;
 use crate::alarms::notify::news::AlarmHistory;
 use crate::config::AlertsConfig;
 use crate::config::pace::NotificationTimes;
-
-pub(super) const HOUR: u64 = 3_600_000;
-pub(super) const DAY: u64 = 24 * HOUR;
 
 pub(super) struct Scene {
     pub(super) w: World,
@@ -49,11 +47,11 @@ impl Scene {
     /// Three hosts, storage nodes and coordinators, and a VM whose daily backup has just run.
     pub(super) fn healthy() -> Self {
         let mut w = World::new();
-        w.now = 100 * DAY;
+        w.now = 100 * DAY_MS;
         w.apply(Change::RaiseLevel { level: LEVEL });
         let (host, folder) = Default::default();
         let proof = TestRestorePolicy {
-            every_ms: 30 * DAY,
+            every_ms: 30 * DAY_MS,
             after_backup: false,
             host,
             folder,
@@ -66,7 +64,7 @@ impl Scene {
             vms: [].into(),
             patterns: vec!["vm*".into()],
             policy: BackupPolicy {
-                every_ms: DAY,
+                every_ms: DAY_MS,
                 test_restore: Some(proof),
                 ..BackupPolicy::default()
             },
@@ -137,7 +135,11 @@ impl Scene {
             alarms::rules::members::key_files(&self.members, state),
             alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
             alarm_rules::of_vms(state, &overview, now),
-            self.watch.alarms(state, &OrphanLimits { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
+            self.watch.alarms(
+                state,
+                &OrphanLimits { checkpoint_ms: DAY_MS, merge_ms: 4 * HOUR_MS },
+                now,
+            ),
             self.writes.alarms(),
             Vec::from_iter(ClockOffset { ms: self.host_clock_ms, error_ms: 1 }.alarm("host/hv1")),
         ]

@@ -4,6 +4,7 @@ use outrider_control::restores::{self, HostFacts, PlanInputs};
 use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
+use outrider_proto::time::WEEK_MS;
 use outrider_state::facts::DiskInfo;
 use outrider_state::groups::{BackupPolicy, NewGroup};
 use outrider_state::inventory::hosts::Host;
@@ -502,7 +503,6 @@ fn the_name_of_a_copy_without_points_is_refused_with_its_id_and_that_of_the_lost
 
 #[test]
 fn a_group_leaves_out_the_vms_that_were_deleted_earlier_but_never_all_of_them() {
-    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
     let mut w = World::new();
     let [deleted, lost] = [1, 2].map(|number| backed_up(&mut w, number, "hv1", 1).0);
     group(&mut w);

@@ -4,6 +4,7 @@ use outrider_api::copy_loss::{check_losses, describe_losses};
 use outrider_proto::ids::{GroupId, PointId, TargetId};
 use outrider_proto::rpc;
 use outrider_proto::target::Usage;
+use outrider_proto::time::DAY_MS;
 use outrider_settings::target::CopySelection;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
@@ -18,7 +19,6 @@ use super::{losses, refusal, view};
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 
-const DAY_MS: u64 = 24 * 3_600_000;
 const DEFAULT_ALARM_AFTER_MS: u64 = DAY_MS;
 const DEFAULT_HOLD_MS: u64 = 14 * DAY_MS;
 /// Number of days from whose backups the daily cost is estimated.

@@ -1,5 +1,6 @@
 //! Compares calendars with results worked out by hand, and with a model that checks every minute.
 
+use outrider_proto::time::MINUTE_MS;
 use proptest::prelude::*;
 
 use super::*;
@@ -237,7 +238,6 @@ proptest! {
     #[test]
     fn a_calendar_is_what_a_look_at_each_minute_finds((days, times, hours, blackouts) in parts()) {
         const NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-        const MINUTE: u64 = 60_000;
         let clock = |minute: &u64| format!("{:02}:{:02}", minute / 60, minute % 60);
         let begin = ms("2026-01-01T00:00:00Z");
         let names: Vec<_> = days.iter().map(|day| NAMES[*day]).collect();
@@ -263,7 +263,7 @@ proptest! {
                 Some((from, to)) => minute >= from || minute < to,
             };
             if owed && runs && opened {
-                expected.push(begin + passed * MINUTE);
+                expected.push(begin + passed * MINUTE_MS);
                 owed = false;
             }
         }

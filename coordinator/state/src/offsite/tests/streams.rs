@@ -2,13 +2,12 @@
 
 use outrider_postgres::{Admission, BaseBackup, LogEntry, SegmentRun, WalPosition};
 use outrider_proto::ids::{FabricId, VmGuid};
+use outrider_proto::time::DAY_MS;
 
 use super::*;
 use crate::facts::DiskInfo;
 use crate::inventory::vms::VmReport;
 use crate::retention::locks::ReportedLock;
-
-const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Its `vm` is a stream with a WAL archive. The target gets only latest points, and keeps five.
 fn scene() -> Scene {

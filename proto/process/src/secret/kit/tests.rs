@@ -1,9 +1,6 @@
-use std::time::Duration;
-
 use super::*;
 use outrider_proto::role::Role;
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
+use outrider_proto::time::DAY;
 
 fn kit() -> RecoveryKit {
     let fabric = FabricId::random();

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use outrider_offsite::{OffsiteError, initialize};
+use outrider_proto::time::DAY;
 use parking_lot::Mutex;
 
-use crate::fixture::{DAY, TestPoint, config, locked, open};
+use crate::fixture::{TestPoint, config, locked, open};
 use crate::proxy::{Proxy, Reply, Request};
 
 const LOCK_DATE: &str = "x-ms-immutability-policy-until-date";

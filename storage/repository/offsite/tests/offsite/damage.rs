@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use outrider_offsite::{OffsiteError, Repository};
+use outrider_proto::time::DAY;
 use parking_lot::Mutex;
 
 use crate::buckets::Case;
-use crate::fixture::{DAY, TestPoint, locked, open};
+use crate::fixture::{TestPoint, locked, open};
 use crate::proxy::{Reply, Request};
 
 /// Copies a point, and returns the path and the content of each new pack.

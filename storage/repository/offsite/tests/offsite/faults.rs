@@ -12,6 +12,7 @@ use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
 use outrider_process::identity::ring_provider;
 use outrider_process::io::text::url_encoded;
 use outrider_proto::ids::FabricId;
+use outrider_proto::time::{DAY, HOUR};
 use parking_lot::Mutex;
 use ring::hmac;
 use rustls::ServerConfig;
@@ -22,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::buckets::Case;
-use crate::fixture::{self, DAY, HOUR, SkewedClock, TestPoint, locked, open, point_ids};
+use crate::fixture::{self, SkewedClock, TestPoint, locked, open, point_ids};
 use crate::proxy::{Reply, Request};
 
 /// The whole life of two points, and the proof that the remaining one is intact.

@@ -22,8 +22,6 @@ use outrider_proto::target::Immutability;
 use outrider_repository::{BackendError, ReadBackend};
 use parking_lot::Mutex;
 
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) const FABRIC: FabricId = FabricId::from_bytes([7; 16]);
 const CHUNK_BYTES: usize = 1000;
 /// Ten chunks fill a pack.

@@ -6,9 +6,10 @@ use outrider_offsite::{OffsiteError, Repository, TargetConfig, initialize};
 use outrider_proto::record::{Header, Record};
 use outrider_proto::rpc::CopyNote;
 use outrider_proto::target::{TargetUrl, Usage};
+use outrider_proto::time::DAY;
 use tempfile::TempDir;
 
-use crate::fixture::{DAY, SkewedClock, TestPoint, config, files, locked, open, point_ids};
+use crate::fixture::{SkewedClock, TestPoint, config, files, locked, open, point_ids};
 
 pub(crate) async fn folder() -> (TempDir, TargetConfig) {
     let dir = tempfile::tempdir().unwrap();

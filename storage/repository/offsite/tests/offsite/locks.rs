@@ -7,10 +7,11 @@ use outrider_harness::object_store::BUCKET;
 use outrider_offsite::{OffsiteError, TargetConfig, initialize};
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::target::Immutability;
+use outrider_proto::time::{DAY, HOUR};
 use parking_lot::Mutex;
 
 use crate::buckets::Case;
-use crate::fixture::{DAY, HOUR, SkewedClock, TestPoint, locked, open, point_ids};
+use crate::fixture::{SkewedClock, TestPoint, locked, open, point_ids};
 use crate::proxy::{Reply, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

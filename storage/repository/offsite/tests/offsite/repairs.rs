@@ -6,8 +6,9 @@ use std::time::SystemTime;
 
 use outrider_offsite::{Repository, TargetConfig};
 use outrider_proto::ids::PointId;
+use outrider_proto::time::HOUR;
 
-use crate::fixture::{HOUR, TestPoint, files, open};
+use crate::fixture::{TestPoint, files, open};
 use crate::folders::{flip_byte, folder};
 
 async fn without_cache(config: &TargetConfig) -> Repository {

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use outrider_offsite::{DeletionObstacle, KnownCopies, OffsiteError, Repository, TargetConfig};
 use outrider_proto::rpc::CopyNote;
+use outrider_proto::time::DAY;
 
 use crate::buckets::Case;
-use crate::fixture::{DAY, FABRIC, SkewedClock, TestPoint, files, locked, open};
+use crate::fixture::{FABRIC, SkewedClock, TestPoint, files, locked, open};
 use crate::folders::{flip_byte, folder};
 use crate::proxy::{Reply, Request};
 

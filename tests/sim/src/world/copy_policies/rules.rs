@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{GroupId, PointId, TargetId, VmKey};
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 
-const DAY_MS: u64 = 86_400_000;
 /// The newest copies of a VM that stay under any policy.
 const MIN_COPIES: usize = 3;
 /// Time between a checkpoint and the agent's reading of its clock.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_proto::time::{DAY, HOUR, MINUTE};
 use outrider_state::jobs::{Job, Work};
 use tokio::time::{Instant, sleep};
 
@@ -10,9 +11,6 @@ use super::Staff;
 use crate::runtime;
 use crate::year::story::hosts_of;
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(86_400);
 const MORNING_HOUR: u32 = 9;
 const CLOSING_HOUR: u32 = 19;
 /// By how much timers advance in a jump of the dates. More would be an outage in the report.

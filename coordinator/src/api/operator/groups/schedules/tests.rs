@@ -1,11 +1,11 @@
 //! Tests that an edit of a schedule moves no run that it does not name.
 
+use outrider_proto::time::{DAY_MS, HOUR_MS};
+
 use super::*;
 
-const HOUR: u64 = 3_600_000;
-const DAY: u64 = 24 * HOUR;
 /// 2026-03-02, midnight in UTC.
-const START: u64 = 20_514 * DAY;
+const START: u64 = 20_514 * DAY_MS;
 
 fn list(texts: &[&str]) -> Option<Vec<String>> {
     Some(texts.iter().map(|text| (*text).to_owned()).collect())
@@ -49,7 +49,7 @@ fn the_same_schedule_again_changes_nothing() {
     ];
     for wishes in schedules {
         let group = created(wishes());
-        for passed in [1, 3 * HOUR, DAY + HOUR] {
+        for passed in [1, 3 * HOUR_MS, DAY_MS + HOUR_MS] {
             assert_eq!(edited(&group, wishes(), START + passed), group, "{:?}", wishes());
         }
     }
@@ -70,29 +70,29 @@ fn an_interval_keeps_its_run_times_until_it_is_changed() {
     for (minutes, wishes) in (1..).zip(edits) {
         let what = format!("{wishes:?}");
         group = edited(&group, wishes, START + minutes * 60_000);
-        assert_eq!(group.next_run_ms, Some(START + 4 * HOUR), "{what}");
+        assert_eq!(group.next_run_ms, Some(START + 4 * HOUR_MS), "{what}");
     }
     assert_eq!(group.schedule, None);
-    let slower = edited(&group, rules(&["every 6h"]), START + HOUR);
-    assert_eq!(slower.next_run_ms, Some(START + 7 * HOUR));
+    let slower = edited(&group, rules(&["every 6h"]), START + HOUR_MS);
+    assert_eq!(slower.next_run_ms, Some(START + 7 * HOUR_MS));
 }
 
 #[test]
 fn a_run_that_waits_for_the_backup_window_survives_an_edit() {
     let group =
         created(ScheduleChanges { hours: list(&["20:00-06:00"]), ..rules(&["daily at 12:00"]) });
-    assert_eq!(group.next_run_ms, Some(START + 20 * HOUR));
-    let afternoon = START + 15 * HOUR;
+    assert_eq!(group.next_run_ms, Some(START + 20 * HOUR_MS));
+    let afternoon = START + 15 * HOUR_MS;
     assert_eq!(edited(&group, blackout("07-04"), afternoon).next_run_ms, group.next_run_ms);
     let earlier = ScheduleChanges { hours: list(&["18:00-06:00"]), ..ScheduleChanges::default() };
-    assert_eq!(edited(&group, earlier, afternoon).next_run_ms, Some(START + 18 * HOUR));
+    assert_eq!(edited(&group, earlier, afternoon).next_run_ms, Some(START + 18 * HOUR_MS));
 }
 
 #[test]
 fn a_single_run_in_the_past_is_refused_beside_an_older_interval() {
     let group = created(rules(&["every 4h"]));
     let past = rules(&["every 4h", "once on 2026-03-02 at 01:00"]);
-    let error = timing(&group, None, past, START + 2 * HOUR).expect_err("it is over");
+    let error = timing(&group, None, past, START + 2 * HOUR_MS).expect_err("it is over");
     assert!(error.message().contains("is in the past"), "{error}");
 }
 
@@ -100,6 +100,6 @@ fn a_single_run_in_the_past_is_refused_beside_an_older_interval() {
 fn a_pause_does_not_postpone_the_runs_after_it() {
     let group = created(rules(&["every 4h"]));
     let resumed = |now_ms| outrider_control::schedule::timing::resumed(&group, now_ms);
-    assert_eq!(resumed(START + 3 * HOUR), Some(START + 4 * HOUR));
-    assert_eq!(resumed(START + 9 * HOUR), Some(START + 12 * HOUR));
+    assert_eq!(resumed(START + 3 * HOUR_MS), Some(START + 4 * HOUR_MS));
+    assert_eq!(resumed(START + 9 * HOUR_MS), Some(START + 12 * HOUR_MS));
 }
