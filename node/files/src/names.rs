@@ -3,6 +3,7 @@
 //! unchanged.
 
 use outrider_disk::guest::Name;
+use percent_encoding::percent_encode_byte;
 
 /// Prefix of the temporary names of incomplete files. No restored file has such a name.
 pub const TEMPORARY_PREFIX: &str = ".outrider-part-";
@@ -36,7 +37,7 @@ impl NameRules {
             for (at, byte) in part {
                 let last = at + 1 == bytes.len();
                 if (whole && at == 0) || self.refuses(*byte, text, last) {
-                    out.extend(format!("%{byte:02X}").into_bytes());
+                    out.extend(percent_encode_byte(*byte).bytes());
                 } else {
                     out.push(*byte);
                 }

@@ -81,7 +81,7 @@ impl Prometheus {
 
     /// Waits until a query has a result.
     async fn finds(&self, query: &str) -> Value {
-        let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let encoded = outrider_process::io::text::url_encoded(query);
         eventually(&format!("Prometheus finds {query}"), async || {
             let (_, body) = http::ask(
                 self.address.expect("started"),

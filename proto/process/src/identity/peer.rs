@@ -3,12 +3,14 @@
 use std::fmt;
 
 use outrider_proto::role::Role;
+use percent_encoding::percent_decode_str;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
 
 use super::PeerError;
 use super::enrolment::key_id_of;
+use crate::io::text::url_encoded;
 
 const SCHEME: &str = "outrider://";
 
@@ -28,7 +30,7 @@ pub struct PeerName {
 impl PeerName {
     /// `outrider://<fabric>/<role>/<name>`, percent-encoded (RFC 3986, section 2.1).
     pub fn to_uri(&self) -> String {
-        format!("{SCHEME}{}/{}/{}", encode(&self.fabric), self.role, encode(&self.name))
+        format!("{SCHEME}{}/{}/{}", url_encoded(&self.fabric), self.role, url_encoded(&self.name))
     }
 
     /// Parses [`Self::to_uri`].
@@ -131,33 +133,10 @@ fn certs_of(connection: &quinn::Connection) -> Result<Vec<CertificateDer<'static
     identity.downcast().map(|certs| *certs).map_err(|_| PeerError::NoCertificate)
 }
 
-fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
-}
-
+/// `None` unless `text` is exactly what [`url_encoded`] writes, so that a name has one URI.
 fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        let byte = if byte == b'%' {
-            let digits = [rest.next()?, rest.next()?];
-            let mut decoded = [0];
-            hex::decode_to_slice(digits, &mut decoded).ok()?;
-            decoded[0]
-        } else {
-            byte
-        };
-        bytes.push(byte);
-    }
-    String::from_utf8(bytes).ok()
+    let decoded = percent_decode_str(text).decode_utf8().ok()?;
+    (url_encoded(&decoded) == text).then(|| decoded.into_owned())
 }
 
 #[cfg(test)]

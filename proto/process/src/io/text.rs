@@ -5,9 +5,14 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 /// Maximum size in bytes of a file that a user names: a configuration, a map, a kit, a key or
 /// certificates. Parsing TOML takes about 16 times its size in memory.
 pub const MAX_FILE_SIZE: u64 = 4 << 20;
+
+/// All but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Reads a text file without its byte order mark.
 ///
@@ -64,13 +69,7 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
 /// A text as a part of a URL's path or of a header (RFC 3986).
 #[must_use]
 pub fn url_encoded(text: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'.' | b'-' | b'_' => {
-            char::from(byte).to_string()
-        }
-        byte => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -95,6 +94,11 @@ mod tests {
         }
         let ansi = decode(b"name = \"b\xFCro\"".to_vec()).expect_err("another encoding");
         assert!(ansi.to_string().contains("UTF-8"), "{ansi}");
+    }
+
+    #[test]
+    fn only_unreserved_characters_stay_in_a_url() {
+        assert_eq!(url_encoded("aZ9-._~ /%+ü"), "aZ9-._~%20%2F%25%2B%C3%BC");
     }
 
     #[test]

@@ -56,18 +56,7 @@ fn new_key() -> EcdsaKeyPair {
 
 /// Percent-decoded pairs of a query or a form.
 fn pairs(text: &str) -> HashMap<String, String> {
-    let decode = |text: &str| {
-        let text = text.replace('+', " ");
-        let mut parts = text.split('%');
-        let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-        for part in parts {
-            bytes.push(u8::from_str_radix(&part[..2], 16).expect("two digits"));
-            bytes.extend(&part.as_bytes()[2..]);
-        }
-        String::from_utf8(bytes).expect("text")
-    };
-    let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
+    url::form_urlencoded::parse(text.as_bytes()).into_owned().collect()
 }
 
 impl Provider {

@@ -112,7 +112,7 @@ impl Request {
     /// The query in the canonical form of AWS Signature Version 4.
     pub(super) fn encoded_query(&self) -> String {
         let pair = |(name, value): (&String, &String)| format!("{name}={}", url_encoded(value));
-        self.query.iter().map(pair).collect::<Vec<_>>().join("&").replace("%7E", "~")
+        self.query.iter().map(pair).collect::<Vec<_>>().join("&")
     }
 }
 
