@@ -4,7 +4,6 @@
 //! | file | job |
 //! | --- | --- |
 //! | `calendar` | the limit at a time, and when it changes (pure) |
-//! | `bucket` | how long a transfer has to wait for its bytes (pure) |
 //! | `central` | the limits that operators set at the coordinators |
 //!
 //! All jobs of the host share two `Link`s: what backups send, and what restores fetch. Each job
@@ -13,20 +12,19 @@
 //! job finish: questions, barriers, pages, journals, manifests
 //! ([`LimitedStore`](crate::store::LimitedStore)).
 
-mod bucket;
 mod calendar;
 mod central;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::TokenBucket;
 use calendar::{LimitPeriod, LimitSchedule};
 use central::{CentralLimits, Traffic};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
+use outrider_process::runtime::rate::TokenBucket;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use parking_lot::{Mutex, MutexGuard};
@@ -39,6 +37,9 @@ use crate::metrics::{LinkMetrics, NodeMetrics};
 /// Longest time until a waiting transfer looks at the clock again. The wall clock may have been set,
 /// and another wait may have replaced the reason that the job shows.
 const MAX_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Unused time that counts for later transfers. It is too short for a noticeable burst.
+const MAX_BURST: Duration = Duration::from_millis(500);
 
 /// The limits of this host.
 pub struct Bandwidth {
@@ -141,7 +142,6 @@ pub(crate) struct LimitedLink {
     metrics: LinkMetrics,
 }
 
-#[derive(Default)]
 struct LinkState {
     bucket: TokenBucket,
     /// The current period, with the time at which it was looked up.
@@ -161,7 +161,7 @@ impl LimitedLink {
             calendar,
             central,
             clock,
-            state: Mutex::default(),
+            state: Mutex::new(LinkState { bucket: TokenBucket::new(MAX_BURST), period: None }),
             turn: Semaphore::new(1),
             metrics,
         }
@@ -213,13 +213,13 @@ impl LimitedLink {
 
     /// Counts bytes that were transferred without waiting. A negative number corrects an estimate.
     pub(crate) fn count(&self, bytes: f64) {
-        let rate = self.rate();
-        self.state().bucket.count(self.clock.monotonic(), rate, bytes);
+        let limit = self.rate().limit();
+        self.state().bucket.count(self.clock.monotonic(), limit, bytes);
     }
 
     fn take(&self, bytes: u64) -> Result<(), Duration> {
-        let rate = self.rate();
-        self.state().bucket.take(self.clock.monotonic(), rate, bytes)
+        let limit = self.rate().limit();
+        self.state().bucket.take(self.clock.monotonic(), limit, bytes)
     }
 
     /// Reports a pause as the reason for waiting; returns whether there is one.

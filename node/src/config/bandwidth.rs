@@ -99,6 +99,17 @@ pub enum Rate {
     BytesPerSecond(u64),
 }
 
+impl Rate {
+    /// In bytes per second. `None` is no limit, and 0 is a pause.
+    pub(crate) fn limit(self) -> Option<u64> {
+        match self {
+            Self::Unlimited => None,
+            Self::Paused => Some(0),
+            Self::BytesPerSecond(bytes) => Some(bytes),
+        }
+    }
+}
+
 impl std::fmt::Display for Rate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -2,10 +2,10 @@
 //! chunk ids are compared, so no data is fetched from storage.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_disk::{RangeSet, ReadDisk};
 use outrider_hypervisor::lease::Lease;
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::page::FANOUT;
 use outrider_proto::seal::Sealer;
 use tokio::time::Instant;
@@ -127,8 +127,7 @@ impl Comparer<'_> {
                 break;
             }
             if self.rate > 0 {
-                let takes = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-                tokio::time::sleep_until(began + takes).await;
+                tokio::time::sleep_until(began + transfer_time(bytes as u64, self.rate)).await;
             }
         }
         Ok(())

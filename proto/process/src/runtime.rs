@@ -7,5 +7,6 @@ pub mod blocking;
 pub mod clock;
 pub mod group;
 pub mod parent;
+pub mod rate;
 pub mod signals;
 pub mod tasks;

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join;
 use futures::{StreamExt, TryStreamExt};
@@ -17,6 +16,7 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_format::{MediumFile, ReadAt};
 use outrider_process::runtime::blocking;
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Space;
 use outrider_proto::record;
 
@@ -299,7 +299,7 @@ pub(super) async fn relocate(
 ) -> Result<u64, StoreError> {
     let bytes: u64 = moves.iter().map(|one| taken(&one.from)).sum();
     store.relocate(moves).await?;
-    throttle.pause_until(began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64)).await;
+    throttle.pause_until(began + transfer_time(bytes, rate)).await;
     Ok(bytes)
 }
 

@@ -7,9 +7,9 @@
 //! and the replicas fetch it from here when they miss it.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
 
 use futures::future::join_all;
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::{Layout, StorageNode};
@@ -46,9 +46,8 @@ impl GarbageCollector {
                 let answers = join_all(asked).await;
                 confirmed.extend(confirmed_by_all(&ids, &answers));
                 // Limits the rate, because backups and restores use the replicas' disks.
-                let bytes: f64 = part.iter().map(|(_, len)| f64::from(*len)).sum();
-                let pause = Duration::from_secs_f64(bytes / self.rate.max(1) as f64);
-                tokio::time::sleep_until(began + pause).await;
+                let bytes = part.iter().map(|(_, len)| u64::from(*len)).sum();
+                tokio::time::sleep_until(began + transfer_time(bytes, self.rate)).await;
             }
             let kept = records.len() - (confirmed.len() - before);
             if kept > 0 {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use outrider_process::runtime::rate::transfer_time;
+
 /// Part of the interval in which a pass should end. The rest is a reserve for data that is stored
 /// in the meantime.
 const INTERVAL_SHARE: f64 = 0.9;
@@ -27,7 +29,7 @@ impl ScrubPace {
         part: u64,
         hurry: bool,
     ) -> Duration {
-        let least = Duration::from_secs_f64(part as f64 / self.rate.max(1) as f64);
+        let least = transfer_time(part, self.rate);
         if hurry {
             return least;
         }

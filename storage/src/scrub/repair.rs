@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use outrider_format::entry::Provenance;
 use outrider_process::runtime::blocking;
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, PgId, PointId};
 use outrider_proto::layout::Layout;
@@ -236,7 +237,7 @@ impl Repairer {
         self.store.append(records.into_iter().map(append).collect()).await?;
         self.store.sync().await?;
 
-        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / self.rate.max(1) as f64)).await;
+        tokio::time::sleep(transfer_time(bytes as u64, self.rate)).await;
         Ok(())
     }
 

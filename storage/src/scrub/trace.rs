@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::AddAssign;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
@@ -305,8 +305,7 @@ impl<'a> LossTrace<'a> {
                 }
                 // Limits the rate, because backups and restores use the same disk.
                 let rate = self.store.scrub_rate(rate);
-                tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
-                    .await;
+                tokio::time::sleep(transfer_time(bytes, rate)).await;
                 self.read.1 += bytes;
                 self.read.0 += part.len() as u64;
                 on_progress(self.read.0, self.read.1);

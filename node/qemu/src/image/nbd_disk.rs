@@ -6,12 +6,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use outrider_disk::{DiskError, DiskInfo, DiskKind, RangeSet, ReadDisk};
 use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::FrozenSource;
 use outrider_hypervisor::config::QemuConfig;
+use outrider_process::runtime::rate::RateLimiter;
 use outrider_proto::ids::DiskId;
 use parking_lot::{Condvar, Mutex};
 
@@ -48,32 +49,9 @@ impl ReadLimits {
     /// The configured limits, with a rate of their own.
     #[must_use]
     pub fn of(config: &QemuConfig) -> Self {
-        let rate = config.max_read_rate.map(|rate| Arc::new(RateLimiter::new(rate.0)));
+        let rate =
+            config.max_read_rate.map(|rate| Arc::new(RateLimiter::new(rate.0, Duration::ZERO)));
         Self { depth: config.read_depth.max(1), rate }
-    }
-}
-
-/// A rate limit in bytes per second, shared by all readers.
-#[derive(Debug)]
-pub(crate) struct RateLimiter {
-    bytes_per_second: u64,
-    /// When the bytes granted so far will have been used at this rate.
-    free_at: Mutex<Instant>,
-}
-
-impl RateLimiter {
-    pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), free_at: Mutex::new(Instant::now()) }
-    }
-
-    /// Grants `bytes`; returns how long to wait before reading them.
-    fn take(&self, bytes: u64) -> Duration {
-        let mut free_at = self.free_at.lock();
-        let now = Instant::now();
-        let start = (*free_at).max(now);
-        let lasts = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
-        *free_at = start + Duration::from_nanos(u64::try_from(lasts).unwrap_or(u64::MAX));
-        start.saturating_duration_since(now)
     }
 }
 
@@ -202,7 +180,7 @@ impl ReadDisk for NbdDisk {
         }
         if let Some(rate) = &self.pace.rate {
             let unpaid = len - self.paid.spend(len);
-            std::thread::sleep(rate.take(unpaid));
+            std::thread::sleep(rate.reserve(unpaid).start);
         }
         self.with("read", |nbd| nbd.read(offset, buf))
     }
@@ -210,7 +188,7 @@ impl ReadDisk for NbdDisk {
     fn wait_before(&self, bytes: u64) -> Duration {
         let Some(rate) = &self.pace.rate else { return Duration::ZERO };
         self.paid.0.fetch_add(bytes, Ordering::AcqRel);
-        rate.take(bytes)
+        rate.reserve(bytes).start
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {
@@ -273,15 +251,5 @@ mod tests {
     fn what_was_waited_for_is_not_waited_for_again() {
         let paid = PrepaidBytes(AtomicU64::new(100));
         assert_eq!((paid.spend(60), paid.spend(60), paid.spend(60)), (60, 40, 0));
-    }
-
-    #[test]
-    fn a_rate_hands_out_no_more_than_it_has() {
-        let rate = RateLimiter::new(1000);
-        let _ = rate.take(500);
-        let second = rate.take(1000);
-        let third = rate.take(1);
-        assert!(second > Duration::from_millis(400), "{second:?}");
-        assert!(third > Duration::from_millis(1400), "{third:?}");
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::runtime::rate::RateLimiter;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 /// Unused time that counts for later transfers, to make up for timers that fire late.
 const MAX_BURST: Duration = Duration::from_millis(100);
@@ -14,14 +14,7 @@ const MAX_BURST: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Default)]
 pub struct Bandwidth {
     paused: watch::Sender<bool>,
-    pace: Arc<Mutex<Option<Pace>>>,
-}
-
-#[derive(Debug)]
-struct Pace {
-    bytes_per_second: u64,
-    /// When all bytes so far are within the limit.
-    due: Instant,
+    limiter: Arc<Mutex<Option<RateLimiter>>>,
 }
 
 impl Bandwidth {
@@ -29,11 +22,11 @@ impl Bandwidth {
     /// that have started end at the previous rate.
     pub fn set(&self, bytes_per_second: Option<u64>) {
         self.paused.send_replace(bytes_per_second == Some(0));
-        let mut pace = self.pace.lock();
-        let current = pace.as_ref().map(|pace| pace.bytes_per_second);
-        if bytes_per_second != Some(0) && bytes_per_second != current {
-            let due = Instant::now();
-            *pace = bytes_per_second.map(|bytes_per_second| Pace { bytes_per_second, due });
+
+        let mut limiter = self.limiter.lock();
+        let current_rate = limiter.as_ref().map(RateLimiter::bytes_per_second);
+        if bytes_per_second != Some(0) && bytes_per_second != current_rate {
+            *limiter = bytes_per_second.map(|rate| RateLimiter::new(rate, MAX_BURST));
         }
     }
 
@@ -46,20 +39,15 @@ impl Bandwidth {
     /// Size of the pieces of an upload: small under a limit, so that servers see steady progress.
     pub(crate) fn piece_bytes(&self) -> usize {
         const MAX_PIECE: u64 = 256 << 10;
-        let rate = self.pace.lock().as_ref().map(|pace| pace.bytes_per_second);
+        let rate = self.limiter.lock().as_ref().map(RateLimiter::bytes_per_second);
         rate.map_or(MAX_PIECE, |rate| (rate / 16).clamp(1 << 10, MAX_PIECE)) as usize
     }
 
     /// Waits until `bytes` more are within the limit.
     pub(crate) async fn take(&self, bytes: usize) {
-        let due = self.pace.lock().as_mut().map(|pace| {
-            let now = Instant::now();
-            let time = Duration::from_secs_f64(bytes as f64 / pace.bytes_per_second as f64);
-            pace.due = pace.due.max(now.checked_sub(MAX_BURST).unwrap_or(now)) + time;
-            pace.due
-        });
-        if let Some(due) = due {
-            tokio::time::sleep_until(due).await;
+        let wait = self.limiter.lock().as_ref().map(|limiter| limiter.reserve(bytes as u64).end);
+        if let Some(wait) = wait {
+            tokio::time::sleep(wait).await;
         }
     }
 }

@@ -2,9 +2,9 @@
 //! hold but lacks from any node that has them. Each page is read once.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use outrider_format::entry::Provenance;
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, PointId};
 use outrider_proto::layout::Layout;
@@ -182,7 +182,7 @@ impl AuditWalk<'_> {
             tracing::debug!(%error, "missing records were not stored");
             pgs.into_iter().for_each(|pg| self.stall(pg));
         }
-        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / (*rate).max(1) as f64)).await;
+        tokio::time::sleep(transfer_time(bytes as u64, *rate)).await;
         copies
     }
 
