@@ -10,17 +10,17 @@
 //! | put | `Put`, then `Chunk`... | `PutDone` |
 //! | have | `Have` | `HaveAnswer` |
 //! | get | `Get` | `Chunk` or `Missing` for each id, in order |
-//! | read ahead (from version 6) | `ReadAhead` | `End` |
-//! | fingerprints (from version 7) | `AskFingerprints` | `Fingerprints` |
+//! | read ahead | `ReadAhead` | `End` |
+//! | fingerprints | `AskFingerprints` | `Fingerprints` |
 //! | barrier | `Barrier` | `Receipts` |
 //! | put named | `PutNamed` | `Named` |
 //! | list named | `ListNamed` | `NamedRecord`... then `End` |
 //! | list PG (storage nodes only) | `ListPg` | `PgIds`... then `End` |
-//! | list names (storage nodes only, from version 2) | `ListNames` | `Names` |
-//! | digests (storage nodes only, from version 4) | `AskDigests` | `Digests` |
-//! | list ids (storage nodes only, from version 4) | `ListIds` | `PgIds`... then `End` |
-//! | verify local (from version 5) | `VerifyLocal` | `HaveAnswer` |
-//! | list segment (storage nodes only, from version 8) | `ListSegment` | `SegmentIds` or `End` |
+//! | list names (storage nodes only) | `ListNames` | `Names` |
+//! | digests (storage nodes only) | `AskDigests` | `Digests` |
+//! | list ids (storage nodes only) | `ListIds` | `PgIds`... then `End` |
+//! | verify local | `VerifyLocal` | `HaveAnswer` |
+//! | list segment (storage nodes only) | `ListSegment` | `SegmentIds` or `End` |
 //! | any | | `Refused` instead of the answer |
 
 mod coding;
@@ -34,11 +34,10 @@ use crate::wire::DecodeError;
 
 /// ALPN protocol id.
 pub const ALPN: &[u8] = b"outrider-chunk/1";
-/// Protocol version of this release. Each [`Frame`] names its first version. From version 3, old
-/// backups of the coordinators' state are removed.
+/// Protocol version of this release.
 pub const PROTOCOL_VERSION: u16 = 8;
-/// Oldest version that this release understands.
-pub const OLDEST_VERSION: u16 = 1;
+/// Oldest version that this release accepts from a peer.
+pub const OLDEST_VERSION: u16 = 8;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
 pub const MAX_FRAME_LEN: usize = HEADER_LEN + MAX_PAYLOAD + 1024;
 /// Maximum number of ids in one `Have`, `Get` or `PgIds`: 1 MiB of ids.
@@ -62,11 +61,35 @@ pub mod close {
     pub const GOING_AWAY: u32 = 3;
 }
 
-/// The highest protocol version that both sides of a session support; `None` if there is none.
-#[must_use]
-pub const fn common_version(version: u16, oldest: u16) -> Option<u16> {
-    let common = if version < PROTOCOL_VERSION { version } else { PROTOCOL_VERSION };
-    if common >= oldest && common >= OLDEST_VERSION { Some(common) } else { None }
+/// Why the two sides of a session have no version in common. Each text is about the peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum VersionMismatch {
+    /// Its newest version is below [`OLDEST_VERSION`].
+    #[error(
+        "it speaks version {0} of the chunk protocol, and {OLDEST_VERSION} is needed; upgrade \
+         Outrider on that machine"
+    )]
+    PeerTooOld(u16),
+    /// Its oldest version is above [`PROTOCOL_VERSION`].
+    #[error(
+        "it needs version {0} of the chunk protocol, and is offered {PROTOCOL_VERSION}; upgrade \
+         the other side to its release"
+    )]
+    PeerTooNew(u16),
+}
+
+/// Checks the versions in a peer's [`Frame::Hello`].
+///
+/// # Errors
+/// [`VersionMismatch`].
+pub const fn check_versions(version: u16, oldest: u16) -> Result<(), VersionMismatch> {
+    if version < OLDEST_VERSION {
+        Err(VersionMismatch::PeerTooOld(version))
+    } else if oldest > PROTOCOL_VERSION {
+        Err(VersionMismatch::PeerTooNew(oldest))
+    } else {
+        Ok(())
+    }
 }
 
 /// Namespace of a named record.
@@ -273,13 +296,13 @@ pub enum Frame {
         /// Ids in order.
         ids: Vec<ChunkId>,
     },
-    /// Storage nodes, and coordinators from version 5: asks whether ids are fsynced on this node
+    /// Storage nodes and coordinators: asks whether ids are fsynced on this node
     /// alone. Answered with `HaveAnswer`.
     HaveLocal {
         /// Ids of records.
         ids: Vec<ChunkId>,
     },
-    /// Storage nodes only, from version 2: asks for names in a space that follow `after`, in key
+    /// Storage nodes only: asks for names in a space that follow `after`, in key
     /// order.
     ListNames {
         /// Namespace of the named record.
@@ -292,7 +315,7 @@ pub enum Frame {
         /// Keys in order, each with the fence under which it was written. At most [`MAX_NAMES`].
         names: Vec<(Vec<u8>, u64)>,
     },
-    /// Storage nodes only, from version 4: asks for digests of the ids that the node has.
+    /// Storage nodes only: asks for digests of the ids that the node has.
     AskDigests {
         /// At most [`MAX_RANGES`].
         ranges: Vec<IdRange>,
@@ -302,14 +325,14 @@ pub enum Frame {
         /// One for each range, in the same order.
         digests: Vec<Digest>,
     },
-    /// Storage nodes only, from version 4: asks for the next ids of a range, in order.
+    /// Storage nodes only: asks for the next ids of a range, in order.
     ListIds {
         /// The id before the first one.
         after: ChunkId,
         /// The highest id that is wanted.
         last: ChunkId,
     },
-    /// Storage nodes only, from version 5: asks a replica to read records from its disk and verify
+    /// Storage nodes only: asks a replica to read records from its disk and verify
     /// them. Answered with `HaveAnswer`.
     VerifyLocal {
         /// Layout epoch at which the node must be a replica of the PGs of all ids.
@@ -317,13 +340,13 @@ pub enum Frame {
         /// Ids of records.
         ids: Vec<ChunkId>,
     },
-    /// From version 6: announces records that the client is about to get. Answered with `End` when
+    /// Announces records that the client is about to get. Answered with `End` when
     /// the node has read what it chooses to.
     ReadAhead {
         /// Ids of records, the most urgent first.
         ids: Vec<ChunkId>,
     },
-    /// From version 7: asks for the fingerprints of the blocks of chunks.
+    /// Asks for the fingerprints of the blocks of chunks.
     AskFingerprints {
         /// At most those of one leaf page.
         ids: Vec<ChunkId>,
@@ -333,7 +356,7 @@ pub enum Frame {
         /// For each id; empty if the chunk is not to be patched.
         chunks: Vec<Bytes>,
     },
-    /// Storage nodes only, from version 8: asks for the chunks of the newest sealed segment below a
+    /// Storage nodes only: asks for the chunks of the newest sealed segment below a
     /// number. `End` answers if there is none, or if the order of reads does not matter.
     ListSegment {
         /// A segment number.

@@ -1,5 +1,5 @@
 //! Encodings that must never change. `tests/golden/*.txt` holds one sample per line: its name and
-//! its bytes in hexadecimal. Old peers and old segments use the same bytes, so a difference needs a
+//! its bytes in hexadecimal. Peers and stored segments use the same bytes, so a difference needs a
 //! new format version beside the old one. Never edit an existing file.
 //!
 //! To create a new file, run the test once with `OUTRIDER_GOLDEN=new`, which refuses to overwrite

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use outrider_format::entry::{Name, Provenance};
+use outrider_process::runtime::rate::transfer_time;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, PgId};
 use outrider_proto::layout::{Layout, StorageNode};
@@ -238,11 +239,6 @@ impl CatchUp {
     async fn named(&self, session: &dyn ChunkSession, layout: &Layout) -> Result<(), CatchUpError> {
         // The leader itself writes backups of the coordinators' state to every node.
         for space in [Space::Root, Space::Journal] {
-            if session.opened().version < 2 {
-                // A node with an older version cannot list names without their records.
-                self.take_named(session, layout, space, Vec::new()).await?;
-                continue;
-            }
             let mut after = Vec::new();
             loop {
                 let names = session.list_names(space, after).await?;
@@ -262,16 +258,15 @@ impl CatchUp {
         Ok(self.store.find_named(space, key)?.is_none_or(|known| known.fence < fence))
     }
 
-    /// Stores the named records with this prefix that are missing or outdated on this node, as they
-    /// arrive.
+    /// Fetches the named record with this key, and stores it unless this node has it by then.
     async fn take_named(
         &self,
         session: &dyn ChunkSession,
         layout: &Layout,
         space: Space,
-        prefix: Vec<u8>,
+        key: Vec<u8>,
     ) -> Result<(), CatchUpError> {
-        let mut records = session.stream_named(space, prefix);
+        let mut records = session.stream_named(space, key);
         while let Some(named) = records.try_next().await? {
             if !self.lacks(space, &named.key, named.fence)? || named.record.verify().is_err() {
                 continue;
@@ -295,8 +290,7 @@ impl CatchUp {
 
     /// Limits the rate of repairs, so that they do not slow down backups.
     async fn pace(&self, bytes: u64) {
-        let pause = Duration::from_secs_f64(bytes as f64 / self.rate.max(1) as f64);
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(transfer_time(bytes, self.rate)).await;
     }
 
     fn provenance(&self, layout: &Layout, pg: PgId) -> Provenance {

@@ -60,9 +60,7 @@ pub use self::protocol::{CompactionFailure, GcOrder, GcProgress, GcStep};
 use self::throttle::GcThrottle;
 use self::unfinished::UnfinishedJobs;
 
-/// Version of the GC protocol between coordinators and storage nodes. Older nodes report 0,
-/// and then nothing is collected. Nodes of version 1 erase surplus copies without asking the replicas.
-/// Those of version 2 cannot read pages with patches.
+/// Version of the GC protocol between coordinators and storage nodes.
 pub const PROTOCOL_VERSION: u32 = 3;
 /// Number of entries examined or removed at once. It is limited because backups use the same
 /// writing thread.

@@ -203,11 +203,9 @@ impl Registry {
                             self.send(&up, rpc::storage_up::What::Removed(removed)).await?;
                         }
                         Some(rpc::storage_down::What::Locks(locks)) => {
-                            let (report, revision) = (locks.report, locks.revision);
+                            let revision = locks.revision;
                             let locks = self.take_locks(locks).await?;
-                            if report {
-                                self.report_locks(&up, &locks, Some(revision)).await?;
-                            }
+                            self.report_locks(&up, &locks, Some(revision)).await?;
                             self.report(&up).await?;
                         }
                         Some(rpc::storage_down::What::ListLocks(_)) => {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::key_id_of;
-use outrider_proto::frame::{Presence, Refusal, Space};
+use outrider_proto::frame::{ALPN, Frame, OLDEST_VERSION, Presence, Refusal, Space};
 use outrider_proto::ids::{
     ChunkId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch, PointId, SessionId, VmGuid, VmIncarnation,
     Window, WriterId,
@@ -25,6 +25,7 @@ use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
+use outrider_storage_client::frame_io::{FrameReader, finish, write_frame};
 use outrider_storage_client::transport::{
     ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
 };
@@ -402,12 +403,9 @@ async fn a_stale_lease_cannot_write_the_journal() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversize_frame_is_refused() {
-    use outrider_proto::frame::{ALPN, Frame};
-    use outrider_storage_client::frame_io::{FrameReader, finish, write_frame};
-
-    let cluster = Cluster::start(1, 1, 1).await;
+/// Connects as an agent that speaks this version, and asks for a session. Returns the frame that
+/// follows the node's `Hello`.
+async fn open_with_version(cluster: &Cluster, version: u16) -> (quinn::Connection, Frame) {
     let agent = cluster.agent("hv1");
     let config = agent.quinn_client(&[ALPN], Arc::default()).expect("client");
     let mut endpoint =
@@ -419,15 +417,40 @@ async fn an_oversize_frame_is_refused() {
         .expect("well formed")
         .await
         .expect("connected");
+
     let (mut send, recv) = connection.open_bi().await.expect("a stream");
-    let mut recv = FrameReader::new(recv);
-    write_frame(&mut send, &Frame::Hello { version: 1, oldest: 1, role: 1 }).await.expect("sent");
     let ticket = cluster.access(JobId::random(), "hv1", BACKUP).ticket.current();
     let open = Frame::Open { session: SessionId::random(), layout_epoch: LayoutEpoch(1), ticket };
-    write_frame(&mut send, &open).await.expect("sent");
+    write_frame(&mut send, &Frame::Hello { version, oldest: 1, role: 1 }).await.expect("sent");
+    // A node that refuses the version may have stopped the stream already.
+    drop(write_frame(&mut send, &open).await);
     finish(&mut send);
+
+    let mut recv = FrameReader::new(recv);
     assert!(matches!(recv.expect("Hello").await, Ok(Frame::Hello { .. })));
-    assert!(matches!(recv.expect("Opened").await, Ok(Frame::Opened { .. })));
+    let answer = recv.expect("Opened or Refused").await.expect("answered");
+    (connection, answer)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_below_the_oldest_version_is_refused_with_the_upgrade_step() {
+    let cluster = Cluster::start(1, 1, 1).await;
+
+    let (_, answer) = open_with_version(&cluster, OLDEST_VERSION - 1).await;
+
+    let Frame::Refused { refusal: Refusal::Protocol, message } = answer else {
+        panic!("{answer:?}")
+    };
+    assert!(message.contains("upgrade Outrider on that machine"), "{message}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversize_frame_is_refused() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    let (connection, answer) = open_with_version(&cluster, OLDEST_VERSION).await;
+    assert!(matches!(answer, Frame::Opened { .. }), "{answer:?}");
+
     let (mut send, recv) = connection.open_bi().await.expect("a stream");
     // The length alone: the node stops the stream at once, so a second write could fail.
     send.write_all(&u32::MAX.to_le_bytes()).await.expect("sent");

@@ -41,63 +41,18 @@ fn samples() -> Vec<Frame> {
         Frame::PgIds { ids: ids.clone() },
         Frame::HaveLocal { ids },
         Frame::Refused { refusal: Refusal::Fenced, message: "a newer lease wrote here".into() },
-    ]
-}
-
-/// Frames that version 2 added.
-fn samples_of_version_2() -> Vec<Frame> {
-    vec![
         Frame::ListNames { space: Space::Root, after: vec![1; 16] },
         Frame::Names { names: vec![(vec![2; 16], 3), (vec![4; 20], 5)] },
-    ]
-}
-
-/// Frames that version 4 added.
-fn samples_of_version_4() -> Vec<Frame> {
-    vec![
         Frame::AskDigests { ranges: vec![IdRange { first: 1, last: 0x203 }] },
         Frame::Digests { digests: vec![Digest { count: 4, xor: 5 }] },
         Frame::ListIds { after: ChunkId([6; 32]), last: ChunkId([7; 32]) },
-    ]
-}
-
-/// Frames that version 5 added.
-fn samples_of_version_5() -> Vec<Frame> {
-    vec![Frame::VerifyLocal { layout_epoch: LayoutEpoch(4), ids: vec![ChunkId([5; 32])] }]
-}
-
-/// Frames that version 6 added.
-fn samples_of_version_6() -> Vec<Frame> {
-    vec![Frame::ReadAhead { ids: vec![ChunkId([5; 32])] }]
-}
-
-/// Frames that version 7 added.
-fn samples_of_version_7() -> Vec<Frame> {
-    vec![
+        Frame::VerifyLocal { layout_epoch, ids: vec![ChunkId([5; 32])] },
+        Frame::ReadAhead { ids: vec![ChunkId([5; 32])] },
         Frame::AskFingerprints { ids: vec![ChunkId([5; 32])] },
         Frame::Fingerprints { chunks: vec![Bytes::new(), vec![7; 24].into()] },
-    ]
-}
-
-fn samples_of_version_8() -> Vec<Frame> {
-    vec![
         Frame::ListSegment { below: 9 },
         Frame::SegmentIds { segment: 4, ids: vec![ChunkId([5; 32])] },
     ]
-}
-
-fn all_samples() -> impl Iterator<Item = Frame> {
-    [
-        samples(),
-        samples_of_version_2(),
-        samples_of_version_4(),
-        samples_of_version_5(),
-        samples_of_version_6(),
-        samples_of_version_7(),
-        samples_of_version_8(),
-    ]
-    .into_iter()
-    .flatten()
 }
 
 fn wire(frame: &Frame) -> Vec<u8> {
@@ -107,7 +62,7 @@ fn wire(frame: &Frame) -> Vec<u8> {
 
 #[test]
 fn every_frame_round_trips() {
-    for frame in all_samples() {
+    for frame in samples() {
         let bytes = wire(&frame);
         let len = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes"));
         assert_eq!(len as usize, bytes.len() - 4, "{}", frame.name());
@@ -132,35 +87,17 @@ fn a_length_beyond_the_cap_is_refused_before_anything_is_allocated() {
 #[test]
 fn golden_frames_never_change() {
     let now: Vec<_> = samples().iter().map(|f| (f.name().to_owned(), wire(f))).collect();
-    crate::golden::compare("frames-v1.txt", &now);
+    crate::golden::compare("frames-v8.txt", &now);
 }
 
 #[test]
-fn golden_frames_of_later_versions_never_change() {
-    for (version, added) in [
-        (2, samples_of_version_2()),
-        (4, samples_of_version_4()),
-        (5, samples_of_version_5()),
-        (6, samples_of_version_6()),
-        (7, samples_of_version_7()),
-        (8, samples_of_version_8()),
-    ] {
-        let added: Vec<_> = added.iter().map(|f| (f.name().to_owned(), wire(f))).collect();
-        crate::golden::compare(&format!("frames-v{version}.txt"), &added);
-    }
-}
+fn a_peer_is_accepted_if_it_has_a_version_in_common() {
+    assert_eq!(check_versions(8, 1), Ok(()), "the Hello of 0.6.0");
+    assert_eq!(check_versions(PROTOCOL_VERSION + 1, PROTOCOL_VERSION), Ok(()));
 
-#[test]
-fn the_common_version_is_the_highest_that_neither_side_left_behind() {
-    assert_eq!(common_version(1, 1), Some(1), "an older peer");
-    assert_eq!(common_version(2, 1), Some(2));
-    assert_eq!(
-        common_version(9, 2),
-        Some(PROTOCOL_VERSION),
-        "a newer one that still understands us"
-    );
-    assert_eq!(common_version(9, PROTOCOL_VERSION + 1), None);
-    assert_eq!(common_version(0, 0), None);
+    let (too_old, too_new) = (OLDEST_VERSION - 1, PROTOCOL_VERSION + 1);
+    assert_eq!(check_versions(too_old, 1), Err(VersionMismatch::PeerTooOld(too_old)));
+    assert_eq!(check_versions(too_new, too_new), Err(VersionMismatch::PeerTooNew(too_new)));
 }
 
 #[test]
@@ -177,8 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_frame_is_refused(index in 0usize..26, cut in 1usize..40) {
-        let frame = all_samples().nth(index).expect("so many");
+    fn a_cut_frame_is_refused(frame in prop::sample::select(samples()), cut in 1usize..40) {
         let bytes = wire(&frame);
         if bytes.len() > 5 + cut
             && let Ok(other) = Frame::decode(&Bytes::from(bytes[4..bytes.len() - cut].to_vec()))

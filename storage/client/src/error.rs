@@ -50,7 +50,7 @@ pub enum TransportError {
         message: String,
     },
     /// The node's answer violates the protocol.
-    #[error("storage node {node} broke the protocol: {what}; upgrade the older of the two")]
+    #[error("storage node {node} does not follow the protocol: {what}")]
     Protocol {
         /// Name of the storage node.
         node: String,

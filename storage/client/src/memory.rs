@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use outrider_process::identity::SigningKey;
 use outrider_proto::digest::{Digest, IdRange, prefix_of};
-use outrider_proto::frame::{PROTOCOL_VERSION, Presence, Refusal, Space};
+use outrider_proto::frame::{Presence, Refusal, Space};
 use outrider_proto::ids::{ChunkId, FabricId, LayoutEpoch, NodeIncarnation, PgId};
 use outrider_proto::layout::{Layout, StorageNode, assign};
 use outrider_proto::receipt::{NamedReceipt, PgReceipt, Receipt};
@@ -250,7 +250,6 @@ impl ChunkTransport for MemoryTransport {
             node: node.name.clone(),
             incarnation: nodes[index].incarnation,
             layout_epoch: opening.layout_epoch,
-            version: PROTOCOL_VERSION,
         };
         drop(nodes);
         let closed = std::sync::atomic::AtomicBool::new(false);

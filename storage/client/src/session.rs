@@ -189,9 +189,6 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
         layout_epoch: LayoutEpoch,
         ids: Vec<ChunkId>,
     ) -> Result<Vec<Presence>, TransportError> {
-        if self.opened().version < 5 {
-            return Ok(vec![Presence::Unknown; ids.len()]);
-        }
         self.answers(Frame::VerifyLocal { layout_epoch, ids }).await
     }
 
@@ -217,9 +214,6 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
     }
 
     async fn fingerprints(&self, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, TransportError> {
-        if self.opened().version < 7 {
-            return Ok(Vec::new());
-        }
         self.within(self.limits.request, async {
             let mut recv = self.ask(Frame::AskFingerprints { ids }).await?;
             match self.answer(&mut recv, "Fingerprints").await? {
@@ -231,9 +225,6 @@ impl<C: FrameConnection> ChunkSession for FrameSession<C> {
     }
 
     async fn read_ahead(&self, ids: Vec<ChunkId>) -> Result<(), TransportError> {
-        if self.opened().version < 6 {
-            return Ok(());
-        }
         self.ids(Frame::ReadAhead { ids }).await.map(drop)
     }
 

@@ -64,8 +64,6 @@ pub struct SessionInfo {
     pub incarnation: NodeIncarnation,
     /// Layout epoch that the node uses.
     pub layout_epoch: LayoutEpoch,
-    /// Protocol version of the session.
-    pub version: u16,
 }
 
 /// The window that a request belongs to.
@@ -139,25 +137,21 @@ pub trait ChunkSession: Send + Sync + 'static {
         ids: Vec<ChunkId>,
     ) -> Result<Vec<Presence>, TransportError>;
 
-    /// Checks whether ids are durable on this node alone. Storage nodes only, and coordinators if
-    /// [`SessionInfo::version`] is at least 5.
+    /// Checks whether ids are durable on this node alone. Storage nodes and coordinators only.
     async fn have_local(&self, ids: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError>;
 
     /// Checks whether this node is a replica of the ids at a layout epoch, and can read them from
-    /// its disk. Storage nodes only. A session that cannot ask this answers `Unknown`.
+    /// its disk. Storage nodes, and jobs that may put.
     async fn verify_local(
         &self,
-        _layout_epoch: LayoutEpoch,
+        layout_epoch: LayoutEpoch,
         ids: Vec<ChunkId>,
-    ) -> Result<Vec<Presence>, TransportError> {
-        Ok(vec![Presence::Unknown; ids.len()])
-    }
+    ) -> Result<Vec<Presence>, TransportError>;
 
     /// Reads records; `None` if this node has no readable copy. The caller has to verify them.
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError>;
 
-    /// Announces records that will be read, and waits until the node is prepared. A session that
-    /// cannot ask this returns at once.
+    /// Announces records that will be read, and waits until the node is prepared.
     async fn read_ahead(&self, _ids: Vec<ChunkId>) -> Result<(), TransportError> {
         Ok(())
     }
@@ -198,7 +192,7 @@ pub trait ChunkSession: Send + Sync + 'static {
     }
 
     /// The names of a space that follow `after`, in key order, each with its fence; empty at the
-    /// end. Storage nodes only, and only if [`SessionInfo::version`] is at least 2.
+    /// end. Storage nodes only.
     async fn list_names(
         &self,
         space: Space,
@@ -209,17 +203,16 @@ pub trait ChunkSession: Send + Sync + 'static {
     /// only).
     async fn list_pg(&self, pg: PgId, after: ChunkId) -> Result<Vec<ChunkId>, TransportError>;
 
-    /// The digest of this node's ids in each range. Storage nodes only, and only if
-    /// [`SessionInfo::version`] is at least 4.
+    /// The digest of this node's ids in each range. Storage nodes only.
     async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError>;
 
-    /// The next ids on this node that follow `after`, up to `last`; empty at the end. Available
-    /// wherever [`ChunkSession::digests`] is.
+    /// The next ids on this node that follow `after`, up to `last`; empty at the end. Storage nodes
+    /// only.
     async fn list_ids(&self, after: ChunkId, last: ChunkId)
     -> Result<Vec<ChunkId>, TransportError>;
 
     /// The newest sealed segment below a number, with its ids in the order of the disk. Storage
-    /// nodes only, from version 8. `None` at the end, and from a node on SSDs.
+    /// nodes only. `None` at the end, and from a node on SSDs.
     async fn list_segment(
         &self,
         _below: u64,

@@ -9,8 +9,6 @@ use outrider_storage_client::transport::ChunkSession;
 
 use super::{CatchUp, CatchUpError};
 
-/// The first protocol version with digests.
-const FIRST_VERSION_WITH_DIGESTS: u16 = 4;
 /// A range with no more ids than this is listed instead of being divided.
 const MAX_LISTED_IDS: u64 = 256;
 /// Number of parts into which a range is divided.
@@ -24,12 +22,6 @@ impl CatchUp {
         layout: &Layout,
         pgs: &[PgId],
     ) -> Result<(), CatchUpError> {
-        if session.opened().version < FIRST_VERSION_WITH_DIGESTS {
-            for &pg in pgs {
-                self.pull(session, layout, pg, |_, _| {}).await?;
-            }
-            return Ok(());
-        }
         self.pull_in_disk_order(session, layout, pgs, |_, _| true).await?;
         let whole = |&pg| IdRange::of_pg(pg, layout.pgs.len());
         let mut open: Vec<IdRange> = pgs.iter().filter_map(whole).collect();

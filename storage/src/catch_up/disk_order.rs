@@ -11,7 +11,6 @@ use outrider_storage_client::transport::ChunkSession;
 
 use super::{CatchUp, CatchUpError};
 
-const FIRST_VERSION_WITH_SEGMENTS: u16 = 8;
 /// Listing a segment takes about as long as fetching this many records by id.
 const LISTING_COST: u64 = 8;
 
@@ -25,9 +24,6 @@ impl CatchUp {
         pgs: &[PgId],
         mut proceed: impl FnMut(f64, u64) -> bool,
     ) -> Result<(), CatchUpError> {
-        if session.opened().version < FIRST_VERSION_WITH_SEGMENTS {
-            return Ok(());
-        }
         let (mut all, mut missing) = (0, 0);
         for pgs in pgs.chunks(MAX_RANGES) {
             let ranges = pgs.iter().filter_map(|pg| IdRange::of_pg(*pg, layout.pgs.len()));

@@ -28,8 +28,6 @@ use crate::store::{IndexKind, StoreConfig};
 struct Other {
     store: Arc<Store>,
     names: Mutex<Vec<NamedRecord>>,
-    /// Protocol version of the node.
-    version: u16,
     lists: AtomicU32,
     records: AtomicU32,
     ahead: AtomicBool,
@@ -58,7 +56,6 @@ impl ChunkTransport for Transport {
             node: node.name.clone(),
             incarnation: node.incarnation,
             layout_epoch: opening.layout_epoch,
-            version: self.other.version,
         };
         let closed = Arc::new(AtomicBool::new(false));
         *self.last.lock() = Arc::clone(&closed);
@@ -86,6 +83,13 @@ impl ChunkSession for Link {
     async fn have_local(&self, _: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError> {
         self.never()
     }
+    async fn verify_local(
+        &self,
+        _: LayoutEpoch,
+        _: Vec<ChunkId>,
+    ) -> Result<Vec<Presence>, TransportError> {
+        self.never()
+    }
     async fn get(&self, _: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError> {
         self.never()
     }
@@ -109,9 +113,6 @@ impl ChunkSession for Link {
         if space != Space::Journal {
             return futures::stream::empty().boxed();
         }
-        if self.other.version < 2 {
-            self.other.lists.fetch_add(1, Ordering::SeqCst);
-        }
         let mut names = self.other.names.lock().clone();
         names.retain(|named| named.key.starts_with(&prefix));
         // The next record is requested only after the previous one has been stored.
@@ -133,7 +134,6 @@ impl ChunkSession for Link {
         space: Space,
         after: Vec<u8>,
     ) -> Result<Vec<(Vec<u8>, u64)>, TransportError> {
-        assert!(self.other.version >= 2, "the frame is sent to a node that does not know it");
         if space != Space::Journal {
             return Ok(Vec::new());
         }
@@ -145,10 +145,10 @@ impl ChunkSession for Link {
         Ok(later.take(2).map(|named| (named.key.clone(), named.fence)).collect())
     }
     async fn list_pg(&self, _: PgId, _: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
-        Ok(Vec::new())
-    }
-    async fn digests(&self, _: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
         self.never()
+    }
+    async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
+        Ok(vec![Digest::default(); ranges.len()])
     }
     async fn list_ids(&self, _: ChunkId, _: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
         self.never()
@@ -193,14 +193,6 @@ fn described(name: &str) -> StorageNode {
 
 #[tokio::test]
 async fn names_are_taken_one_by_one_and_compared_only_where_some_may_be_missing() {
-    // Each record is read once, except for the repaired one, which is read twice.
-    assert_eq!(catch_up_with(2).await, 7);
-    // Four comparisons with five or six names each.
-    assert_eq!(catch_up_with(1).await, 22);
-}
-
-/// Returns how many records were read from a node with this protocol version.
-async fn catch_up_with(version: u16) -> u32 {
     let dir = tempfile::tempdir().expect("a directory");
     let config = StoreConfig {
         min_free: 0,
@@ -211,7 +203,6 @@ async fn catch_up_with(version: u16) -> u32 {
     let other = Arc::new(Other {
         store: Arc::clone(&store),
         names: Mutex::new((1..=5).map(named).collect()),
-        version,
         lists: AtomicU32::new(0),
         records: AtomicU32::new(0),
         ahead: AtomicBool::new(false),
@@ -284,5 +275,6 @@ async fn catch_up_with(version: u16) -> u32 {
     assert!(catch_up.look(&mut compared).await);
     assert_eq!(lists(), 4);
     tasks.shutdown(Duration::from_secs(5)).boxed().await;
-    other.records.load(Ordering::SeqCst)
+    // Each record is read once, except for the repaired one, which is read twice.
+    assert_eq!(other.records.load(Ordering::SeqCst), 7);
 }

@@ -1,7 +1,7 @@
-//! The first request on a connection: agrees on a version, and checks the client's role and ticket.
+//! The first request on a connection: checks the client's version, role and ticket.
 
 use outrider_process::identity::PeerName;
-use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, Refusal, common_version};
+use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, Refusal, check_versions};
 use outrider_storage_client::ClientRole;
 
 use super::access::SessionAccess;
@@ -21,14 +21,10 @@ pub(super) async fn answer(
     let own = ClientRole::Storage as u8;
     send.write(Frame::Hello { version: PROTOCOL_VERSION, oldest: OLDEST_VERSION, role: own })
         .await?;
-    if common_version(version, oldest).is_none() {
-        return refuse(
-            Refusal::Protocol,
-            format!(
-                "this node speaks versions {OLDEST_VERSION} to {PROTOCOL_VERSION}, the client {oldest} to {version}: upgrade the older one"
-            ),
-        );
+    if let Err(mismatch) = check_versions(version, oldest) {
+        return refuse(Refusal::Protocol, format!("the client cannot be served: {mismatch}"));
     }
+
     let (peer, key) = certified?;
     if peer.fabric != context.fabric.to_string() {
         return refuse(

@@ -84,8 +84,7 @@ impl JobStore {
         self.ask_one_replica(ids, ask, &mut None).await
     }
 
-    /// The records that the first of their replicas to answer cannot read from its disk. It lacks
-    /// those of a node that runs release 0.3.
+    /// The records that the first of their replicas to answer cannot read from its disk.
     ///
     /// # Errors
     /// [`ClientError::NoReplica`] if a record stays unverified. Sending it again would not do: a node

@@ -1,6 +1,6 @@
-//! The first request on a connection: agrees on a version, and presents the ticket.
+//! The first request on a connection: compares the versions, and presents the ticket.
 
-use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, common_version};
+use outrider_proto::frame::{Frame, OLDEST_VERSION, PROTOCOL_VERSION, check_versions};
 use outrider_proto::ids::FabricId;
 
 use super::progress::OpenRequests;
@@ -40,10 +40,10 @@ impl Handshake<'_> {
         };
         let mut answer =
             connection.send(vec![hello, Frame::Open { session, layout_epoch, ticket }]).await?;
-        let version = self.agreed_version(connection.receive(&mut answer, "Hello").await?)?;
+        self.check_hello(connection.receive(&mut answer, "Hello").await?)?;
         let opened = match connection.receive(&mut answer, "Opened").await? {
             Frame::Opened { fabric, node, incarnation, layout_epoch } => {
-                SessionInfo { fabric, node, incarnation, layout_epoch, version }
+                SessionInfo { fabric, node, incarnation, layout_epoch }
             }
             other => return Err(unexpected(self.node, "Opened", other)),
         };
@@ -57,15 +57,14 @@ impl Handshake<'_> {
         Ok(FrameSession { connection, opened, limits, requests: OpenRequests::default() })
     }
 
-    fn agreed_version(self, hello: Frame) -> Result<u16, TransportError> {
+    fn check_hello(self, hello: Frame) -> Result<(), TransportError> {
         let Frame::Hello { version, oldest, .. } = hello else {
             return Err(unexpected(self.node, "Hello", hello));
         };
-        common_version(version, oldest).ok_or_else(|| TransportError::Protocol {
+
+        check_versions(version, oldest).map_err(|mismatch| TransportError::Protocol {
             node: self.node.to_owned(),
-            what: format!(
-                "it speaks versions {oldest} to {version}, this process {OLDEST_VERSION} to {PROTOCOL_VERSION}"
-            ),
+            what: mismatch.to_string(),
         })
     }
 }
