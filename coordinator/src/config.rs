@@ -72,10 +72,10 @@ pub struct Config {
     /// Limits on concurrent jobs and retries.
     #[serde(default)]
     pub limits: LimitsConfig,
-    /// Detection of what backups left on hosts. `[leftovers]` and `[traces]` are older names.
-    #[serde(default, alias = "leftovers", alias = "traces")]
+    /// Detection of what backups left on hosts. `[leftovers]` in files that 0.1 generated.
+    #[serde(default, alias = "leftovers")]
     pub orphans: LeftoversConfig,
-    /// State backups on the storage nodes. `[copies]` is the older name.
+    /// State backups on the storage nodes. `[copies]` in files that 0.1 generated.
     #[serde(default, alias = "copies")]
     pub state_backups: CopiesConfig,
     /// Deletion of recovery points and garbage collection.
@@ -105,6 +105,16 @@ pub struct Config {
     /// Makes the support bundle of this machine.
     #[serde(skip)]
     pub support: outrider_process::support::BundleCommand,
+}
+
+/// The name under which the manual describes a section of [`Config`] that a file calls `written`.
+#[must_use]
+pub fn section_name(written: &str) -> &str {
+    match written {
+        "leftovers" => "orphans",
+        "copies" => "state_backups",
+        name => name,
+    }
 }
 
 /// A coordinator in the `members` list.

@@ -126,7 +126,7 @@ pub struct Limits {
     pub windows: usize,
     /// Maximum wait for a full queue to a slow replica. After that, the replica is skipped and has
     /// to catch up later.
-    #[serde(with = "time", alias = "forward_patience")]
+    #[serde(with = "time")]
     pub forward_timeout: Duration,
     /// Maximum time that a barrier waits for other replicas.
     #[serde(with = "time")]

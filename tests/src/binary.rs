@@ -50,14 +50,6 @@ impl Program {
         Self(vec![named.expect("OUTRIDER_EARLIER names a program of an earlier release").into()])
     }
 
-    /// Whether this is commit 50ea187, which has no console and keeps its Raft log in sled. The next
-    /// release has the same version number, so its commands tell them apart.
-    #[must_use]
-    pub fn is_first_release(&self) -> bool {
-        let help = self.command().args(["user", "--help"]).output();
-        !help.expect("the program runs").status.success()
-    }
-
     /// The same program, run by a command line that takes it as its last arguments.
     #[must_use]
     pub fn behind(self, runner: Vec<std::ffi::OsString>) -> Self {

@@ -8,7 +8,6 @@ use outrider_proto::role::Role;
 use toml::{Table, toml};
 
 use crate::Plan;
-use crate::binary::Program;
 use crate::fabric::identity_dir;
 
 /// Any free loopback port.
@@ -95,10 +94,8 @@ impl ConfigWriter<'_> {
         more.extend(toml! {
             raft = { heartbeat = "100ms", election_min = "500ms", election_max = "1000ms" }
             limits = { back_off = "100ms", back_off_max = "1s" }
+            console = { listen = "127.0.0.1:0" }
         });
-        if !plan.earlier || !Program::earlier().is_first_release() {
-            more.extend(toml! { console = { listen = "127.0.0.1:0" } });
-        }
         let wishes = plan.storage_settings;
         let comma = if wishes.is_empty() { "" } else { ", " };
         let of_plan = format!(
@@ -134,7 +131,7 @@ impl ConfigWriter<'_> {
         let times = format!(
             "limits = {{ read_size = \"1 MiB\", in_flight = \"16 MiB\" }}\n\
              jobs = {{ barrier_interval = \"{}\", busy_first = \"20ms\", busy_ceiling = \"200ms\", merge_wait = \"{}\", \
-             storage_patience = \"{}\", vm_wait = \"{}\", inventory_interval = \"{}\" }}",
+             storage_timeout = \"{}\", vm_wait = \"{}\", inventory_interval = \"{}\" }}",
             plan.barrier_interval,
             plan.merge_wait,
             plan.storage_patience,
@@ -173,12 +170,11 @@ impl ConfigWriter<'_> {
             format!("{{ name = {}, path = {} }}", text(name), text(self.dir.join(name).display()))
         };
         format!(
-            "realm = {realm}\nhosts = [{hosts}]\ncsvs = [{csv1}, {csv2}]\nseed = 1\ntidy = {tidy}\n\
+            "realm = {realm}\nhosts = [{hosts}]\ncsvs = [{csv1}, {csv2}]\nseed = 1\n\
              delays = {{ job_ms = 2, migration_ms = 5, merge_ms = 2 }}\n\
              truth = {{ dir = {truth}, keep = 4 }}\n",
             realm = text(self.realm),
             hosts = list(&[&self.plan.hosts[..], &self.plan.unmanned[..]].concat()),
-            tidy = std::env::var_os("OUTRIDER_EARLIER").is_some(),
             csv1 = csv("Volume1"),
             csv2 = csv("Volume2"),
             truth = text(self.dir.join("truth").display()),

@@ -13,10 +13,6 @@ use outrider_process::config::{self, ByteSize, ConfigError};
 use outrider_state::coordinators::settings::{SharedSettings, StatedSettings};
 use serde_json::Value;
 
-/// Older names of tables.
-const ALIASES: [(&str, &str); 3] =
-    [("leftovers", "orphans"), ("traces", "orphans"), ("copies", "state_backups")];
-
 /// Keys and tables that concern only the coordinator whose file has them. Those of the first layout
 /// count once, on the first leader.
 const LOCAL: [&str; 22] = [
@@ -140,8 +136,7 @@ impl ConfigFile {
         let tables: BTreeMap<String, Value> = config::load(path)?;
         let mut keys = BTreeSet::new();
         for (name, table) in &tables {
-            let alias = ALIASES.iter().find(|(old, _)| old == name);
-            let name = alias.map_or(name.as_str(), |(_, current)| current);
+            let name = super::section_name(name);
             let own = table.as_object().into_iter().flat_map(|table| table.keys());
             keys.extend(own.map(|key| format!("{name}.{key}")));
         }

@@ -45,8 +45,8 @@ fn everything_in_the_contract_is_understood() {
 }
 
 #[test]
-fn the_older_name_of_a_section_is_understood() {
-    for name in ["orphans", "leftovers", "traces"] {
+fn a_section_is_understood_under_the_name_that_generated_files_have() {
+    for name in ["orphans", "leftovers"] {
         let config = parse(&format!("{GOOD}\n[{name}]\nevery = \"7s\"\n"));
         assert_eq!(config.orphans.every, Duration::from_secs(7), "{name}");
     }

@@ -82,18 +82,18 @@ pub struct JobTimes {
     #[serde(with = "time")]
     pub busy_ceiling: Duration,
     /// How long a job retries calls to a busy hypervisor.
-    #[serde(with = "time", rename = "busy_timeout", alias = "busy_patience")]
+    #[serde(with = "time", rename = "busy_timeout")]
     pub busy_patience: Duration,
     /// How long a job waits for a volume that is in redirected mode, when that is not its usual
     /// mode, before it continues.
-    #[serde(with = "time", rename = "redirected_timeout", alias = "redirected_patience")]
+    #[serde(with = "time", rename = "redirected_timeout")]
     pub redirected_patience: Duration,
     /// How often the agent takes a full inventory, in case the hypervisor lost events silently.
     #[serde(with = "time")]
     pub inventory_interval: Duration,
     /// How long a job waits for a volume whose I/O is paused, or for a disk that another process
     /// holds open.
-    #[serde(with = "time", rename = "volume_timeout", alias = "volume_patience")]
+    #[serde(with = "time", rename = "volume_timeout")]
     pub volume_patience: Duration,
     /// Timeout of one WMI job.
     #[serde(with = "time")]
@@ -109,7 +109,7 @@ pub struct JobTimes {
     #[serde(with = "time")]
     pub coordinator_wait: Duration,
     /// How long a job retries calls to storage that is full or does not answer.
-    #[serde(with = "time", rename = "storage_timeout", alias = "storage_patience")]
+    #[serde(with = "time", rename = "storage_timeout")]
     pub storage_patience: Duration,
 }
 

@@ -16,8 +16,19 @@ pub use bytesize::ByteSize;
 pub use outrider_proto::quantity::config::{rate, size, time};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
+use toml::de::DeTable;
 
 const BACKSLASH_PROBLEM: &str = r"a backslash in double quotes begins an escape; write Windows paths in single quotes: 'C:\Backup'";
+
+/// Keys that are refused, with their section, and the name that each has now.
+const RENAMED_KEYS: [(&str, &str); 6] = [
+    ("traces", "orphans"),
+    ("jobs.busy_patience", "busy_timeout"),
+    ("jobs.redirected_patience", "redirected_timeout"),
+    ("jobs.volume_patience", "volume_timeout"),
+    ("jobs.storage_patience", "storage_timeout"),
+    ("limits.forward_patience", "forward_timeout"),
+];
 
 /// A configuration file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +131,39 @@ pub fn parse<T: DeserializeOwned>(
 ) -> Result<T, ConfigError> {
     let text = substitute(path, text, environment)?;
     refuse_mistyped_paths(path, &text)?;
+    refuse_renamed_keys(path, &text)?;
     toml::from_str(&text).map_err(|error| locate(path, &text, &error))
+}
+
+/// Refuses [`RENAMED_KEYS`], also for a caller whose type accepts any key.
+fn refuse_renamed_keys(path: &Path, text: &str) -> Result<(), ConfigError> {
+    let document = DeTable::parse(text).map_err(|error| locate(path, text, &error))?;
+
+    for (key, new_name) in RENAMED_KEYS {
+        if let Some(offset) = offset_of_key(document.get_ref(), key) {
+            return Err(ConfigError::Value {
+                path: path.to_owned(),
+                line: line_at(text, offset),
+                key: key.to_owned(),
+                problem: format!("this key is now called {new_name}; rename it"),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Where a key such as `jobs.merge_wait` is written, in bytes.
+fn offset_of_key(table: &DeTable<'_>, key: &str) -> Option<usize> {
+    match key.split_once('.') {
+        Some((section, rest)) => offset_of_key(table.get(section)?.get_ref().as_table()?, rest),
+        None => Some(table.get_key_value(key)?.0.span().start),
+    }
+}
+
+/// The line, counted from 1, that has the byte at `offset`.
+#[must_use]
+pub fn line_at(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
 /// Refuses `~` in paths: only a shell replaces it, and here it would become the name of a folder.
@@ -215,8 +258,7 @@ fn escape_into(result: &mut String, value: &str) {
 
 fn locate(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
     let path = path.to_owned();
-    let offset = error.span().map_or(0, |span| span.start.min(text.len()));
-    let line = text.as_bytes()[..offset].iter().filter(|byte| **byte == b'\n').count() + 1;
+    let line = line_at(text, error.span().map_or(0, |span| span.start));
     let key = key_at(text, line);
     let message = error.message();
     if let Some(after) = message.strip_prefix("unknown field `") {
@@ -291,26 +333,10 @@ fn nearest(unknown: &str, known: &[String]) -> Option<String> {
     let bound = unknown.chars().count().div_ceil(3);
     known
         .iter()
-        .map(|name| (distance(unknown, name), name))
+        .map(|name| (strsim::levenshtein(unknown, name), name))
         .min()
         .filter(|(distance, _)| *distance <= bound)
         .map(|(_, name)| name.clone())
-}
-
-/// The Levenshtein distance, computed one row at a time.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let change = diagonal + usize::from(ca != *cb);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -380,6 +406,23 @@ mod tests {
             error.to_string(),
             "storage.toml:2: unknown key zzzzzz; known here: name, scrub"
         );
+    }
+
+    #[test]
+    fn a_renamed_key_is_refused_with_its_new_name_even_where_any_key_is_accepted() {
+        let read = |text| parse::<toml::Table>(Path::new("a.toml"), text, |_| None);
+        for (text, place, new_name) in [
+            ("[jobs]\nbusy_patience = '1m'", "2: jobs.busy_patience", "busy_timeout"),
+            ("jobs = { volume_patience = '1m' }", "1: jobs.volume_patience", "volume_timeout"),
+            ("limits.forward_patience = '1s'", "1: limits.forward_patience", "forward_timeout"),
+            ("id = 1\n\n[traces]", "3: traces", "orphans"),
+        ] {
+            assert_eq!(
+                read(text).expect_err(text).to_string(),
+                format!("a.toml:{place}: this key is now called {new_name}; rename it")
+            );
+        }
+        read("[streams.traces]\n#busy_patience = '1m'").expect("neither is a renamed key");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_process::config::{folder_of, substitute, variable};
+use outrider_coordinator::config::section_name;
 use outrider_process::identity::Identity;
 use outrider_process::io::text;
 use outrider_process::secret::kek::load_kek;
@@ -86,21 +86,19 @@ pub(super) fn run(command: Command, json: bool) -> CommandResult {
 fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> CommandResult {
     let values = match file {
         None => toml::Table::new(),
-        Some(path) => {
-            let folder = folder_of(path);
-            let text = text::read(path).map_err(|e| {
-                CommandError::from(e).during(format!("cannot read {}", path.display()))
-            })?;
-            toml::from_str(&substitute(path, &text, |name| variable(&folder, name))?)?
-        }
+        Some(path) => outrider_process::config::load(path)?,
     };
+    let section_values = |name: &str| {
+        values.iter().find(|(written, _)| section_name(written) == name).map(|(_, keys)| keys)
+    };
+
     let mut all = Vec::new();
     for section in sections(&role.file("", &[])) {
         let mut rows = Vec::new();
         for key in section.keys {
             let found = match section.name.as_str() {
                 "" => values.get(&key.name),
-                name => values.get(name).and_then(|section| section.get(&key.name)),
+                name => section_values(name).and_then(|section| section.get(&key.name)),
             };
             let value = found.map(ToString::to_string);
             let default = match key.default {

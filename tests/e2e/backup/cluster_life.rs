@@ -79,7 +79,7 @@ async fn backups_share_a_volume_keep_to_central_limits_and_give_way_to_a_drain()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_that_moves_to_another_cluster_stays_in_its_group_and_keeps_its_points() {
-    let settings = "leftovers = { every = \"100ms\", absent_after = \"300ms\" }\n".to_owned();
+    let settings = "orphans = { every = \"100ms\", absent_after = \"300ms\" }\n".to_owned();
     let fabric = Fabric::start(Plan { coordinator_settings: settings, ..Plan::default() }).await;
     let far = fabric.second_cluster("far", "gamma").await;
     let made = fabric.vm("web", "alpha", 8 * MIB).await;

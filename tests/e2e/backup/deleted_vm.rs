@@ -14,7 +14,7 @@ const ABSENT_AFTER: Duration = Duration::from_millis(600);
 
 fn plan() -> Plan {
     let settings = format!(
-        "traces = {{ every = \"100ms\", absent_after = \"{}ms\" }}\n",
+        "orphans = {{ every = \"100ms\", absent_after = \"{}ms\" }}\n",
         ABSENT_AFTER.as_millis()
     );
     Plan { coordinator_settings: settings, vm_wait: "1s", ..Plan::default() }

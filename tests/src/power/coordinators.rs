@@ -119,7 +119,7 @@ impl Subject for Coordinators {
             "name = \"{name}\"\nid = {id}\nfabric = \"{fabric}\"\nlisten = \"{listen}\"\nmembers = [{members}]\n\
              identity_dir = \"{keys}/identities/coordinator-{name}\"\nkek_file = \"{keys}/kek\"\ndata_dir = \"{data}\"\n\
              storage = {{ nodes = 1, pg_count = 8, replicas = 1, min_durable = 1 }}\n\
-             copies = {{ every = \"0s\" }}\n\
+             state_backups = {{ every = \"0s\" }}\n\
              raft = {{ heartbeat = \"250ms\", election_min = \"2s\", election_max = \"4s\" }}\n\
              log = {{ filter = \"warn,outrider_coordinator=info,outrider_raft=info\" }}\n",
             id = &name[1..],

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use outrider_coordinator::config::section_name;
 use outrider_coordinator::config::shared::{KeyScope, scope};
 use outrider_process::config::{ConfigError, substitute};
 
@@ -129,18 +130,6 @@ fn known(role: ProcessRole, header: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Old names of keys that still work and have no description.
-const ALIASES: [&str; 8] = [
-    "traces",
-    "leftovers",
-    "copies",
-    "busy_patience",
-    "redirected_patience",
-    "volume_patience",
-    "storage_patience",
-    "forward_patience",
-];
-
 #[test]
 fn every_key_is_described() {
     for role in ProcessRole::ALL {
@@ -151,9 +140,9 @@ fn every_key_is_described() {
         };
         let file = role.file_name();
         let keys_of_file = known(role, "").expect("a file is a struct");
-        for key in keys_of_file.into_iter().filter(|key| !ALIASES.contains(&key.as_str())) {
+        for key in keys_of_file.into_iter().filter(|key| section_name(key) == key) {
             if let Some(inner) = known(role, &format!("[{key}]")) {
-                for name in inner.into_iter().filter(|name| !ALIASES.contains(&name.as_str())) {
+                for name in inner {
                     assert!(
                         keys(&key).contains(&name.as_str()),
                         "{file} lacks {key}.{name}: {REMEDY}"
@@ -200,25 +189,6 @@ fn parse(role: ProcessRole, text: &str) -> Result<String, ConfigError> {
 
 fn read(role: ProcessRole, text: &str) -> String {
     parse(role, text).unwrap_or_else(|error| panic!("{error}\n{text}"))
-}
-
-#[test]
-fn older_names_of_keys_mean_the_same() {
-    for (role, new, old, setting) in [
-        (ProcessRole::Coordinator, "orphans", "leftovers", "every"),
-        (ProcessRole::Coordinator, "state_backups", "copies", "every"),
-        (ProcessRole::Node, "busy_timeout", "busy_patience", "busy_timeout"),
-        (ProcessRole::Node, "redirected_timeout", "redirected_patience", "redirected_timeout"),
-        (ProcessRole::Node, "volume_timeout", "volume_patience", "volume_timeout"),
-        (ProcessRole::Node, "storage_timeout", "storage_patience", "storage_timeout"),
-        (ProcessRole::Storage, "forward_timeout", "forward_patience", "forward_timeout"),
-    ] {
-        let plain = example(role);
-        let text = plain.replace(&format!("#{setting} = \""), &format!("{setting} = \"7"));
-        assert_ne!(read(role, &text), read(role, &plain), "{new} has no effect");
-        assert!(text.contains(new), "{new} is not described");
-        assert_eq!(read(role, &text.replace(new, old)), read(role, &text), "{old}");
-    }
 }
 
 #[test]

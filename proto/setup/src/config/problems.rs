@@ -6,7 +6,9 @@
 use std::ops::Range;
 use std::path::Path;
 
-use outrider_process::config::{ConfigError, explain, folder_of, parse, substitute, variable};
+use outrider_process::config::{
+    ConfigError, explain, folder_of, line_at, parse, substitute, variable,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
@@ -114,13 +116,8 @@ fn replaced(path: &Path, text: &str, problems: &mut Vec<ConfigProblem>) -> Strin
 }
 
 fn syntax(text: &str, error: &toml::de::Error) -> ConfigProblem {
-    let line = error.span().map(|span| line_at(text, &span));
+    let line = error.span().map(|span| line_at(text, span.start));
     ConfigProblem { line, message: explain(error.message(), text, line.unwrap_or(1)) }
-}
-
-fn line_at(text: &str, span: &Range<usize>) -> usize {
-    let end = span.start.min(text.len());
-    text.as_bytes()[..end].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
 /// The description of a role's keys, and a valid file with only the required ones.
@@ -151,7 +148,7 @@ impl Reference {
     /// The valid file with one part of another file.
     fn with(&self, part: &Fragment<'_>) -> String {
         let mut table = self.good.clone();
-        // The part may have the former name of one of these sections.
+        // In files of 0.1, the part has another name for one of these sections.
         table.retain(|name, value| {
             part.path.first().is_some_and(|own| own == name)
                 || !value.as_table().is_some_and(Table::is_empty)
@@ -256,7 +253,7 @@ fn explained(
     {
         message.push_str(&format!("; write for example {} = {}", known.name, known.value));
     }
-    ConfigProblem { line: Some(line_at(text, &span)), message }
+    ConfigProblem { line: Some(line_at(text, span.start)), message }
 }
 
 #[cfg(test)]
@@ -302,16 +299,28 @@ mod tests {
             check::<outrider_coordinator::Config>(ProcessRole::Coordinator, Path::new("c"), text)
         };
         let file = ProcessRole::Coordinator.file("", &[]);
-        for (name, former) in [
-            ("[orphans]", "[leftovers]"),
-            ("[orphans]", "[traces]"),
-            ("[state_backups]", "[copies]"),
-        ] {
+        for (name, former) in [("[orphans]", "[leftovers]"), ("[state_backups]", "[copies]")] {
             let with =
                 |value| file.replace(&format!("\n{name}"), &format!("\n{former}\nevery = {value}"));
             assert_eq!(checked(&with("'5m'")), [], "{former}");
             let found = checked(&with("'often'"));
             assert!(found.len() == 1 && found[0].message.contains("every"), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn each_renamed_key_is_reported_at_its_line_with_its_new_name() {
+        let text = ProcessRole::Node
+            .file("", &[])
+            .replace("#busy_timeout", "busy_patience")
+            .replace("#storage_timeout", "storage_patience");
+        let found = check::<outrider_node::Config>(ProcessRole::Node, Path::new("n"), &text);
+
+        assert_eq!(found.len(), 2, "{found:?}");
+        for (problem, wait) in found.iter().zip(["busy", "storage"]) {
+            let line = text.lines().nth(problem.line.expect("a line") - 1).expect("in the file");
+            assert!(line.starts_with(&format!("{wait}_patience")), "{line}");
+            assert!(problem.message.contains(&format!("called {wait}_timeout")), "{problem:?}");
         }
     }
 

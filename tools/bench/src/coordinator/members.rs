@@ -58,7 +58,7 @@ impl CoordinatorProcesses {
                 limits = { jobs = jobs, back_off = "100ms" }
                 // The storage nodes of this benchmark store nothing, so backups would wait forever
                 // for a state backup.
-                copies = { every = "0s" }
+                state_backups = { every = "0s" }
             };
             more.extend(table([("listen", text(address)), ("advertise", text(address))]));
             let file = dir.join(format!("{name}.toml"));
