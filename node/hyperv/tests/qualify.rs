@@ -60,7 +60,6 @@ async fn run(checkpoint_on_migration: CheckpointOnMigration, faults: Vec<Fault>)
     let config = LabConfig {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         address_file: None,
-        tidy: false,
         strict: false,
         realm: "cluster".into(),
         hosts: vec!["alpha".into(), "beta".into()],

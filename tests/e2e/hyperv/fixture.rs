@@ -101,7 +101,6 @@ impl World {
         let config = LabConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             address_file: None,
-            tidy: false,
             strict: false,
             realm: "cluster".into(),
             hosts: vec!["alpha".into(), "beta".into()],

@@ -50,9 +50,7 @@ impl Cluster {
         }
         let hosts = config.hosts.iter().enumerate().map(|(position, name)| {
             let mut resources = HostResources::of(name);
-            if !config.tidy {
-                resources.vary(name, position);
-            }
+            resources.vary(name, position);
             let host = Host {
                 up: true,
                 paused: false,
@@ -92,7 +90,6 @@ impl Cluster {
             counter: 0,
             outbox: Vec::new(),
             shape: Default::default(),
-            tidy: config.tidy,
             strict: config.strict,
             acls: Default::default(),
         };

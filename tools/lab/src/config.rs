@@ -24,9 +24,6 @@ pub struct LabConfig {
     /// Seed of all random decisions of the lab.
     #[serde(default)]
     pub seed: u64,
-    /// Equal hosts with one spelling, and a reliable provider. Releases up to 0.3.0 need that.
-    #[serde(default)]
-    pub tidy: bool,
     /// Gives each open question about real hosts its less convenient answer: see [`crate::Quirk::is_strict`].
     /// By default, it is on if `OUTRIDER_LAB_STRICT` is set.
     #[serde(default = "is_strict_by_default")]

@@ -50,7 +50,6 @@ pub(crate) struct State {
     pub(crate) counter: u64,
     pub(crate) outbox: Vec<Event>,
     pub(crate) shape: ClusterShape,
-    pub(crate) tidy: bool,
     pub(crate) strict: bool,
     /// The VM accounts in the ACL of each folder, each with the folder's creation time.
     pub(crate) acls: BTreeMap<PathBuf, Vec<(Uuid, Option<std::time::SystemTime>)>>,

@@ -1,4 +1,4 @@
-//! What real clusters do by themselves, and this one unless it is configured as `tidy`.
+//! What real clusters do by themselves, and so does this one.
 
 use crate::control::{Fault, FaultKind};
 use crate::model::State;
@@ -41,15 +41,14 @@ impl State {
             FaultKind::SlowCluster { ms } => Some(*ms),
             _ => None,
         };
-        let usual = if self.tidy { 0 } else { QUERY_DELAY_MS };
-        self.trigger_fault(None, Some(host), slow).unwrap_or(usual)
+        self.trigger_fault(None, Some(host), slow).unwrap_or(QUERY_DELAY_MS)
     }
 
     /// After a group has left a host, its provider refuses one valid query.
     pub(crate) fn disturb_provider(&mut self, host: &str) {
         let (class, code) = ("MSCluster_Resource ".into(), WBEM_E_INVALID_PROPERTY);
         let kind = FaultKind::ClusterFails { class, code };
-        if !self.tidy && !self.has_fault(None, Some(host), |it| *it == kind) {
+        if !self.has_fault(None, Some(host), |it| *it == kind) {
             // Only a fault that names a VM can be refused.
             let _ = self.set_fault(Fault::new(kind).on_host(host).times(1));
         }

@@ -133,7 +133,6 @@ mod tests {
         let config = LabConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             address_file: None,
-            tidy: false,
             strict: false,
             realm: "cluster".into(),
             hosts: vec!["alpha".into()],

@@ -44,7 +44,6 @@ impl Lab {
             hosts: vec!["alpha".into(), "beta".into(), "gamma".into()],
             csvs: vec![csv("Volume1"), csv("Volume2")],
             seed,
-            tidy: false,
             strict: false,
             delays: Delays { job_ms: 1, migration_ms: 1, merge_ms: 1, job_retention_ms: 300_000 },
             checkpoint_on_migration: switch,
