@@ -26,7 +26,7 @@ groups:
         labels:
           severity: warning
         annotations: *alarm
-      # A fabric of which nothing is scraped any more is reported for a day. Release 0.1.0 has no label `fabric`.
+      # A fabric of which nothing is scraped any more is reported for a day. The label `fabric` is missing where `outrider_build_info` is not scraped.
       - alert: OutriderWithoutLeader
         expr: 0 * last_over_time(outrider:leader:max{fabric!=""}[1d]) unless on (fabric) outrider:leader:max == 1 or 0 * last_over_time(outrider:leader:max{fabric=""}[1d]) unless on (namespace, service) outrider:leader:max == 1 or absent_over_time(outrider:leader:max[1d])
         for: 1m
