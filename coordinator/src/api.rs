@@ -64,7 +64,13 @@ fn not_leading(leader: &Leader, error: ProposeError) -> Status {
 }
 
 fn refused(refusal: &Refusal) -> Status {
-    let mut answer = status::status(refusal.code(), refusal.to_string());
+    let mut message = refusal.to_string();
+    if let Refusal::Layout(_) = refusal {
+        // The audit log hashes the refusal's own text, so that cannot name today's option.
+        message = message.replace("apply --copies", "apply --replicas");
+    }
+
+    let mut answer = status::status(refusal.code(), message);
     if let Refusal::StaleStorageNode { current, .. } = refusal {
         // A node that has lost its own record continues above this one.
         answer.metadata_mut().insert("outrider-incarnation", (*current).into());

@@ -63,6 +63,26 @@ fn each_thing_has_one_spelling() {
 }
 
 #[test]
+fn nothing_has_a_name_that_the_help_does_not_show() {
+    // The program starts these itself.
+    let entry_points = ["iscsi-daemon", "service", "run"];
+
+    for (path, command) in visible_commands() {
+        assert_eq!(command.get_all_aliases().next(), None, "{path}");
+        for hidden in command.get_subcommands().filter(|inner| inner.is_hide_set()) {
+            assert!(entry_points.contains(&hidden.get_name()), "{path} {hidden}");
+        }
+        for arg in command.get_arguments() {
+            let choices = arg.get_possible_values();
+            let has_alias = arg.get_all_aliases().is_some()
+                || arg.get_all_short_aliases().is_some()
+                || choices.iter().any(|choice| choice.get_name_and_aliases().count() > 1);
+            assert!(!has_alias, "{path} {arg}");
+        }
+    }
+}
+
+#[test]
 fn the_first_page_of_the_help_has_every_command_and_fits_a_terminal() {
     let mut root = help::command().term_width(80);
     let help = root.render_long_help().to_string();

@@ -15,15 +15,8 @@ use super::Cli;
 /// Long names of options, and ids of positional arguments, that refer to a VM or group.
 const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "remove-vm"];
 
-/// The first words of commands that have moved, or that stand for a filter.
-const SHORTCUTS: [([&str; 2], &[&str]); 5] = [
-    (["storage", "distrust"], &["host", "distrust"]),
-    (["stream", "list"], &["vm", "list", "--kind=stream"]),
-    (["machine", "list"], &["vm", "list", "--kind=machine"]),
-    (["database", "list"], &["vm", "list", "--kind=database"]),
-    (["guest", "list"], &["host", "list", "--guests"]),
-];
-const SYNONYMS: [[&str; 2]; 2] = [["add", "create"], ["list", "ls"]];
+/// Names of commands that stand for each other.
+const SYNONYMS: [&str; 2] = ["add", "create"];
 
 /// Parses a command line. One that is valid as written keeps its meaning. The matches have the
 /// values as they were typed.
@@ -42,7 +35,7 @@ pub(crate) fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error>
         let line = &with_usual_letters(line)[..];
         // Clap reads a name such as `-host` as `-h`.
         let wants_help = !error.use_stderr() && line.iter().any(|it| it == "-h" || it == "--help");
-        let rewritten = if wants_help { line.to_vec() } else { explicit(&expanded(line)) };
+        let rewritten = if wants_help { line.to_vec() } else { explicit(line) };
 
         match super::help::command().try_get_matches_from(&rewritten) {
             Ok(matches) => Ok(matches),
@@ -60,7 +53,7 @@ pub(crate) fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error>
 fn refuse_unknown_command(line: &[OsString]) -> Option<clap::Error> {
     let words = line.iter().filter(|word| *word != "--json");
     let words = words.take_while(|word| !is_hyphenated(&word.to_string_lossy()));
-    let words = explicit(&expanded(&Vec::from_iter(words.cloned())));
+    let words = explicit(&Vec::from_iter(words.cloned()));
     let error = super::help::command().try_get_matches_from(words).err()?;
     (error.kind() == ErrorKind::InvalidSubcommand).then_some(error)
 }
@@ -136,18 +129,6 @@ fn refuse_powershell_option(line: &[OsString], rewritten: &[OsString]) -> Option
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
 
-fn expanded(line: &[OsString]) -> Vec<OsString> {
-    let mut words = line.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
-    let mut line = line.to_vec();
-    if let (Some((first, noun)), Some((second, verb))) = (words.next(), words.next())
-        && let Some((_, new)) = SHORTCUTS.iter().find(|([a, b], _)| noun == a && verb == b)
-    {
-        line.splice(second..=second, new.iter().map(OsString::from));
-        line.remove(first);
-    }
-    line
-}
-
 /// Writes a line as its command declares it. `--vm -x` becomes `--vm=-x`, and positional arguments
 /// move behind `--` if one is such a name.
 fn explicit(line: &[OsString]) -> Vec<OsString> {
@@ -213,7 +194,7 @@ fn explicit(line: &[OsString]) -> Vec<OsString> {
 }
 
 fn subcommand<'c>(command: &'c Command, word: &str) -> Option<&'c Command> {
-    let synonyms = SYNONYMS.into_iter().filter(|pair| pair.contains(&word)).flatten();
+    let synonyms = SYNONYMS.into_iter().filter(|_| SYNONYMS.contains(&word));
     let mut known = synonyms.filter_map(|name| command.find_subcommand(name));
     command.find_subcommand(word).or_else(|| known.next())
 }
@@ -248,10 +229,7 @@ fn is_hyphenated(word: &str) -> bool {
 fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
     let long = word.strip_prefix("--").and_then(|rest| rest.split('=').next());
     command.get_arguments().find(|arg| match long {
-        Some(long) => {
-            arg.get_long() == Some(long)
-                || arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&long))
-        }
+        Some(long) => arg.get_long() == Some(long),
         None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
     })
 }
@@ -279,7 +257,7 @@ mod tests {
             "backup run --group NAME --json",
             "job list --vm NAME",
             "restore --vm NAME --name new",
-            "files ls --vm NAME /etc",
+            "files list --vm NAME /etc",
             "verify content --vm NAME",
             "group resume NAME",
             "group retention accept NAME",
@@ -289,7 +267,6 @@ mod tests {
             "vm settle NAME",
             "vm resume NAME",
             "vm forget NAME --connect-timeout 5s",
-            "vm forget NAME --patience 5s",
         ] {
             let plain = parsed(&hint.replace("NAME", "plain-name")).expect(hint);
             for name in ["-x", "-host", "-1", "-a=b"] {
@@ -301,58 +278,17 @@ mod tests {
     }
 
     #[test]
-    fn older_names_of_options_mean_the_same() {
-        for (line, new, old) in [
-            ("vm list --OPTION 3s", "connect-timeout", "patience"),
-            ("fabric join token --dir id --OPTION 3s", "connect-timeout", "patience"),
-            ("storage layout apply --OPTION 2", "replicas", "copies"),
-            ("restore --vm web --OPTION", "dry-run", "plan"),
-            ("restore --vm web --OPTION /vms", "to", "folder"),
-            ("disk restore --vm web --disk 1 --OPTION /vms", "to", "folder"),
-            ("verify boot --vm web --OPTION /vms", "to", "folder"),
-            ("disk cat a.vhdx /etc/fstab --OPTION fstab", "to", "out"),
-            ("files restore --vm web /srv --to /tmp --OPTION hv1", "to-host", "on-host"),
-            (
-                "storage distrust --host hv1 --since 2026-12-24T00:00:00Z --OPTION",
-                "dry-run",
-                "plan",
-            ),
-            ("host retire hv1 --OPTION 0s", "timeout", "wait"),
-            ("coordinator add 4 a:1 --OPTION 1m", "timeout", "wait"),
-            ("node install --OPTION 1m", "timeout", "wait"),
-            ("node install --OPTION 1m", "connect-timeout", "connect"),
-            ("node uninstall --OPTION 1m", "timeout", "wait"),
-            ("node qualify --OPTION /vms", "dir", "folder"),
-            ("group edit g --OPTION sat", "backup-window", "hours"),
-            ("group edit g --OPTION sat", "first-full-window", "first-full-hours"),
-            ("group edit g --OPTION 1h", "test-restore-every", "prove-every"),
-            ("group edit g --OPTION hv1", "test-restore-host", "prove-on"),
-            ("group edit g --OPTION /tests", "test-restore-folder", "prove-folder"),
-            ("group edit g --OPTION disks", "test-restore-check", "prove"),
-        ] {
-            let expected = parsed(&line.replace("OPTION", new)).expect(new);
-            assert_eq!(parsed(&line.replace("OPTION", old)), Ok(expected), "{old}");
-        }
-    }
-
-    #[test]
     fn other_spellings_of_commands_mean_the_same() {
         for (shown, other) in [
             ("standby test --vm web", "standby test web"),
             ("restore --vm web --name new", "restore web --name new"),
             ("standby show web", "standby show --vm web"),
             ("vm exclude-disk web 2", "vm exclude-disk --disk 2 --vm=web"),
-            ("target edit nas --bandwidth-limit 0", "target edit --target nas --bandwidth 0"),
-            ("group create g --pre-hook a --post-hook b", "group add g --before a --after b"),
+            ("target edit nas --bandwidth-limit 0", "target edit --target nas --bandwidth-limit 0"),
+            ("group create g --vm web", "group add g --vm web"),
             ("vm show List", "VM Show List"),
             ("backup run --vm Full --kind full", "Backup RUN --VM Full --Kind Full"),
             ("group edit G --minimum crash --vm A", "group edit G --Minimum=Crash --VM=A"),
-            ("group remove g", "group delete g"),
-            ("host remove h", "host forget h"),
-            ("target delete-points nas p", "target delete nas p"),
-            ("tape read --kit k --to t", "stream read --kit k --to t"),
-            ("vm list --kind stream --json", "--json stream list"),
-            ("host distrust h --since 2026-12-24", "storage distrust --since 2026-12-24 --host h"),
         ] {
             assert_eq!(parsed(other), Ok(parsed(shown).expect(shown)), "{other}");
         }

@@ -328,7 +328,7 @@ async fn a_group_fails_over_to_earlier_points_in_the_order_of_its_map() {
     let ended = run(
         fabric,
         &format!(
-            "standby failover --unplanned --map {} --before {before} --boot-check 1m",
+            "standby failover --unplanned --map {} --before {before} --boot-timeout 1m",
             text(&map)
         ),
     );

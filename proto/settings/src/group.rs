@@ -45,10 +45,10 @@ pub struct GroupSettings {
     #[arg(long = "cluster", value_name = "PATTERN")]
     pub cluster_patterns: Option<Vec<String>>,
     /// Only VMs with such a label, a word of their notes in Hyper-V like `backup=gold`; alone: all of them
-    #[arg(long = "label", alias = "notes", value_name = "PATTERN")]
+    #[arg(long = "label", value_name = "PATTERN")]
     pub label_patterns: Option<Vec<String>>,
     /// Only VMs with a disk in such a folder or volume, like `C:\ClusterStorage\Volume1`; alone: all of them
-    #[arg(long = "folder", alias = "csv", value_name = "PATTERN")]
+    #[arg(long = "folder", value_name = "PATTERN")]
     pub folder_patterns: Option<Vec<String>>,
     /// Only VMs whose group (role) in the failover cluster has such a name; alone: all of them
     #[arg(long = "cluster-group", value_name = "PATTERN")]
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn flags_and_json_keys_make_the_same_changes() {
-        let flags = "--vm web --cluster c* --move --backup-window sat --minimum file-system --no-quiesce=false --before dump \
+        let flags = "--vm web --cluster c* --move --backup-window sat --minimum file-system --no-quiesce=false --pre-hook dump \
                      --checkpoints flat --checkpoint-space 1KiB --test-restore-every 2s --test-restore-check disks --lock-for 1m";
         let json = r#"{"add_vms": ["web"], "cluster_patterns": ["c*"], "move": true, "schedule": {"hours": ["sat"]},
             "policy": {"minimum": "file system", "no_quiesce": false, "before_command": "dump", "checkpoints": "flat",

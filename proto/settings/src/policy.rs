@@ -108,7 +108,7 @@ macro_rules! backup_options {
             )*
             $($(#[doc = $doc])* #[arg $flag] pub $value: Option<$type>,)*
             /// Fail the backup if the pre-backup hook fails (default: warn)
-            #[arg(long = "pre-hook-must-succeed", alias = "before-must-succeed")]
+            #[arg(long = "pre-hook-must-succeed")]
             #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
             #[arg(value_name = "BOOL")]
             pub before_must_succeed: Option<bool>,
@@ -252,10 +252,10 @@ backup_options! {
         #[arg(long, value_parser = size, value_name = "SIZE")]
         checkpoint_space: u64,
         /// Pre-backup hook: the name of a command that the host's own configuration defines under `commands`; '' for none
-        #[arg(long = "pre-hook", alias = "before", value_name = "NAME")]
+        #[arg(long = "pre-hook", value_name = "NAME")]
         before_command: String,
         /// Post-backup hook, run on the host whether the backup succeeded or not; '' for none
-        #[arg(long = "post-hook", alias = "after", value_name = "NAME")]
+        #[arg(long = "post-hook", value_name = "NAME")]
         after_command: String,
     }
 }

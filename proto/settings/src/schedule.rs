@@ -19,10 +19,10 @@ pub struct ScheduleChanges {
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
     /// Backup window in which runs may start, such as `20:00-06:00`, `mon-fri 20:00-06:00` or `sat,sun`
-    #[arg(long = "backup-window", alias = "hours", value_name = "WINDOW")]
+    #[arg(long = "backup-window", value_name = "WINDOW")]
     pub hours: Option<Vec<String>>,
     /// Backup window for the first full backup of a VM, such as `sat,sun`; that of all runs unless given
-    #[arg(long = "first-full-window", alias = "first-full-hours", value_name = "WINDOW")]
+    #[arg(long = "first-full-window", value_name = "WINDOW")]
     pub first_full_hours: Option<Vec<String>>,
     /// Stop backups that still run when their backup window closes; they continue in the next one
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]

@@ -40,7 +40,7 @@ pub struct TargetChanges {
     pub min_billed_age_ms: Option<u64>,
     /// A rate, always (`50MiB/s`, `400Mbit/s`) or in a window (`mon-fri 08:00-18:00=5MiB`), or `pause`. May be given
     /// several times: the first one that applies counts. 0 for no limit
-    #[arg(long = "bandwidth-limit", alias = "bandwidth", value_name = "[WINDOW=]RATE")]
+    #[arg(long = "bandwidth-limit", value_name = "[WINDOW=]RATE")]
     pub bandwidth: Option<Vec<String>>,
     /// Time zone of windows, schedules and retention, such as Europe/Berlin; on the command line, a new target gets this machine's
     #[arg(long, value_name = "ZONE")]

@@ -75,8 +75,8 @@ impl FabricDir {
             return Ok(());
         }
         Self::check_finished(dir)?;
-        // An earlier release left no mark when it failed. But a complete fabric looks the same once
-        // its recovery kit and identities have been moved to where they belong.
+        // This is a complete fabric whose recovery kit and identities have been moved to where they
+        // belong, or an unfinished one that lacks the mark.
         let members = FOLDERS.iter().any(|(_, folder)| dir.join(folder).exists());
         if dir.join("kek").exists() && !dir.join(KIT_FILE).exists() && !members {
             return Err(SetupError::KeysOnly(dir.to_owned()));

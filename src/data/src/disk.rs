@@ -56,7 +56,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         which: guest::Which,
         /// A new file to write to instead
-        #[arg(long = "to", alias = "out", value_name = "FILE")]
+        #[arg(long = "to", value_name = "FILE")]
         out: Option<PathBuf>,
     },
 }

@@ -16,7 +16,6 @@ use outrider_terminal::CommandResult;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List the volumes of a VM, or a directory on one of them
-    #[command(alias = "ls")]
     List(list::Args),
     /// Find files and directories by name on all volumes
     Find(search::Args),

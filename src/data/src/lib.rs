@@ -56,7 +56,7 @@ pub enum Command {
     /// Write the disks of a point as VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
     /// Write and read off-site copies as one archive, for tape
-    #[command(subcommand, alias = "stream")]
+    #[command(subcommand)]
     Tape(tape::Command),
     /// Verify that recovery points can be restored
     #[command(subcommand)]

@@ -59,7 +59,7 @@ pub(super) struct Args {
     name: Option<String>,
     /// The folder on that host; without it a new one on the volume of the original, or on another one with room. Several VMs get a folder each in it. With --offline or --from, a
     /// folder on this machine for the disks as VHDX files; no VM is made. With -, a stream goes to standard output
-    #[arg(long = "to", alias = "folder", value_name = "DIR")]
+    #[arg(long = "to", value_name = "DIR")]
     folder: Option<String>,
     /// Replace the VM itself, if it still exists
     #[arg(long)]
@@ -139,7 +139,7 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_name = "CHECK", num_args = 0..=1, default_missing_value = "boot")]
     test: Option<Check>,
     /// Show what would be done, and do nothing. With an obstacle, `ok` in the JSON is false
-    #[arg(long, alias = "plan", conflicts_with_all = ["wait", "without_coordinators"])]
+    #[arg(long, conflicts_with_all = ["wait", "without_coordinators"])]
     dry_run: bool,
     /// With --dry-run: exit with 3 if the plan has an obstacle, or a VM that its host has not checked
     #[arg(long, requires = "dry_run")]
@@ -150,9 +150,6 @@ pub(super) struct Args {
     through: stream::ThroughAgent,
     #[command(flatten)]
     offline: OfflineAccess,
-    /// An older name of --to, which also takes paths that are not Unicode
-    #[arg(long, hide = true, requires = "without_coordinators", conflicts_with = "folder")]
-    to_dir: Option<PathBuf>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -250,8 +247,8 @@ impl Args {
 }
 
 impl Args {
-    /// Checks the options about the VM that is replaced. An older coordinator stores no way back, so
-    /// the files of that VM are kept instead.
+    /// Checks the options about the VM that is replaced. A coordinator of 0.6.0 stores no way back,
+    /// so the files of that VM are kept instead.
     async fn with_way_back(mut self) -> Result<Self, CommandError> {
         let replaces = self.overwrite || self.replace.is_some();
         let has_choice = self.keep_replaced || self.discard;
@@ -366,7 +363,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
     let request = choose_point(&operator, request).await?;
     let ids = [operator.restore(request).await?.job_id];
 
-    let runs = |job: &rpc::Job| job.is_running_from_point() || has_ended(job);
+    let runs = |job: &rpc::Job| job.runs_from_point || has_ended(job);
     let watched = operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On });
     let jobs =
         watched.await.map_err(|failure| AwaitedWork::of_jobs(&operator, &ids).explain(failure))?;
@@ -393,7 +390,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
 /// Writes the VM's disks to a folder on this machine. Without coordinators, no host can be asked to
 /// create a VM.
 async fn to_dir(args: Args, json: bool) -> CommandResult {
-    let Some(to) = args.to_dir.as_deref().or(args.folder.as_deref().map(Path::new)) else {
+    let Some(to) = args.folder.as_deref().map(Path::new) else {
         return Err(CommandError::usage("--offline needs --to DIR")
             .hint("Without coordinators no VM is made: its disks are written into a folder of this machine."));
     };

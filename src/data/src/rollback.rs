@@ -76,7 +76,9 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    check_support(&operator, args.discard).await?;
+    if !args.discard {
+        require_way_back(&operator).await?;
+    }
 
     let mode = RunMode { dry_run: args.dry_run, check: args.check, wait: args.wait };
     let boot_check = args.boot_check.map(|timeout| rpc::BootCheck {
@@ -114,17 +116,12 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     many::run_request(&operator, request, mode, json).await
 }
 
-/// An older coordinator would take the request for that of a restore, or store no way back. It lists
-/// these features for no host.
-async fn check_support(operator: &Operator, discards: bool) -> Result<(), CommandError> {
+/// A coordinator of 0.6.0 would roll back without a way back. It lists that feature for no host.
+async fn require_way_back(operator: &Operator) -> Result<(), CommandError> {
     let hosts = operator.hosts().await?;
+    let can_roll_back = has_feature(&hosts, HostFeature::Rollback);
 
-    if !has_feature(&hosts, HostFeature::Rollback) {
-        return Err(CommandError::new("no host of this fabric can roll VMs back")
-            .hint("Upgrade the coordinators and the agents, or use `outrider restore --overwrite`.")
-            .with_exit(Exit::Refused));
-    }
-    if !discards && !has_feature(&hosts, HostFeature::WayBack) {
+    if can_roll_back && !has_feature(&hosts, HostFeature::WayBack) {
         return Err(CommandError::new(
             "a rollback would lose the VM's present state, which this fabric cannot store yet",
         )

@@ -83,7 +83,7 @@ pub(crate) async fn read_all(
 }
 
 fn is_over(node: &rpc::NodeVerify) -> bool {
-    matches!(node.state.as_str(), "done" | "offline" | "too old" | "cut off")
+    matches!(node.state.as_str(), "done" | "offline" | "cut off")
 }
 
 fn progress(node: &rpc::NodeVerify) -> String {

@@ -19,7 +19,7 @@ pub(super) struct AuditArgs {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1000))]
     limit: u64,
     /// Show entries before this number
-    #[arg(long = "before-entry", alias = "before", value_name = "NUMBER")]
+    #[arg(long = "before-entry", value_name = "NUMBER")]
     before: Option<u64>,
     /// Show only entries that contain each of these words, such as "ann keep.daily"
     #[arg(long, value_name = "WORDS")]

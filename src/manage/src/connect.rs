@@ -33,7 +33,7 @@ pub struct Connection {
     #[arg(long, env = "OUTRIDER_CONFIG", global = true, value_name = "FILE")]
     operator_config: Option<PathBuf>,
     /// Timeout for reaching the leading coordinator
-    #[arg(long, alias = "patience", default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
+    #[arg(long, default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
     connect_timeout: Duration,
 }
 
@@ -57,8 +57,8 @@ struct OperatorFile {
 }
 
 /// Options of [`Connection`].
-const SHARED: [&str; 5] =
-    ["--coordinators", "--identity", "--operator-config", "--connect-timeout", "--patience"];
+const SHARED: [&str; 4] =
+    ["--coordinators", "--identity", "--operator-config", "--connect-timeout"];
 
 /// Moves the shared options behind the command, so that they may also come before it, as `--identity`
 /// does in `--identity DIR vm list`.
@@ -155,7 +155,10 @@ mod tests {
             moved("outrider --json --identity me --coordinators=a:1 vm list --name x -- --y"),
             "outrider --json vm list --name x --identity me --coordinators=a:1 -- --y"
         );
-        assert_eq!(moved("outrider --patience 3s vm list"), "outrider vm list --patience 3s");
+        assert_eq!(
+            moved("outrider --connect-timeout 3s vm list"),
+            "outrider vm list --connect-timeout 3s"
+        );
         for same in ["outrider vm list --identity me", "outrider --version", "outrider"] {
             assert_eq!(moved(same), same);
         }

@@ -83,24 +83,6 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// An older name of `show`, and of `create` and `edit` with --dry-run
-    #[command(hide = true)]
-    Preview {
-        /// Its name or id; none: a new group with these options
-        group: Option<String>,
-        /// How many days of runs to list
-        #[arg(long, default_value_t = PREVIEW_DAYS)]
-        days: u32,
-
-        /// Remove a VM that was added by name
-        #[arg(long = "remove-vm", value_name = "VM")]
-        removed: Vec<String>,
-        #[command(flatten)]
-        options: Box<GroupOptions>,
-
-        #[command(flatten)]
-        connection: Connection,
-    },
     /// Retention policies: how many recovery points groups keep
     #[command(subcommand)]
     Retention(retention::Command),
@@ -119,7 +101,6 @@ pub(super) enum Command {
         connection: Connection,
     },
     /// Remove a protection group
-    #[command(alias = "delete")]
     Remove {
         /// Its name or id
         group: String,
@@ -293,21 +274,6 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             } else if !json {
                 eprintln!("changed; this applies to runs that begin from now on");
             }
-        }
-        Command::Preview { group, days, removed, mut options, connection } => {
-            let operator = connection.open()?;
-            let known = match &group {
-                Some(group) => Some(known(&operator, group).await?),
-                None => None,
-            };
-            options.settings.remove_vms = removed;
-            options.settings.name = group.is_none().then(|| "preview".to_owned());
-            let policy = known.as_ref().and_then(|known| known.policy.clone());
-            let changes = options.into_changes(known.as_ref(), policy)?;
-            let group = group.unwrap_or_default();
-            let request =
-                rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-            return preview(&operator, request, days, None, json).await;
         }
         Command::Show { group, days, connection } => {
             let changes = Some(rpc::GroupChanges::default());

@@ -51,7 +51,7 @@ pub(super) struct JobsArgs {
     connection: Connection,
 }
 
-/// The jobs are passed through, with the keys of whichever release the coordinators run.
+/// The jobs are passed through with all their keys.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct ExportedJobs {
     jobs: Vec<serde_json::Value>,

@@ -65,7 +65,6 @@ pub(super) enum Command {
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
     /// Remove a host that has left: frees its name, revokes its certificate
-    #[command(alias = "forget")]
     Remove(Forget),
     /// Remove a compromised host, and replace the encryption keys. Marks the recovery points that
     /// it could have forged
@@ -109,7 +108,7 @@ pub(super) struct Retire {
     #[arg(long)]
     cancel: bool,
     /// How long to wait until it is clean; 0s only begins
-    #[arg(long, alias = "wait", default_value = "10m", value_parser = duration, value_name = "TIME", conflicts_with = "cancel")]
+    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME", conflicts_with = "cancel")]
     timeout: Duration,
     #[command(flatten)]
     connection: Connection,

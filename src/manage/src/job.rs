@@ -81,10 +81,9 @@ fn is_state(text: &str) -> bool {
     STATES.contains(&text) || matches!(text, "completed, not booted" | "completed, data lost")
 }
 
-/// Takes the kinds of jobs with hyphens, too, like all other words of the command line.
+/// Takes the kinds of jobs with hyphens, like all other words of the command line.
 pub(crate) fn kind_parser() -> impl TypedValueParser<Value = String> {
-    let kinds =
-        text::JOB_TYPES.map(|it| PossibleValue::new(&*it.replace('_', "-").leak()).alias(it));
+    let kinds = text::JOB_TYPES.map(|it| PossibleValue::new(&*it.replace('_', "-").leak()));
     PossibleValuesParser::new(kinds).map(|kind| kind.replace('-', "_"))
 }
 

@@ -64,23 +64,14 @@ fn is_undecided(status: &rpc::StatusReply) -> bool {
     let is_connected =
         |name: &str| known_nodes.clone().any(|node| node.name == name && node.online);
 
-    !status.stale && status.alarms.is_empty() && layout_nodes.any(|node| !is_connected(&node.name))
+    !status.stale
+        && status.alarm_list.is_empty()
+        && layout_nodes.any(|node| !is_connected(&node.name))
 }
 
 /// The coordinator's alarms, and those that only this command can detect.
 pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
     let mut alarms = status.alarm_list.clone();
-    if alarms.is_empty() {
-        // A coordinator of an older release sends only text.
-        let older = status.alarms.iter().map(|what| rpc::Alarm {
-            code: "alarm".to_owned(),
-            object: "fabric".to_owned(),
-            what: what.clone(),
-            next: String::new(),
-            acknowledged: None,
-        });
-        alarms.extend(older);
-    }
     if status.stale && !alarms.iter().any(|alarm| alarm.code == NO_MAJORITY) {
         alarms.insert(
             0,

@@ -82,7 +82,7 @@ pub(super) enum Command {
     /// Bring a recovery point back into the fabric, from where it is restored like any other
     Retrieve(copies::RetrieveArgs),
     /// Delete recovery points on a target, once their locks have ended
-    #[command(name = "delete-points", alias = "delete")]
+    #[command(name = "delete-points")]
     Delete(copies::DeleteArgs),
 }
 

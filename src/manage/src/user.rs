@@ -153,7 +153,7 @@ async fn with_password(
         println!("{password}");
         eprintln!("that is the password of {:?}; it is not shown again", user.name);
     }
-    // Coordinators of older releases do not report the address.
+    // The user exists by now, so a failed call does not fail the command.
     let setup = operator.call(setup_calls::status(), &()).await.ok();
     let console =
         setup.and_then(|setup| setup.console_url).unwrap_or_else(|| "the console".to_owned());

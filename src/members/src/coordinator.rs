@@ -62,7 +62,7 @@ pub(crate) struct Add {
     /// host:port under which the other coordinators reach it
     address: String,
     /// How long to wait until it votes; afterwards it continues by itself and the command can be repeated
-    #[arg(long, alias = "wait", default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
+    #[arg(long, default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
     timeout: Duration,
     #[command(flatten)]
     connection: Connection,
@@ -252,7 +252,7 @@ fn row(c: rpc::Coordinator) -> [String; 8] {
         0 => "-".to_owned(),
         us => output::millis(us.div_ceil(1000)),
     };
-    let has_vote = c.votes && c.role != "learner";
+    let has_vote = c.votes && !matches!(c.role.as_str(), "learner" | "outdated");
     [
         c.id.to_string(),
         output::or_dash(&c.name),

@@ -69,10 +69,10 @@ pub(crate) struct InstallArgs {
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
     /// How long to wait for jobs of an agent that is to be replaced
-    #[arg(long = "timeout", alias = "wait", default_value = "10m", value_parser = duration, value_name = "TIME")]
+    #[arg(long = "timeout", default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     /// How long to wait until the agent is connected; exits with 4 if it is not
-    #[arg(long = "connect-timeout", alias = "connect", default_value = "60s", value_parser = duration, value_name = "TIME")]
+    #[arg(long = "connect-timeout", default_value = "60s", value_parser = duration, value_name = "TIME")]
     connect: Duration,
     /// Print errors only
     #[arg(long)]
@@ -98,7 +98,7 @@ pub(crate) struct UninstallArgs {
     #[arg(long, requires = "clean")]
     force: bool,
     /// How long to wait for jobs on this host, and for its cleaning
-    #[arg(long = "timeout", alias = "wait", default_value = "10m", value_parser = duration, value_name = "TIME")]
+    #[arg(long = "timeout", default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     /// Print errors only
     #[arg(long)]

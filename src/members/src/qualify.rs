@@ -40,7 +40,7 @@ pub(crate) struct QualifyArgs {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Where to create the folder of the test VMs; the Cluster Shared Volume with most free space by default
-    #[arg(long = "dir", alias = "folder", value_name = "DIR")]
+    #[arg(long = "dir", value_name = "DIR")]
     folder: Option<PathBuf>,
     /// The cluster node that a test VM migrates to and back from; any other node by default
     #[arg(long, value_name = "HOST")]

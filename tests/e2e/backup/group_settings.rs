@@ -162,7 +162,7 @@ async fn an_edit_changes_only_what_it_names_and_the_same_edit_again_changes_noth
             assert_eq!(read(), after, "{what} again");
             before = after;
         }
-        from_london(&fabric, &["group", "delete", id]);
+        from_london(&fabric, &["group", "remove", id]);
     }
 
     // A group without a time zone gets that of the machine with its first local time.

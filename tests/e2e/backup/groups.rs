@@ -43,10 +43,10 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
         count => Err(format!("{count} VMs")),
     })
     .await;
-    let none = run(&fabric, &["group", "preview", "gold", "--except-label", "shop"]);
+    let none = run(&fabric, &["group", "edit", "gold", "--except-label", "shop", "--dry-run"]);
     assert!(none.stdout.contains("no VM matches now"), "{none:?}");
-    run(&fabric, &["group", "delete", "gold", "--keep-points"]);
-    let roles = run(&fabric, &["group", "preview", "--cluster-group", "*web-?"]);
+    run(&fabric, &["group", "remove", "gold", "--keep-points"]);
+    let roles = run(&fabric, &["group", "create", "web", "--cluster-group", "*web-?", "--dry-run"]);
     assert!(roles.stdout.starts_with("2 VMs"), "{roles:?}");
 
     run(&fabric, &["group", "create", "nightly", "--match", "*", "--every", "4h"]);
@@ -54,8 +54,8 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
 
     // A preview changes nothing, and names the group that each VM would leave.
     let draft = ["--match", "web*", "--except", "*-test", "--order", "0"];
-    let preview =
-        run(&fabric, &[&["group", "preview", "--vm", "db", "--json"][..], &draft].concat());
+    let create = ["group", "create", "draft", "--vm", "db", "--dry-run", "--json"];
+    let preview = run(&fabric, &[&create[..], &draft].concat());
     let moved = preview.json()["moved"].clone();
     assert_eq!(moved.as_array().map(Vec::len), Some(1), "the older group keeps the rest: {moved}");
     assert_eq!((&moved[0]["name"], &moved[0]["from"]), (&json!("db"), &json!("nightly")));
@@ -133,16 +133,16 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
     assert!(group(&fabric, "nachts").expect("listed")["next_run_unix_ms"].as_u64() > Some(0));
 
     fabric.operator.backed_up("web-1", BackupKind::Full).await;
-    let asked = fabric.operator.cli(&["group", "delete", "nachts"]);
+    let asked = fabric.operator.cli(&["group", "remove", "nachts"]);
     assert!(asked.code == Some(3) && asked.stderr.contains("--keep-points"), "{asked:?}");
-    run(&fabric, &["group", "delete", "nachts", "--keep-points"]);
+    run(&fabric, &["group", "remove", "nachts", "--keep-points"]);
     assert!(group(&fabric, "nachts").is_none());
     assert_eq!(fabric.operator.points("web-1").await.len(), 1);
 
     // Points that go with their group can come back.
     run(&fabric, &["group", "create", "short", "--vm", "db"]);
     let point = fabric.operator.backed_up("db", BackupKind::Full).await.point_id;
-    run(&fabric, &["group", "delete", "short", "--delete-points"]);
+    run(&fabric, &["group", "remove", "short", "--delete-points"]);
     assert!(group(&fabric, "short").is_none());
     assert_eq!(fabric.operator.points("db").await.len(), 0);
     run(&fabric, &["point", "undelete", &point]);
@@ -185,11 +185,11 @@ async fn a_calendar_is_planned_ahead_kept_by_old_clients_and_runs_at_its_minute(
         &fabric,
         &[&["group", "create", "cycle", "--match", "*", "--schedule", &rule][..], &zone].concat(),
     );
-    let plan = run(&fabric, &["group", "preview", "cycle", "--days", "30", "--json"]).json();
+    let plan = run(&fabric, &["group", "show", "cycle", "--days", "30", "--json"]).json();
     let runs = plan["runs"].as_array().expect("a list");
     assert_eq!((runs.len(), &runs[0]["kind"]), (30, &json!("full")), "{plan}");
 
-    // A client of an older release sends only the policy fields that it knows.
+    // The call `EditGroup` carries only a policy.
     let known = fabric.operator.groups().await.remove(0);
     let policy = known.policy.clone().expect("a policy");
     fabric.operator.edit_group("cycle", policy.clone()).await;
@@ -226,7 +226,7 @@ async fn a_change_of_a_group_takes_protection_from_a_vm_only_with_consent() {
     for command in [
         "group create gold --vm sql --every 1h",
         "group edit databases --match web*",
-        "group delete databases",
+        "group remove databases",
     ] {
         let said = warnings(&fabric, &format!("{command} --dry-run"));
         assert!(said.contains(standby_warning) && said.contains("unlocked"), "{command}: {said}");

@@ -65,12 +65,12 @@ async fn only_hooks_that_the_group_names_and_the_host_permits_run() {
             fabric.operator.cli(&[&["group", "edit", "nightly", "--json"], args].concat());
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     };
-    edit(&["--before", "fail"]);
+    edit(&["--pre-hook", "fail"]);
     let job = fabric.operator.backup("web", BackupKind::Incremental).await;
     let job = fabric.operator.done(&job.job_id).await;
     let warned = job.warnings.iter().any(|w| w.contains("exit code 4") && w.contains("said no"));
     assert!(warned && job.state == "completed with warnings", "{job:?}");
-    edit(&["--before-must-succeed"]);
+    edit(&["--pre-hook-must-succeed"]);
     let job = fabric.operator.backup("web", BackupKind::Incremental).await;
     let outcome = fabric.operator.cli(&["job", "list", "--json"]);
     assert!(outcome.stdout.contains("\"commands\""), "{outcome:?}");
@@ -84,7 +84,7 @@ async fn only_hooks_that_the_group_names_and_the_host_permits_run() {
     assert_eq!(fabric.seen("web").await.checkpoints.len(), 0);
 
     // A command that the host does not permit is not run, even if the coordinators request it.
-    edit(&["--before", "/bin/touch", "--after", ""]);
+    edit(&["--pre-hook", "/bin/touch", "--post-hook", ""]);
     let job = fabric.operator.backup("web", BackupKind::Incremental).await;
     let job = fabric.operator.ended(&job.job_id).await;
     assert!(job.reason.contains("permits no command of this name"), "{job:?}");

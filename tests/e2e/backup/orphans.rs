@@ -209,7 +209,7 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     let hook = root.join(LIBVIRT_HOOK);
     fs::create_dir_all(hook.parent().expect("a folder")).expect("made");
     fs::write(&hook, "#!/bin/sh\n").expect("written");
-    let outcome = node(&root, &["uninstall", "--clean", "--wait", "2m"]);
+    let outcome = node(&root, &["uninstall", "--clean", "--timeout", "2m"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     let json = outcome.json();
     assert_eq!((&json["clean"], &json["vms_without_base"]), (&true.into(), &1.into()), "{json}");
@@ -266,10 +266,10 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
         fabric.operator.hosts().await.map(|_| ()).map_err(|e| e.to_string())
     })
     .await;
-    let outcome = fabric.operator.cli(&["host", "forget", "gamma", "--json"]);
+    let outcome = fabric.operator.cli(&["host", "remove", "gamma", "--json"]);
     assert_eq!(outcome.code, Some(1), "it is not leaving: {outcome:?}");
     assert!(outcome.stderr.contains("not leaving"), "{outcome:?}");
-    let outcome = fabric.operator.cli(&["host", "forget", "gamma", "--force", "--json"]);
+    let outcome = fabric.operator.cli(&["host", "remove", "gamma", "--force", "--json"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     let hosts = fabric.operator.hosts().await.expect("a list");
     assert!(hosts.iter().all(|h| h.name != "gamma"), "{hosts:?}");

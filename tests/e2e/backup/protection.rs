@@ -67,7 +67,7 @@ async fn a_vm_that_drops_out_is_left_out_or_loses_its_storage_is_never_green() {
 
     fabric.storage[0].kill();
     until_condition(&fabric, "web", "unavailable").await;
-    let plan = ["restore", "--vm", "web", "--name", "copy", "--plan", "--json"];
+    let plan = ["restore", "--vm", "web", "--name", "copy", "--dry-run", "--json"];
     let plan = fabric.operator.cli(&plan).json();
     assert_eq!((&plan["ok"], &plan["plan"]["expected_ms"]), (&false.into(), &0.into()), "{plan}");
     assert!(plan["plan"]["obstacles"][0].to_string().contains("start s1"), "{plan}");

@@ -41,7 +41,7 @@ fn an_export_touches_no_file_beside_its_target() {
     let mine = dir.path().join("out.raw.part");
     std::fs::write(&mine, "mine").expect("written");
     json(dir.path(), &["export", "a.vhd", "out.raw"]);
-    json(dir.path(), &["export", "a.vhd", "out.raw", "--force"]);
+    json(dir.path(), &["export", "a.vhd", "out.raw", "--overwrite"]);
     assert_eq!(std::fs::read_to_string(mine).expect("still there"), "mine");
     assert!(!has_unfinished(dir.path()));
 }
@@ -87,8 +87,8 @@ fn a_chain_of_either_format_is_made_mapped_and_exported() {
 
         let (code, said) = refused(dir.path(), &["export", &child, "out.raw"]);
         assert!(code == 3 && said.contains("--overwrite"), "{code}: {said}");
-        json(dir.path(), &["export", &base, "out.raw", "--force"]);
-        let (code, said) = refused(dir.path(), &["export", &child, &base, "--force"]);
+        json(dir.path(), &["export", &base, "out.raw", "--overwrite"]);
+        let (code, said) = refused(dir.path(), &["export", &child, &base, "--overwrite"]);
         assert!(code == 3 && said.contains("a file of the disk itself"), "{code}: {said}");
         assert!(!has_unfinished(dir.path()));
     }

@@ -93,7 +93,7 @@ async fn times_and_zones_of_windows_are_stored_as_every_release_reads_them() {
          --backup-window|8 PM - 6:00 AM|{ZONE}"
     ));
     run(&format!(
-        "target|add|nas|{}|--allow-local|--bandwidth|8 AM-6 PM=9MiB|{ZONE}",
+        "target|add|nas|{}|--allow-local|--bandwidth-limit|8 AM-6 PM=9MiB|{ZONE}",
         text(&folder)
     ));
     run("target|policy|add|weekly|--to|nas|--group|Büro 🗄|--schedule|sun at 12:30 AM");

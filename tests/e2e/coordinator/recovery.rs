@@ -84,7 +84,7 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
         text(&kit),
         "--vm",
         VM,
-        "--to-dir",
+        "--to",
         text(&to),
     ]);
     assert_eq!(restored.code, Some(0), "{restored:?}");

@@ -282,7 +282,7 @@ async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
     shell.knows("web").await;
     let folder = dir.path().join("restored");
     let folder = folder.to_str().expect("Unicode");
-    shell.good(&["restore", "--vm", "web", "--name", "copy", "--folder", folder, "--wait"]);
+    shell.good(&["restore", "--vm", "web", "--name", "copy", "--to", folder, "--wait"]);
     assert_restored(&sockets, "copy", &vm.disk);
 
     assert_eq!(machine.service(&["stop", "storage"], 0), "stopped");

@@ -43,7 +43,7 @@ async fn points_of_both_generations_boot() {
     };
     let host = &fabric.hosts[0];
     back_up(&fabric, "old", 1, 2).await;
-    let plan = fabric.outrider("restore --vm old --to-host kvm1 --name old-kvm --plan");
+    let plan = fabric.outrider("restore --vm old --to-host kvm1 --name old-kvm --dry-run");
     assert!(plan.contains("converted") && plan.contains("TPM"), "{plan}");
     fabric.outrider(
         "restore --wait --vm old --to-host kvm1 --name old-kvm --boot-check 4m --boot-text disks=clean,none;",

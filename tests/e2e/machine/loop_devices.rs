@@ -55,7 +55,7 @@ async fn an_imported_image_is_written_only_to_a_free_device_that_is_large_enough
     let import = ["point", "import", "--image", text(&image), "--name", NAME];
     assert_eq!(done(fabric, &import)["points"][0]["new"], true);
     assert_eq!(done(fabric, &import)["points"][0]["new"], false);
-    assert!(cli(fabric, &["files", "ls", "--vm", NAME, "/"]).stdout.contains("data"));
+    assert!(cli(fabric, &["files", "list", "--vm", NAME, "/"]).stdout.contains("data"));
 
     let device = server.sh("yes | head -c 8M >target; losetup --find --show target");
     let _attached = File::open(&device).expect("a device");

@@ -44,7 +44,7 @@ async fn a_fabric_without_a_quorum_reports_it_first_and_recovers_without_alarms(
     let missing = outcome.stdout.lines().filter(|line| line.starts_with("member-unreachable"));
     assert_eq!(missing.count(), 2, "{outcome:?}");
     let outcome = fabric.operator.cli(&["status"]);
-    assert_eq!(outcome.code, Some(0), "scripts of older releases rest on it: {outcome:?}");
+    assert_eq!(outcome.code, Some(0), "only --check reports alarms by its exit code: {outcome:?}");
     let first = outcome.stdout.lines().next().unwrap_or_default();
     assert!(first.contains("no quorum") && first.contains("start the coordinators"), "{outcome:?}");
     let status = fabric.operator.cli(&["status", "--json"]).json();

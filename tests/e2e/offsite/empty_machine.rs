@@ -88,20 +88,20 @@ async fn a_vm_comes_back_from_the_bucket_and_the_kit_after_the_fabric_and_all_ob
 
     // By way of a tape, into a folder.
     let (tape, folder) = (path("tape"), path("folder"));
-    let written = outrider("stream write --json --to", &[&[text(&tape)], &from, &before], 0).json();
+    let written = outrider("tape write --json --to", &[&[text(&tape)], &from, &before], 0).json();
     assert_eq!(written["point_ids"], serde_json::json!([clean.point_id]));
-    outrider("stream write --to", &[&[text(&tape)], &from], 3);
+    outrider("tape write --to", &[&[text(&tape)], &from], 3);
     let read = ["--from", text(&tape), "--to", text(&folder), "--kit", text(&kit)];
-    assert_eq!(outrider("stream read --json", &[&read], 0).json(), written);
+    assert_eq!(outrider("tape read --json", &[&read], 0).json(), written);
     let local = ["--from", text(&folder), "--kit", text(&kit)];
     assert_eq!(outrider("files get --vm web /etc/fstab", &[&local], 0).stdout, fstab);
 
     // The same through a pipe.
     let mut writer = Command::new(binary::outrider());
-    writer.args(["stream", "write"]).args(local).stdout(Stdio::piped());
+    writer.args(["tape", "write"]).args(local).stdout(Stdio::piped());
     let mut writer = writer.spawn().expect("the program runs");
     let mut reader = Command::new(binary::outrider());
-    reader.args(["stream", "read", "--json", "--kit", text(&kit), "--to"]).arg(path("piped"));
+    reader.args(["tape", "read", "--json", "--kit", text(&kit), "--to"]).arg(path("piped"));
     let piped = reader.stdin(writer.stdout.take().expect("a pipe")).output().expect("it runs");
     assert!(writer.wait().expect("it ends").success(), "{piped:?}");
     assert_eq!(serde_json::from_slice(&piped.stdout).ok(), Some(written), "{piped:?}");

@@ -64,7 +64,7 @@ async fn a_removable_disk_and_the_recovery_kit_bring_a_vm_back_when_all_else_is_
     let listed = ask(&["point", "list", "--json"]).json();
     assert_eq!(listed["points"].as_array().map(Vec::len), Some(2), "{listed}");
     let to = fabric.dir().join("restored");
-    let restored = ask(&["restore", "--json", "--vm", VM, "--to-dir", text(&to)]).json();
+    let restored = ask(&["restore", "--json", "--vm", VM, "--to", text(&to)]).json();
     let file = PathBuf::from(restored["files"][0].as_str().expect("a file"));
     let checkpoint = last.checkpoint_id.parse().expect("a GUID");
     let compared = fabric.lab.compare_disk(&file, checkpoint, 0).await.expect("compared");
@@ -118,7 +118,7 @@ async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_cloc
     let begun = good(copy(&[]));
     assert!(begun.json()["new_folder"] == true && begun.stderr.contains("new folder"), "{begun:?}");
 
-    // As an earlier release wrote it while its clock was ahead.
+    // A stored file can have been written under a clock that was ahead.
     let entry = dir.join(format!("points/{}.json", first.point_id));
     let mut old: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&entry).expect("there")).expect("JSON");
@@ -129,7 +129,7 @@ async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_cloc
     assert_eq!(good(copy(&["--existing"])).json()["new_folder"], false);
     let restore = |to: &str| {
         let to = fabric.dir().join(to);
-        let from = ["--offline", "--kit", text(&kit), "--from", text(&dir), "--to-dir", text(&to)];
+        let from = ["--offline", "--kit", text(&kit), "--from", text(&dir), "--to", text(&to)];
         let restored = good(run(&[&["restore", "--vm", VM], &from[..]].concat(), &[]));
         let said = format!("using recovery point {}", last.point_id);
         assert!(restored.stderr.contains(&said), "{restored:?}");
@@ -148,7 +148,7 @@ async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_cloc
     // Without its spare, nothing says that the point is the older one.
     std::fs::write(entry.with_extension("spare.json"), "").expect("emptied");
     let to = fabric.dir().join("refused");
-    let from = ["--kit", text(&kit), "--from", text(&dir), "--to-dir", text(&to)];
+    let from = ["--kit", text(&kit), "--from", text(&dir), "--to", text(&to)];
     let refused = run(&[&["restore", "--vm", VM], &from[..]].concat(), &[]);
     assert_eq!(refused.code, Some(3), "{refused:?}");
     assert!(refused.stderr.contains(&format!("{} is left out", first.point_id)), "{refused:?}");

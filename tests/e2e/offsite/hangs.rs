@@ -61,7 +61,11 @@ async fn another_storage_node_continues_the_copy_of_one_that_hangs() {
     fabric.start_storage(0..3).await;
     let point = backed_up(&fabric, 32 * MIB).await;
     let key = server.credentials_file();
-    target(&fabric, "add cloud --bandwidth 64KiB --credentials", &[text(&key), &server.url()]);
+    target(
+        &fabric,
+        "add cloud --bandwidth-limit 64KiB --credentials",
+        &[text(&key), &server.url()],
+    );
     target(&fabric, "policy add p --group nightly --to cloud", &[]);
 
     let (node, job) = copying(&fabric, "").await;
@@ -70,6 +74,6 @@ async fn another_storage_node_continues_the_copy_of_one_that_hangs() {
     let began = std::time::Instant::now();
     assert_ne!(copying(&fabric, &job).await.0, node);
     eprintln!("the copy moved after {:?}", began.elapsed());
-    target(&fabric, "edit cloud --bandwidth 1GiB", &[]);
+    target(&fabric, "edit cloud --bandwidth-limit 1GiB", &[]);
     assert_arrives(&fabric, "cloud", &point).await;
 }

@@ -104,7 +104,7 @@ async fn the_work_of_storage_nodes_is_listed_and_the_logs_survive_the_leader() {
     target(&fabric, "retrieve nas --wait --timeout 2m --point", &[&point.point_id]);
 
     let mut jobs = Vec::new();
-    for kind in ["retrieval", "copy", "verification", "maintenance", "garbage_collection", "backup"]
+    for kind in ["retrieval", "copy", "verification", "maintenance", "garbage-collection", "backup"]
     {
         jobs.push(newest_job(&fabric, kind).await);
     }

@@ -33,7 +33,7 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     target(&fabric, "policy add p --group nightly --to nas", &[]);
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
     for command in [
-        "group delete nightly",
+        "group remove nightly",
         "group edit nightly --remove-vm ledger --match db*",
         "target policy remove p",
         "target remove nas",
@@ -58,7 +58,7 @@ async fn copies_stop_only_with_a_warning_and_an_alarm_and_catch_up_afterwards() 
     })
     .await;
 
-    assert_warns(&fabric, "group delete nightly --keep-points");
+    assert_warns(&fabric, "group remove nightly --keep-points");
     done(&fabric, &["group", "create", "nightly", "--vm", "ledger"]);
     alarms_say(&fabric, &["has no copy policy", "its protection group was deleted"]).await;
     refused(&fabric, &["target", "copy", "nas", "--wait"], "were deleted");

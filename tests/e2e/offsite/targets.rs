@@ -99,7 +99,7 @@ async fn a_copy_to_a_locked_bucket_survives_its_storage_node_its_leader_and_the_
     let (url, key) = (server.url(), server.credentials_file());
     target(
         &fabric,
-        "add cloud --immutable-for 2d --bandwidth 64KiB --credentials",
+        "add cloud --immutable-for 2d --bandwidth-limit 64KiB --credentials",
         &[text(&key), &url],
     );
     let added = target(&fabric, "policy add p --group nightly --to cloud", &[]);
@@ -115,7 +115,7 @@ async fn a_copy_to_a_locked_bucket_survives_its_storage_node_its_leader_and_the_
     copying(&fabric, &job).await;
     assert_eq!(fabric.operator.point(VM, &point.point_id).await.copies[0].state, "queued");
     fabric.storage[killed].restart();
-    target(&fabric, "edit cloud --bandwidth", &[""]);
+    target(&fabric, "edit cloud --bandwidth-limit", &[""]);
     let sent = number(
         &target(&fabric, "copy cloud --wait --timeout 2m", &[])["target"]["usage"]["sent_bytes"],
     );
@@ -166,7 +166,7 @@ async fn a_bucket_without_locks_or_with_wrong_credentials_is_refused() {
         ("add t --immutable-for 1d", &[text(fabric.dir())], "only S3 and Azure"),
         ("add t copies", &[], "is relative"),
         ("add t --node s9", &[text(fabric.dir())], "is not connected"),
-        ("add t --bandwidth 5", &[text(fabric.dir())], "too low"),
+        ("add t --bandwidth-limit 5", &[text(fabric.dir())], "too low"),
     ] {
         refused(&fabric, &words(command, more), message);
     }
@@ -181,7 +181,7 @@ async fn a_folder_has_its_own_retention_and_repairs_the_fabric() {
     let fabric = Fabric::start(quick("1s")).await;
     let mut points = vec![backed_up(&fabric, 16 * MIB).await];
     let folder = fabric.dir().join("nas");
-    target(&fabric, "add nas --bandwidth pause", &[text(&folder)]);
+    target(&fabric, "add nas --bandwidth-limit pause", &[text(&folder)]);
     target(&fabric, "policy add p --group nightly --to nas --keep-last 4", &[]);
     done(&fabric, &["group", "retention", "set", "nightly", "--keep-last", "3"]);
     for seed in 2..6 {
@@ -190,7 +190,7 @@ async fn a_folder_has_its_own_retention_and_repairs_the_fabric() {
     let why = done(&fabric, &["point", "why", &points[0].point_id]).to_string();
     assert!(why.contains("still has to be copied"), "{why}");
 
-    target(&fabric, "edit nas --bandwidth", &[""]);
+    target(&fabric, "edit nas --bandwidth-limit", &[""]);
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
     eventually("the fabric keeps three points", async || {
         let count = fabric.operator.points(VM).await.len();
@@ -282,9 +282,9 @@ async fn a_later_suspicion_reaches_the_copy_and_comes_back_with_it() {
     let import = ["point", "import", "--from", text(&nas), "--kit", text(&kit)];
     done(&other, &import);
     done(&fabric, &["point", "lock", &sound.point_id, "--until", "1h"]);
-    refused(&fabric, &words("delete nas", &[&sound.point_id]), "is locked by");
+    refused(&fabric, &words("delete-points nas", &[&sound.point_id]), "is locked by");
     done(&fabric, &["point", "hold", &sound.point_id]);
-    refused(&fabric, &words("delete nas", &[&sound.point_id]), "is held by");
+    refused(&fabric, &words("delete-points nas", &[&sound.point_id]), "is held by");
     fabric.lab.set_fault(Fault::new(FaultKind::HideChanges)).await.expect("in force");
     fabric.write(VM, 4 * MIB, 3).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -360,7 +360,7 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
     let newest = next_point(&home, 3).await;
     done(&vault, &pull);
     for dropped in [&newer, &newest] {
-        target(&vault, "delete home", &[&dropped.point_id]);
+        target(&vault, "delete-points home", &[&dropped.point_id]);
         target(&vault, "maintain home --wait --timeout 2m", &[]);
         done(&vault, &pull);
         target(&home, "copy vault", &[]);
@@ -368,9 +368,9 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
         assert_eq!(listed(&vault, "home"), [&point, &newest].map(|p| p.point_id.clone()));
     }
     done(&home, &["point", "delete", &newest.point_id]);
-    target(&vault, "delete home", &[&newest.point_id]);
+    target(&vault, "delete-points home", &[&newest.point_id]);
 
-    refused(&home, &words("delete vault", &[&point.point_id]), "has no access");
+    refused(&home, &words("delete-points vault", &[&point.point_id]), "has no access");
     done(&home, &["point", "delete", "--last", &point.point_id]);
     done(&vault, &pull);
     target(&vault, "maintain home --wait --timeout 2m", &[]);
@@ -394,7 +394,7 @@ async fn weakening_or_removing_needs_a_second_operator() {
     target(&fabric, "policy add p --group nightly --to nas --keep-last 5", &[]);
     target(&fabric, "policy edit p --keep-last 9", &[]);
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
-    let delete = format!("delete nas {}", point.point_id);
+    let delete = format!("delete-points nas {}", point.point_id);
     for command in [
         "policy edit p --keep-last 4",
         "policy edit p --select latest",

@@ -38,7 +38,7 @@ async fn lost_vms_come_back_in_their_order_and_a_repeated_command_restores_nothi
     }
 
     let group = ["restore", "--group", "nightly"];
-    let planned = fabric.operator.cli(&[&group[..], &["--plan", "--json"]].concat()).json();
+    let planned = fabric.operator.cli(&[&group[..], &["--dry-run", "--json"]].concat()).json();
     let expected = [("db", "restore"), ("dc", "restore"), ("web", "there")];
     assert_eq!(states(&planned), expected.map(|(vm, s)| (vm.to_owned(), s.to_owned())));
     let volume = &planned["plan"]["volumes"][0];

@@ -99,7 +99,7 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
         tokio::task::block_in_place(|| fabric.operator.cli(&[&["files"], args].concat()))
     };
 
-    let volumes = good(files(&["ls", "--json", "--vm", "web"])).json();
+    let volumes = good(files(&["list", "--json", "--vm", "web"])).json();
     assert_eq!(volumes["point_id"], point.as_str());
     let contents: Vec<&str> = volumes["volumes"]
         .as_array()
@@ -108,7 +108,7 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
         .filter_map(|v| v["content"].as_str())
         .collect();
     assert_eq!(contents, ["NTFS", "ext4", "Linux swap"]);
-    let listed = good(files(&["ls", "--point", &point, "--volume", "1", "/"]));
+    let listed = good(files(&["list", "--point", &point, "--volume", "1", "/"]));
     assert!(listed.stdout.contains("data.bin") && listed.stdout.contains("3000000"), "{listed:?}");
     let found = good(files(&["find", "--json", "--vm", "web", "*.BIN"])).json();
     assert_eq!(
@@ -129,7 +129,7 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
     assert!(folder.stderr.contains("outrider files list --point POINT /etc"), "{folder:?}");
 
     // The root is that of the volume with /etc/fstab. Other paths can be on any volume.
-    let root = good(files(&["ls", "--vm", "web", "/"]));
+    let root = good(files(&["list", "--vm", "web", "/"]));
     assert!(root.stdout.contains("swap.img") && !root.stdout.contains("data.bin"), "{root:?}");
     let fstab = good(files(&["get", "--vm", "web", "/etc/fstab"]));
     assert_eq!(fstab.stdout, "/swap.img none swap sw 0 0\n");
@@ -176,11 +176,11 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
     assert_eq!(unpacked.stdout, fstab.stdout.as_bytes());
 
     for (args, code, word) in [
-        (&["ls", "--vm", "nobody", "/"][..], 3, "nobody"),
+        (&["list", "--vm", "nobody", "/"][..], 3, "nobody"),
         (&["get", "--vm", "web", "/etc"], 1, "files restore"),
         (&["get", "--vm", "web", "/absent"], 1, "on none of the volumes"),
-        (&["ls", "--vm", "web", "--volume", "9", "/"], 2, "volume 2 of disk 1"),
-        (&["ls", "--vm", "web", "--volume", "3", "/"], 1, "Linux swap"),
+        (&["list", "--vm", "web", "--volume", "9", "/"], 2, "volume 2 of disk 1"),
+        (&["list", "--vm", "web", "--volume", "3", "/"], 1, "Linux swap"),
     ] {
         let refused = files(args);
         assert_eq!(refused.code, Some(code), "{refused:?}");

@@ -60,7 +60,7 @@ pub(crate) async fn both_ways(plan: Plan) -> Fabric {
     }
     let dir = tempfile::tempdir().expect("a folder");
     let to = dir.path().to_str().expect("text");
-    let args = ["pagefile.sys", "/other", "--on-host", "alpha", "--to", to];
+    let args = ["pagefile.sys", "/other", "--to-host", "alpha", "--to", to];
     restore(&fabric, &args, 1, "1 could not be restored; the first is /pagefile.sys");
     assert!(restored(dir.path(), "other") == noise(4, 1 << 20));
     fabric
@@ -79,8 +79,8 @@ async fn files_arrive_in_a_new_folder_and_what_cannot_is_named() {
         (&["/etc", "--into-vm", "--to", "here"], 1, "is relative"),
         (&["/etc", "--into-vm", "--to", "/", "--overwrite"], 2, "cannot be used with"),
         (&["/etc", "--into-vm", "--zip", "-"], 2, "cannot be used with"),
-        (&["/etc", "--on-host", "gamma", "--to", &absent], 3, "gamma"),
-        (&["/etc", "--on-host", "beta", "--to", &absent], 1, "a folder that exists"),
+        (&["/etc", "--to-host", "gamma", "--to", &absent], 3, "gamma"),
+        (&["/etc", "--to-host", "beta", "--to", &absent], 1, "a folder that exists"),
     ] {
         restore(&fabric, args, code, says);
     }

@@ -32,7 +32,7 @@ const COMMANDS: &str = r#"
     outrider point copy --vm ledger --to /share/points
     outrider point copy --vm ledger --to /share/points --check --json | grep '"copied_bytes": *0'
     outrider storage fsck /share/points/data
-    outrider restore --offline --kit /kit --from /share/points --vm ledger --to-dir /share/restored
+    outrider restore --offline --kit /kit --from /share/points --vm ledger --to /share/restored
     umount /share
     echo ALL DONE
 "#;

@@ -51,7 +51,7 @@ async fn a_deleted_point_comes_back_or_goes_for_good_with_its_space() {
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     refused(&fabric, &["point", "delete", &first.point_id], "the last good one");
     refused(&fabric, &["backup", "run", "--vm", "Books "], "did you mean \"books\"");
-    refused(&fabric, &["restore", "--vm", VM, "--name", "x", "--folder", "vms"], "is relative");
+    refused(&fabric, &["restore", "--vm", VM, "--name", "x", "--to", "vms"], "is relative");
     fabric.write(VM, 40 * MIB, 2).await;
     let second = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     fabric.write(VM, 2 * MIB, 3).await;
@@ -107,9 +107,9 @@ async fn a_retention_policy_expires_points_and_explains_why_others_stay() {
         fabric.write(VM, MIB, seed).await;
         fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     }
-    let preview = done(&fabric, &["group", "retention", "preview", "--vm", VM]);
+    let preview = done(&fabric, &["group", "retention", "show", "--vm", VM]);
     assert_eq!(preview["expiring"], 0, "without a rule everything stays: {preview}");
-    let preview = done(&fabric, &["group", "retention", "preview", "--vm", VM, "--keep-last", "3"]);
+    let preview = done(&fabric, &["group", "retention", "show", "--vm", VM, "--keep-last", "3"]);
     assert_eq!(preview["expiring"], 2, "{preview}");
     refused(
         &fabric,

@@ -238,31 +238,3 @@ async fn an_emptied_node_gets_the_remaining_time_and_a_lock_ends_when_all_nodes_
     collected(&fabric).await;
     assert_locked(&fabric, &long);
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of release 3a40f23; see docs/internals/testing.md"]
-async fn a_lock_that_an_earlier_release_forgot_comes_back_with_its_half_removed_point() {
-    let mut fabric = started(Plan { earlier: true, ..quick("1s") }).await;
-    let point = back_up(&fabric).await;
-    back_up(&fabric).await;
-    let (folder, old) = (fabric.coordinator_dir(0), fabric.dir().join("old-state"));
-    fabric.coordinators[0].stop().await;
-    crate::judges::run("cp", &["-a", &folder.to_string_lossy(), &old.to_string_lossy()]);
-    restart_coordinator(&mut fabric, Program::earlier()).await;
-    lock(&fabric, &point, "2h").await;
-    fabric.lose_coordinator(0);
-    std::fs::rename(old, folder).expect("put back");
-    restart_coordinator(&mut fabric, Program::earlier()).await;
-    done(&fabric, &["point", "delete", &point.point_id]);
-    eventually("the storage node refuses the removal", async || {
-        let deleted = done(&fabric, &["point", "list", "--deleted"]).to_string();
-        if deleted.contains("is locked for another") { Ok(()) } else { Err(deleted) }
-    })
-    .await;
-
-    restart_coordinator(&mut fabric, Program::native()).await;
-    fabric.storage[0].replace(Program::native()).await;
-    are_listed(&fabric, 2).await;
-    assert_locked(&fabric, &point);
-    fabric.assert_restores_exactly(&point, "beta").await;
-}

@@ -45,7 +45,7 @@ async fn points_of_a_deleted_group_stay_until_an_operator_accepts_the_new_policy
     done(&fabric, &["group", "create", "rest", "--match", "*"]);
     done(&fabric, &["group", "retention", "set", "rest", "--keep-last", "3"]);
     let old = history(&fabric, 4).await;
-    let deleted = done(&fabric, &["group", "delete", "archive", "--keep-points"]);
+    let deleted = done(&fabric, &["group", "remove", "archive", "--keep-points"]);
     assert!(deleted["expiring"] == 0 && deleted["former_policy"] == 1, "{deleted}");
     consent_is_asked(&fabric, true).await;
 
@@ -77,7 +77,7 @@ async fn preview_and_set_read_their_options_alike() {
     let mut expired = 0;
     for (option, number, expiring) in steps {
         for scope in [&["--group", "g"][..], &["--vm", VM], &[]] {
-            let preview = [&["group", "retention", "preview", option, number][..], scope].concat();
+            let preview = [&["group", "retention", "show", option, number][..], scope].concat();
             assert_eq!(done(&fabric, &preview)["expiring"], expiring, "{preview:?}");
         }
         let set = done(&fabric, &["group", "retention", "set", "g", option, number]);
@@ -85,7 +85,7 @@ async fn preview_and_set_read_their_options_alike() {
         expired += expiring;
         only_these_are_left(&fabric, &points[expired..]).await;
     }
-    refused(&fabric, &["group", "retention", "preview", "--keep-yearly", "0"], "keep nothing");
+    refused(&fabric, &["group", "retention", "show", "--keep-yearly", "0"], "keep nothing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,8 +9,7 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
     let mut fabric = Fabric::start(Plan::default()).await;
     let (kit, operator) = (fabric.recovery_kit().await, &fabric.operator);
     let cli = |args: &[&str]| tokio::task::block_in_place(|| operator.cli(args));
-    let distrust =
-        |host, since, last| cli(&["storage", "distrust", "--host", host, "--since", since, last]);
+    let distrust = |host, since, last| cli(&["host", "distrust", host, "--since", since, last]);
     let suspicion =
         async |point: &Point| operator.point(&point.vm_name, &point.point_id).await.suspicion;
     fabric.vm("near", "alpha", 8 * MIB).await;
@@ -24,10 +23,10 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
     for (host, since, why) in
         [("alpah", "1h", "alpah"), ("alpha", "2999-01-01", "future"), ("alpha", "lately", "3days")]
     {
-        let refused = distrust(host, since, "--plan");
+        let refused = distrust(host, since, "--dry-run");
         assert!(refused.code != Some(0) && refused.stderr.contains(why), "{refused:?}");
     }
-    let plan = distrust("alpha", &since, "--plan");
+    let plan = distrust("alpha", &since, "--dry-run");
     assert!(plan.stdout.contains("suspect points  2"), "{plan:?}");
     assert_eq!(suspicion(&near).await, "");
 
@@ -44,7 +43,7 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
         "copy",
         "--to-host",
         "beta",
-        "--plan",
+        "--dry-run",
         "--json",
     ]);
     assert_eq!(chosen.json()["plan"]["point"]["point_id"], before.point_id);
@@ -54,7 +53,7 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
     })
     .await;
 
-    let read = cli(&["files", "ls", "--point", &near.point_id]);
+    let read = cli(&["files", "list", "--point", &near.point_id]);
     assert!(read.stderr.contains("is suspect: distrusted host alpha"), "{read:?}");
 
     let checked = cli(&["verify", "restore", "--point", &far.point_id]);

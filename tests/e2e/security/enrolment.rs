@@ -238,7 +238,7 @@ async fn certificates_are_renewed_before_they_end_and_work_continues() {
 async fn coordinators_without_an_enrolment_ca_report_the_remedy() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let dir = fabric.identity(Role::Coordinator, "c1");
-    // A fabric of an older release, without an enrolment CA.
+    // Identity folders of 0.1 have no enrolment CA.
     fabric.coordinators[0].kill();
     for file in ["enrol.pem", "enrol.key"] {
         std::fs::rename(dir.join(file), fabric.dir().join(file)).expect("moved");

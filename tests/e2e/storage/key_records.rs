@@ -26,7 +26,7 @@ async fn key_records_reach_new_nodes_and_nodes_that_have_none() {
     fabric.add_storage().await;
     holds_keys(&fabric, 2, 2).await;
 
-    // This is the data folder of an older release.
+    // Data folders of 0.1 have no key records.
     fabric.storage[0].kill();
     std::fs::remove_dir_all(fabric.storage_dir(0).join("keys")).expect("removed");
     fabric.start_storage([0]).await;

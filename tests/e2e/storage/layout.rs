@@ -80,7 +80,7 @@ async fn a_fourth_node_gets_its_share_and_a_drained_one_leaves() {
     let new = fabric.add_storage().await;
     let listed = done(&fabric, &["storage", "list"]);
     assert_eq!(node(&listed, &new)["standing"], "new", "{listed}");
-    let planned = done(&fabric, &["storage", "layout", "plan"]);
+    let planned = done(&fabric, &["storage", "layout", "apply", "--dry-run"]);
     assert!(planned["moving_groups"].as_u64() > Some(0), "{planned}");
     assert_eq!(done(&fabric, &["storage", "layout", "show"])["moving_groups"], 0, "only a plan");
     let after = done(&fabric, &["storage", "layout", "apply", "--wait"]);
@@ -179,8 +179,6 @@ async fn a_fabric_of_one_storage_node_grows_to_three_replicas_by_one_command() {
     fabric.assert_next_incremental_is_exact(VM, 6).await;
 }
 
-/// Older agents know only the current replicas. Older storage nodes that cannot take part in a
-/// change keep their data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
 async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
@@ -201,15 +199,6 @@ async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
         if outcome.code == Some(0) { Ok(()) } else { Err(outcome.stderr) }
     })
     .await;
-    // Storage nodes of later releases take part in moves.
-    if Program::earlier().is_first_release() {
-        eventually("the old storage node is named", async || {
-            let now = done(&fabric, &["storage", "layout", "show"]);
-            let waits = now["waits"].to_string();
-            if waits.contains("s3 runs an older release") { Ok(()) } else { Err(now.to_string()) }
-        })
-        .await;
-    }
     let second = fabric.assert_next_incremental_is_exact(VM, 7).await;
 
     fabric.write(VM, 12 * MIB, 8).await;

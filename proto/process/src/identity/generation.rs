@@ -92,7 +92,7 @@ mod tests {
     fn a_newer_generation_is_remembered_and_an_older_one_refused() {
         let dir = tempfile::tempdir().expect("a folder");
         let seen = Generation::open(dir.path()).expect("a new folder");
-        seen.admit(0).expect("releases without generations count as 0");
+        seen.admit(0).expect("a fabric that was never recovered");
         assert!(!dir.path().join(FILE).exists(), "nothing to remember yet");
         seen.admit(2).expect("newer");
         let again = Generation::open(dir.path()).expect("opens");

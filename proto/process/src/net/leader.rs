@@ -190,12 +190,8 @@ impl LeaderClient {
     async fn channel_for(&self, delivery: Delivery) -> Result<Channel, Status> {
         let channel = self.channel().await?;
         // A leader that has already failed is found out while the call can still go elsewhere.
-        if delivery == Delivery::AtMostOnce
-            && let Err(failure) =
-                DiscoveryClient::new(channel.clone()).check_writable(CheckWritableRequest {}).await
-            && failure.code() != Code::Unimplemented
-        {
-            return Err(failure);
+        if delivery == Delivery::AtMostOnce {
+            DiscoveryClient::new(channel.clone()).check_writable(CheckWritableRequest {}).await?;
         }
         Ok(channel)
     }
@@ -292,7 +288,7 @@ impl LeaderClient {
         file.write(stored).await;
     }
 
-    /// Asks one coordinator who leads. There is no reply if it refuses or does not know the call.
+    /// Asks one coordinator who leads. There is no reply if it refuses the call.
     async fn probe(
         &self,
         address: &str,

@@ -45,7 +45,7 @@ impl From<&rpc::ProofRule> for TestRestorePolicy {
 pub struct TestRestoreChanges {
     /// Run a test restore of each VM at least this often; 0 for never. The restored VM has no network and is removed after
     /// the check
-    #[arg(long = "test-restore-every", alias = "prove-every", value_parser = millis, value_name = "TIME")]
+    #[arg(long = "test-restore-every", value_parser = millis, value_name = "TIME")]
     pub every_ms: Option<u64>,
     /// Run a test restore after each backup. Without an interval, this also sets one of 30 days
     #[arg(long = "test-restore-after-backup", value_name = "BOOL")]
@@ -53,13 +53,13 @@ pub struct TestRestoreChanges {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_backup: Option<bool>,
     /// Host for the test restores; '' for the one that each VM runs on
-    #[arg(long = "test-restore-host", alias = "prove-on", value_name = "HOST")]
+    #[arg(long = "test-restore-host", value_name = "HOST")]
     pub host: Option<String>,
     /// Folder on that host for the test restores; '' to let the host choose the volume
-    #[arg(long = "test-restore-folder", alias = "prove-folder", value_name = "FOLDER")]
+    #[arg(long = "test-restore-folder", value_name = "FOLDER")]
     pub folder: Option<String>,
     /// What a test restore checks: that the VM boots (the default), or only that its disks and its definition can be restored
-    #[arg(long = "test-restore-check", alias = "prove", value_name = "WHAT")]
+    #[arg(long = "test-restore-check", value_name = "WHAT")]
     pub how: Option<TestRestoreMode>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[arg(value_name = "OUT.raw")]
     out: PathBuf,
     /// Replace the file if it exists
-    #[arg(long = "overwrite", alias = "force")]
+    #[arg(long = "overwrite")]
     force: bool,
 }
 

@@ -25,12 +25,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOST", conflicts_with = "attach_to")]
     to_host: Option<String>,
     /// The folder on the host that gets a new folder with the disk; without it beside the disks of --attach-to
-    #[arg(
-        long = "to",
-        alias = "folder",
-        value_name = "DIR",
-        required_unless_present = "attach_to"
-    )]
+    #[arg(long = "to", value_name = "DIR", required_unless_present = "attach_to")]
     folder: Option<String>,
     /// Write an encrypted disk in the clear
     #[arg(long)]

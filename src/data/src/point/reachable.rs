@@ -1,14 +1,11 @@
 //! Shows how many replicas of a recovery point are reachable.
 
 use outrider_proto::rpc::CountCopiesReply;
-use tonic::{Code, Status};
+use tonic::Status;
 
 pub(super) fn text(counted: &Result<CountCopiesReply, Status>) -> String {
     let count = match counted {
         Ok(count) => count,
-        Err(error) if error.code() == Code::Unimplemented => {
-            return "unknown: the coordinators run an older release".to_owned();
-        }
         Err(error) => return format!("unknown: {}", error.message()),
     };
     let mut text = format!("{} of {} reachable now", count.reachable, count.wanted);

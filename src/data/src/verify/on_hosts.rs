@@ -33,7 +33,7 @@ pub(crate) struct Test {
     #[arg(long, value_name = "HOST")]
     to_host: Vec<String>,
     /// A folder on these hosts; without it, the host chooses a volume
-    #[arg(long = "to", alias = "folder", value_name = "DIR")]
+    #[arg(long = "to", value_name = "DIR")]
     folder: Option<String>,
 }
 

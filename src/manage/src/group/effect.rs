@@ -1,4 +1,4 @@
-//! Reports what a command means for the retention of recovery points. Older coordinators do not say.
+//! Reports what a command means for the retention of recovery points.
 
 use outrider_proto::rpc::RetentionEffect;
 use outrider_terminal::output;

@@ -17,7 +17,6 @@ use crate::connect::Connection;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show which recovery points are kept, which expire, and why; changes nothing. Options count as they do for `set`
-    #[command(alias = "preview")]
     Show {
         /// Only points of this VM (name or id)
         #[arg(long, conflicts_with = "group")]

@@ -54,7 +54,7 @@ struct LeftOutVm {
     condition: String,
 }
 
-/// An answer that is passed through, with the keys of whichever release the coordinators run.
+/// An answer that is passed through with all its keys.
 #[derive(Serialize, Deserialize)]
 struct RawAnswer(serde_json::Map<String, serde_json::Value>);
 

@@ -19,7 +19,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = past)]
     since: u64,
     /// Show the consequences; changes nothing
-    #[arg(long = "dry-run", alias = "plan")]
+    #[arg(long = "dry-run")]
     plan: bool,
     #[command(flatten)]
     connection: Connection,

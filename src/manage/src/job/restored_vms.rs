@@ -1,5 +1,5 @@
 //! Waits until the coordinators list restored VMs. A job ends before that if the hypervisor's event
-//! is late or lost, or if the leader runs an earlier release.
+//! is late or lost.
 
 use std::time::Duration;
 

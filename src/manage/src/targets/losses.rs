@@ -48,11 +48,7 @@ pub(crate) async fn warn_before(
 ) -> Result<(), CommandError> {
     if !json {
         let request = rpc::PreviewCopyLossRequest { change: Some(change) };
-        match operator.preview_copy_loss(request).await {
-            // A leader of an older release has no such preview.
-            Err(status) if status.code() == tonic::Code::Unimplemented => {}
-            loss => warn(Some(&loss?)),
-        }
+        warn(Some(&operator.preview_copy_loss(request).await?));
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ pub(crate) struct Join {
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
     /// Timeout for reaching a coordinator
-    #[arg(long, alias = "patience", default_value = "30s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME")]
     connect_timeout: Duration,
 }
 

@@ -47,11 +47,7 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
             Ok(status) => {
                 let nodes = status.storage.into_iter().filter_map(|s| s.node);
                 storage = nodes.filter_map(|node| node.addresses.into_iter().next()).collect();
-                // Coordinators of older releases do not answer this, and rotate no key.
-                check_keys(
-                    &fabric,
-                    &operator.show_keys(rpc::ShowKeysRequest {}).await.unwrap_or_default(),
-                )?;
+                check_keys(&fabric, &operator.show_keys(rpc::ShowKeysRequest {}).await?)?;
             }
             Err(status) => {
                 eprintln!("cannot ask the fabric for its storage nodes: {}", status.message());

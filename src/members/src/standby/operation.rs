@@ -38,7 +38,7 @@ pub(crate) struct Selection {
 #[derive(Debug, Args)]
 pub(crate) struct BootArgs {
     /// Wait this long for each VM to boot. A test always waits, by default for 5 minutes
-    #[arg(long = "boot-timeout", alias = "boot-check")]
+    #[arg(long = "boot-timeout")]
     #[arg(value_parser = duration, value_name = "TIME")]
     boot_check: Option<Duration>,
     /// Only this text on the serial console counts as a boot (libvirt)

@@ -21,9 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) enum Layout {
     /// Show the storage nodes of each placement group, and the pending moves
     Show(Connection),
-    /// An older name of `apply --dry-run`
-    #[command(hide = true)]
-    Plan(ReplicaOptions),
     /// Rebalance data across all storage nodes, new ones included, by their capacities and zones
     Apply {
         #[command(flatten)]
@@ -39,7 +36,7 @@ pub(crate) enum Layout {
 #[derive(Debug, Args)]
 pub(crate) struct ReplicaOptions {
     /// Replicas of each chunk, each on another storage node
-    #[arg(long, alias = "copies", value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     replicas: Option<u8>,
     /// Replicas that must be on disk before a recovery point counts as complete; a quorum of the replicas by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
@@ -122,7 +119,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Layout::Plan(wanted) | Layout::Apply { wanted, dry_run: true, .. } => {
+        Layout::Apply { wanted, dry_run: true, .. } => {
             dry_run(&wanted.connection, request(&wanted), json).await
         }
         Layout::Apply { wanted, wait, .. } => {

@@ -10,9 +10,9 @@ use outrider_proto::role::Role;
 use outrider_tests::{Fabric, eventually};
 
 /// A step with one of these words only reads, or works without the coordinators.
-const READING_WORDS: &str = "GET list show status preview plan why watch export report audit \
+const READING_WORDS: &str = "GET list show status why watch export report audit \
     statistics stats moves disks orphans points revoked signature fsck inspect probe \
-    --dry-run --plan --offline --config --root --agent";
+    --dry-run --offline --config --root --agent";
 
 /// Whether a step that succeeds must leave an entry.
 pub(super) fn is_change(words: &[&str]) -> bool {

@@ -31,9 +31,9 @@ async fn no_volume_stands_in_for_another_and_a_restore_spares_pools_snapshots_an
     assert_lacks(&fabric, &start_backup(&fabric).await, &[]).await;
 
     let get = |path| cli(&fabric, &["files", "get", "--vm", NAME, path]);
-    refused(&fabric, &["files", "ls", "--vm", NAME, "/quiet/deleted"], "does not exist");
+    refused(&fabric, &["files", "list", "--vm", NAME, "/quiet/deleted"], "does not exist");
     assert_eq!(get("/old/quiet/deleted").stdout, "stale\n");
-    refused(&fabric, &["files", "ls", "--vm", NAME, "/only"], "which has /quiet, /old");
+    refused(&fabric, &["files", "list", "--vm", NAME, "/only"], "which has /quiet, /old");
 
     let by_name = ["--vm", NAME, "--disk", "/old", "/only"];
     let files = |command: &[&'static str]| [&["files"][..], command, &by_name[..]].concat();

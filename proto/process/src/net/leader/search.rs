@@ -97,7 +97,7 @@ mod tests {
     const HUNG: u64 = 12_000;
 
     /// Searches among a, b and c. `world` gives, for an address and a time, the milliseconds until
-    /// it answers and the leader that it names; `None` for a release without the call.
+    /// it answers and the leader that it names; `None` if it refuses the call.
     async fn search(
         plan: SearchPlan,
         world: impl Fn(&str, u128) -> (u64, Option<&'static str>),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_distant_leader_is_awaited_whatever_its_release() {
+    async fn a_distant_leader_is_awaited_even_if_it_refuses_the_call() {
         for reply in [Some("c"), None] {
             let plan = SearchPlan { named: Some("c".into()), ..SearchPlan::default() };
             let found = search(plan, |address, _| (if address == "c" { 6_000 } else { 1 }, reply));
