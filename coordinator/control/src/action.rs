@@ -34,8 +34,6 @@ pub enum Action {
     TryReport(Box<FollowEvent>),
     /// Proposes a change to Raft.
     Propose(Box<Change>, Option<FollowUp>),
-    /// Proposes a change, unless some coordinator runs a release that cannot read it.
-    ProposeIfSupported(Box<Change>),
     /// Continues only if a quorum confirms that this member still leads in the controllers' term.
     CheckLeadership(FollowUp),
     /// Searches a copy of the state, while other decisions go on.
@@ -80,11 +78,6 @@ pub enum FollowUp {
         session: SessionId,
         beat: u64,
         received: Duration,
-    },
-    /// Renews the leases of agents that send no heartbeats, as of `at`.
-    RenewLeases {
-        hosts: Vec<String>,
-        at: Duration,
     },
     LeaseExpired(JobId, LeaseEpoch),
     /// Placements were recorded, of which this many moved a VM to another host.

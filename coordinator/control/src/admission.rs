@@ -9,7 +9,6 @@ use outrider_state::State;
 
 use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
-use crate::sessions::SessionController;
 use crate::state_backups::Objection;
 
 /// Whether the state has had a layout.
@@ -46,19 +45,16 @@ pub fn deletion_obstacle(cx: &Context<'_>) -> Option<String> {
 
 /// Storage nodes that hold data of this fabric although the state has never had a layout. The
 /// coordinators have lost the fabric then. New keys or a new layout would prevent its recovery.
-pub(crate) fn holders_of_lost_data(sessions: &SessionController, cx: &Context<'_>) -> Vec<String> {
+pub(crate) fn holders_of_lost_data(cx: &Context<'_>) -> Vec<String> {
     if has_begun(cx.state) {
         return Vec::new();
     }
-    // Nodes of older releases report their data only after they have attached.
-    let attached = sessions.storage_nodes().filter(|node| node.holds_data());
-    let names = attached.map(|node| &node.id.name).chain(objections(cx).map(|(node, _)| node));
-    names.cloned().collect()
+    objections(cx).map(|(node, _)| node.clone()).collect()
 }
 
 /// Adds the alarms about lost and recovered states, and removes those that they explain.
-pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, cx: &Context<'_>) {
-    let holders = holders_of_lost_data(sessions, cx);
+pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, cx: &Context<'_>) {
+    let holders = holders_of_lost_data(cx);
     if !holders.is_empty() {
         // There are enough storage nodes. The layout is missing only because the state is lost.
         alarms.retain(|alarm| alarm.code != AlarmCode::NoLayout);

@@ -9,7 +9,6 @@ mod tests;
 use std::time::Duration;
 
 pub use feedback::{Feedback, ScanResult, scan};
-use outrider_state::levels;
 
 use crate::action::Action;
 use crate::clocks::ClockController;
@@ -95,7 +94,6 @@ const DISPATCH: &[Step] = &[
     |c, cx| c.follow.hosts.record_nodes(cx.state),
     |c, cx| c.follow.record_clones(cx),
     |c, cx| c.follow.review_clones(&c.sessions, cx.state),
-    |c, cx| c.leases.check_renewals(&c.sessions, cx),
     |c, cx| {
         let missing_vms = |host: &str| c.follow.missing_vms(host, cx.state);
         c.orphans.survey_due(&c.sessions, missing_vms, &c.follow.missing_sides(cx.state), cx)
@@ -165,9 +163,7 @@ impl Round {
 
     /// The steps of a round that begins now.
     pub fn steps(self, cx: &Context<'_>) -> &'static [Step] {
-        let stores_points = cx.state.members.level >= levels::HOLDS
-            && !cx.state.storage.layout.pgs.is_empty()
-            && cx.keys.is_some();
+        let stores_points = !cx.state.storage.layout.pgs.is_empty() && cx.keys.is_some();
         match self {
             Self::Dispatch => DISPATCH,
             Self::Announce => &[Controllers::announce],
@@ -227,7 +223,7 @@ impl Controllers {
         actions.extend(self.leases.offer(&self.sessions, layout.as_ref(), cx));
         // A storage node that holds data of a lost fabric must continue to verify that fabric's
         // tickets.
-        if admission::holders_of_lost_data(&self.sessions, cx).is_empty() {
+        if admission::holders_of_lost_data(cx).is_empty() {
             actions.extend(self.sessions.announce_to_storage(layout.as_ref(), cx));
             actions.extend(self.verification.send_orders(&self.sessions, cx.now));
         }
@@ -245,10 +241,8 @@ impl Controllers {
     fn offsite_expiry(&self, cx: &Context<'_>) -> Expiry {
         match self.may_apply_policies(cx) {
             true if self.timers.are_jumps_saved(cx.state) => Expiry::Allowed,
-            true if cx.state.members.level >= levels::DATES => Expiry::Undecided,
-            true => Expiry::Refused,
             false if self.is_settled(cx) => Expiry::Refused,
-            false => Expiry::Undecided,
+            _ => Expiry::Undecided,
         }
     }
 

@@ -23,7 +23,7 @@ use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_state::inventory::images::VmImages;
 use outrider_state::inventory::power::PowerState;
 use outrider_state::inventory::vms::{Vm, VmReport, VmTraits};
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use crate::events::{FollowEvent, SearchResult, VmInstance};
 
@@ -303,17 +303,6 @@ impl PlacementTracker {
     ) {
         let key = instance.facts.vm.clone();
         let mut facts = instance.facts;
-        if state.members.level < levels::TRAITS {
-            if !facts.held_back.is_empty() {
-                // Members of older releases would give its host work on it. The host reports it again
-                // once they are gone.
-                return;
-            }
-            facts.traits = VmTraits::default();
-        }
-        if state.members.level < levels::BLOCKER_REMEDIES {
-            facts.merge_remedy_into_cause();
-        }
         self.absence.shown(&key);
         let reports = self.vms.entry(key.clone()).or_default();
         let cluster_owner = reports.owner.clone();
@@ -368,8 +357,7 @@ impl PlacementTracker {
             }
         };
         let images = std::mem::take(&mut facts.traits.images);
-        // An agent of an older release does not report them, and no agent can read them while the VM
-        // leaves its host. The VM stays in its group.
+        // No agent can read the VM's settings while it leaves its host. The VM stays in its group.
         if facts.traits.folders.is_empty()
             && let Some(vm) = known
             && (!facts.disks.is_empty() || !vm.traits.folders.is_empty())
@@ -377,13 +365,9 @@ impl PlacementTracker {
             let disk_names = std::mem::take(&mut facts.traits.disk_names);
             facts.traits = VmTraits { disk_names, ..vm.traits.clone() };
         }
-        if state.members.level < levels::DISK_NAMES {
-            facts.traits.disk_names.clear();
-        }
         facts.traits.images = match known {
-            _ if state.members.level < levels::IMAGES => VmImages::default(),
             Some(vm) if images.is_empty() => vm.traits.images.clone(),
-            // After an upgrade, only the host that has the VM can say which images are its own.
+            // While no images are recorded, only the host that has the VM can say which are its own.
             Some(vm) if vm.traits.images.is_empty() && is_held_elsewhere(vm, host) => {
                 VmImages::default()
             }
@@ -540,7 +524,7 @@ fn is_defined(facts: &VmReport, host: &str, state: &State) -> bool {
 
 /// Whether this is a duplicate that leaves the list when it is gone. No host is recorded for it.
 fn may_drop_duplicate(key: &VmKey, state: &State) -> bool {
-    state.requires_evidence() && state.vms.get(key).is_some_and(|vm| vm.duplicate)
+    state.vms.get(key).is_some_and(|vm| vm.duplicate)
 }
 
 fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {

@@ -31,7 +31,7 @@ use outrider_proto::rpc::{self, CollectionStep};
 use outrider_state::jobs::Job;
 use outrider_state::jobs::log::StorageJob;
 use outrider_state::points::imports::ImportChange;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 pub use stages::interval;
 pub use status::{group_space, point_counts};
 pub use unlisted::{RootSearch, UNREADABLE_ROOT, unreadable_root_remedy};
@@ -44,11 +44,6 @@ use crate::admission;
 use crate::context::Context;
 use crate::progress::ProgressTracker;
 use crate::sessions::{PerSession, SessionController, StorageSession};
-
-/// Lowest protocol version of storage nodes that collect garbage safely.
-const MIN_VERSION: u32 = 1;
-/// Lowest protocol version of storage nodes that read pages with patches.
-pub(crate) const PATCHES_VERSION: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct GcController {
@@ -102,7 +97,6 @@ struct GcNode {
     attached: bool,
     /// Whether it is attached, but hung or cut off.
     is_down: bool,
-    version: u32,
     full: bool,
     progress: rpc::CollectionProgress,
     stored_bytes: u64,
@@ -116,8 +110,6 @@ enum GcObstacle {
          you expect, then run `outrider fabric confirm-recovery`"
     )]
     UnconfirmedRecovery,
-    #[error("some coordinators run an older release: upgrade them")]
-    OldCoordinators,
     #[error("there is no layout yet: start more storage nodes")]
     NoLayout,
     /// A GC run must not miss a replica in transit and remove the old one. The wait ends by itself,
@@ -132,8 +124,6 @@ enum GcObstacle {
     Unhealthy(String),
     #[error("all storage nodes are needed, and {0} has found its data folder empty")]
     MissingDisk(String),
-    #[error("{0} runs an older release, which cannot take part in garbage collection: upgrade it")]
-    OldStorage(String),
     #[error(
         "the leader cannot read the root records of {0}: check that UDP from the coordinators to its address is not blocked"
     )]
@@ -238,9 +228,9 @@ impl GcController {
         let step = self.stage.step();
         let number = if step == CollectionStep::None { 0 } else { self.number };
         let mut actions = Vec::new();
-        for node in sessions.storage_nodes().filter(|node| node.gc_version >= MIN_VERSION) {
+        for node in sessions.storage_nodes() {
             if self.ordered.entry(&node.id).replace((number, step)) != Some((number, step)) {
-                let order = self.payload.order(number, step, self.layout, node.gc_version);
+                let order = self.payload.order(number, step, self.layout);
                 actions.push(Action::to_storage(&node.id.name, What::Collection(order)));
             }
         }
@@ -306,7 +296,6 @@ fn nodes(sessions: &SessionController, state: &State) -> BTreeMap<String, GcNode
         GcNode {
             attached: status.is_some(),
             is_down: !sessions.is_working(&node.id.name),
-            version: node.gc_version,
             full: status.is_some_and(|status| status.state == "full"),
             progress: status.and_then(|status| status.collection.clone()).unwrap_or_default(),
             stored_bytes: status.map_or(0, |status| status.stored_bytes),
@@ -320,9 +309,6 @@ fn nodes(sessions: &SessionController, state: &State) -> BTreeMap<String, GcNode
 fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacle> {
     if state.is_unconfirmed() {
         return Some(GcObstacle::UnconfirmedRecovery);
-    }
-    if state.members.level < levels::HOLDS {
-        return Some(GcObstacle::OldCoordinators);
     }
     if nodes.is_empty() {
         return Some(GcObstacle::NoLayout);
@@ -339,11 +325,6 @@ fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacl
         (!names.is_empty()).then(|| names.join(", "))
     };
     let unreachable = names(|node| !node.attached).map(GcObstacle::Unreachable);
-    // A node that joins or is downgraded later would take such a page for lost, and miss its chunks.
-    let old = match state.members.level >= levels::PATCHES {
-        true => names(|node| node.version < PATCHES_VERSION),
-        false => names(|node| node.version < MIN_VERSION),
-    };
     let unhealthy = names(|node| node.is_down).map(GcObstacle::Unhealthy);
-    unreachable.or(unhealthy).or(old.map(GcObstacle::OldStorage))
+    unreachable.or(unhealthy)
 }

@@ -1,9 +1,9 @@
 //! Keeps the job log of the state in step with what the controllers run.
 
 use outrider_proto::ids::JobId;
+use outrider_state::Change;
 use outrider_state::jobs::JobEnd;
 use outrider_state::jobs::log::{JobLogUpdate, JobStep, StorageJob};
-use outrider_state::{Change, levels};
 
 use crate::action::Action;
 use crate::context::Context;
@@ -24,6 +24,6 @@ pub(crate) fn record(
     observed.retain(|job| job.end.is_some() || !logged.contains_key(&job.id));
     storage_jobs.extend(observed);
     let update = JobLogUpdate { steps, storage_jobs };
-    let is_needed = update != JobLogUpdate::default() && cx.state.members.level >= levels::JOB_LOG;
+    let is_needed = update != JobLogUpdate::default();
     Vec::from_iter(is_needed.then(|| Action::propose(Change::LogJobs(Box::new(update)))))
 }

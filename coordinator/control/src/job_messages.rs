@@ -1,7 +1,7 @@
 //! Words the messages of a job for operators: the cause comes first, and VMs and disks have the
 //! names that Hyper-V Manager shows.
 //!
-//! The state keeps each message as its agent wrote it, so this also covers older agents.
+//! The state keeps each message as its agent wrote it.
 
 use outrider_proto::model::legacy;
 use outrider_state::State;

@@ -17,7 +17,7 @@ use outrider_state::jobs::Job;
 use outrider_state::{Change, Outcome, State};
 
 use self::deadlines::{LeaseDeadlines, LeaseId};
-pub use self::offer::{all_read_patches, preview_request};
+pub use self::offer::preview_request;
 use crate::action::{Action, Counter, FollowUp};
 use crate::context::Context;
 use crate::ids::SessionId;
@@ -26,14 +26,8 @@ use crate::sessions::{AgentSession, PerSession, SessionController};
 #[derive(Debug)]
 pub(crate) struct LeaseController {
     deadlines: LeaseDeadlines,
-    agents: PerSession<AgentLeases>,
-}
-
-#[derive(Debug, Default)]
-struct AgentLeases {
-    offered: BTreeMap<LeaseId, OfferedLease>,
-    /// When the leader last renewed leases without a heartbeat.
-    renewed: Duration,
+    /// The leases that each agent was offered.
+    offered: PerSession<BTreeMap<LeaseId, OfferedLease>>,
 }
 
 #[derive(Debug)]
@@ -46,7 +40,7 @@ struct OfferedLease {
 
 impl LeaseController {
     pub(crate) fn new(duration: Duration) -> Self {
-        Self { deadlines: LeaseDeadlines::new(duration), agents: PerSession::default() }
+        Self { deadlines: LeaseDeadlines::new(duration), offered: PerSession::default() }
     }
 
     /// Notes the ended leases of an agent that attaches, because it may not know that they have ended.
@@ -57,8 +51,8 @@ impl LeaseController {
                 && job.current(attempt.epoch).is_none()
         });
         let lease = || OfferedLease { awaits_predecessor: false, ticket_expires_ms: u64::MAX };
-        let offered = ended.map(|(job, attempt)| ((job.id, attempt.epoch), lease())).collect();
-        *self.agents.entry(id) = AgentLeases { offered, renewed: cx.now.monotonic };
+        *self.offered.entry(id) =
+            ended.map(|(job, attempt)| ((job.id, attempt.epoch), lease())).collect();
     }
 
     /// Sends agents their new leases, and tells them which have ended.
@@ -73,7 +67,7 @@ impl LeaseController {
         for (job, lease) in cx.state.jobs.running() {
             let agent = sessions.agent_of(&lease.host);
             let Some(agent) = agent.filter(|a| a.hello.boot_id == lease.boot_id) else { continue };
-            let offered = &mut self.agents.entry(&agent.id).offered;
+            let offered = self.offered.entry(&agent.id);
             if offered.contains_key(&(job.id, lease.epoch)) {
                 continue;
             }
@@ -81,9 +75,8 @@ impl LeaseController {
                 tracing::error!(job_id = %job.id, "cannot offer the job: its keys do not open");
                 continue;
             };
-            let (ticket, ticket_expires_ms) =
-                tickets::issue(keys, job, lease, agent.hello.renews_tickets, cx);
-            let offer = offer::describe(job, lease, domain, sessions, cx);
+            let (ticket, ticket_expires_ms) = tickets::issue(keys, job, lease, cx);
+            let offer = offer::describe(job, lease, domain, cx);
             let awaits_predecessor = offer.predecessor_open;
             let offer =
                 rpc::JobLease { ticket, layout: layout.cloned(), beat: agent.beat, ..offer };
@@ -94,7 +87,7 @@ impl LeaseController {
             );
         }
         for agent in sessions.agents() {
-            self.agents.entry(&agent.id).offered.retain(|id, offered| {
+            self.offered.entry(&agent.id).retain(|id, offered| {
                 let (is_current, message) = update(*id, offered, cx.state);
                 actions.extend(message.map(|message| Action::to_agent(&agent.id.name, message)));
                 is_current
@@ -112,59 +105,23 @@ impl LeaseController {
         cx: &Context<'_>,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
-        let offered = &mut self.agents.entry(&agent.id).offered;
+        let offered = self.offered.entry(&agent.id);
         for (job, lease) in cx.state.jobs.running() {
             let is_holder = lease.host == agent.id.name && lease.boot_id == agent.hello.boot_id;
             let id = (job.id, lease.epoch);
             let Some(offered) = offered.get_mut(&id).filter(|_| is_holder) else { continue };
-            let due =
-                agent.hello.renews_tickets && is_due(offered.ticket_expires_ms, cx.now.unix_ms);
+            let due = is_due(offered.ticket_expires_ms, cx.now.unix_ms);
             // An empty ticket lets the job keep the one that it has.
             let mut ticket = Vec::new();
             if let Some(keys) = cx.keys.filter(|_| due) {
-                (ticket, offered.ticket_expires_ms) = tickets::issue(keys, job, lease, true, cx);
+                (ticket, offered.ticket_expires_ms) = tickets::issue(keys, job, lease, cx);
             }
             self.deadlines.renew(id, received);
-            actions.extend(renewal(&agent.id.name, id, beat, ticket));
-        }
-        actions
-    }
 
-    /// Agents of older releases send no heartbeats. Their leases are renewed at intervals, while their
-    /// streams are open.
-    pub(crate) fn check_renewals(
-        &self,
-        sessions: &SessionController,
-        cx: &Context<'_>,
-    ) -> Vec<Action> {
-        let due = sessions.agents().filter(|agent| {
-            let renewed = self.agents.get(&agent.id).map(|leases| leases.renewed);
-            agent.beat == 0 && renewed.is_some_and(|at| cx.now.since(at) >= cx.settings.lease.renew)
-        });
-        let hosts: Vec<String> = due.map(|agent| agent.id.name.clone()).collect();
-        if hosts.is_empty() {
-            return Vec::new();
-        }
-        vec![Action::CheckLeadership(FollowUp::RenewLeases { hosts, at: cx.now.monotonic })]
-    }
-
-    /// Continues [`Self::check_renewals`] after the leadership check.
-    pub(crate) fn renew_without_heartbeat(
-        &mut self,
-        agent: &AgentSession,
-        at: Duration,
-        state: &State,
-    ) -> Vec<Action> {
-        let leases = self.agents.entry(&agent.id);
-        leases.renewed = at;
-        let mut actions = Vec::new();
-        for (job, lease) in state.jobs.running() {
-            let is_holder = lease.host == agent.id.name && lease.boot_id == agent.hello.boot_id;
-            let id = (job.id, lease.epoch);
-            if is_holder && leases.offered.contains_key(&id) {
-                self.deadlines.renew(id, at);
-                actions.extend(renewal(&agent.id.name, id, 0, Vec::new()));
-            }
+            let job_id = job.id.to_string();
+            let renewal = rpc::LeaseRenewal { job_id, lease_epoch: lease.epoch.0, beat, ticket };
+            actions.push(Action::to_agent(&agent.id.name, What::Renewal(renewal)));
+            actions.push(Action::Count(Counter::LeaseRenewed));
         }
         actions
     }
@@ -249,9 +206,4 @@ fn update(id: LeaseId, offered: &mut OfferedLease, state: &State) -> (bool, Opti
             (false, ended.map(What::Ended))
         }
     }
-}
-
-fn renewal(host: &str, (job, epoch): LeaseId, beat: u64, ticket: Vec<u8>) -> [Action; 2] {
-    let renewal = rpc::LeaseRenewal { job_id: job.to_string(), lease_epoch: epoch.0, beat, ticket };
-    [Action::to_agent(host, What::Renewal(renewal)), Action::Count(Counter::LeaseRenewed)]
 }

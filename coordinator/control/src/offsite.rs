@@ -164,11 +164,11 @@ struct JobFailure {
 #[derive(Debug, thiserror::Error)]
 pub enum NoWorker {
     #[error(
-        "storage node {0:?} is not connected, or runs an older release; see `outrider storage \
-         list`. If it was replaced, name its successor with `outrider target edit NAME --node NODE`"
+        "storage node {0:?} is not connected; see `outrider storage list`. If it was replaced, \
+         name its successor with `outrider target edit NAME --node NODE`"
     )]
     Named(String),
-    #[error("no storage node of this release is connected; see `outrider storage list`")]
+    #[error("no storage node is connected; see `outrider storage list`")]
     Any,
 }
 

@@ -99,10 +99,8 @@ impl RetentionController {
                 FollowUp::PointsRemoved { points, by_operator },
             )];
         }
-        let can_remove =
-            |name: &String| sessions.storage_node(name).is_some_and(|n| n.gc_version > 0);
         let is_due = self.last_removal.is_none_or(|at| cx.now.since(at) >= REMOVAL_RETRY_INTERVAL);
-        let is_ready = is_due && gc_is_idle && nodes.iter().all(can_remove);
+        let is_ready = is_due && gc_is_idle && nodes.iter().all(|name| sessions.is_online(name));
         let Some(keys) = cx.keys.filter(|_| is_ready) else { return Vec::new() };
         // A removal record is final, so no node gets one while another node would refuse it.
         let unlocked = locks.unlocked(removing().map(|(id, _)| *id).collect(), sessions, cx);

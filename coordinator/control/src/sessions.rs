@@ -52,8 +52,6 @@ pub struct AgentHello {
     pub realm: String,
     /// Identifies the start of the agent's process.
     pub boot_id: u64,
-    /// Whether the agent accepts new tickets for running jobs.
-    pub renews_tickets: bool,
     /// The address that it connected from.
     pub address: String,
 }
@@ -75,18 +73,12 @@ pub(crate) struct StorageSession {
     pub(crate) id: SessionId,
     /// The node's last status report.
     pub(crate) status: Option<rpc::StorageStatus>,
-    /// Version of the garbage collection protocol; 0: an older release without it.
-    pub(crate) gc_version: u32,
-    /// Whether the node's release reports locks. If not, only the wall clock tells when they end.
-    pub(crate) reports_locks: bool,
-    /// Whether its release works on off-site targets.
+    /// Whether it works on off-site targets.
     pub(crate) runs_target_jobs: bool,
     release: String,
     incarnation: NodeIncarnation,
     /// The addresses that it serves on.
     address: String,
-    /// Whether it reported data when it attached.
-    held_data: bool,
     last_seen: Duration,
     sent_facts: bool,
     sent_layout: Option<rpc::Layout>,
@@ -98,13 +90,6 @@ struct HostLiveness {
     last_seen: Duration,
     /// What was last reported to the follow controller.
     reported_unreachable: bool,
-}
-
-impl StorageSession {
-    /// Whether the node holds chunks or a state backup.
-    pub(crate) fn holds_data(&self) -> bool {
-        self.held_data || self.status.as_ref().is_some_and(|s| s.chunks > 0 || s.state_copies > 0)
-    }
 }
 
 impl SessionController {
@@ -135,13 +120,10 @@ impl SessionController {
         let session = StorageSession {
             id,
             status: None,
-            gc_version: hello.collects,
-            reports_locks: hello.reports_locks,
             runs_target_jobs: hello.runs_target_jobs,
             release: hello.version.clone(),
             incarnation: node.incarnation,
             address: node.addresses.join(", "),
-            held_data: hello.holds_data,
             last_seen: now.monotonic,
             sent_facts: false,
             sent_layout: None,
@@ -214,9 +196,7 @@ impl SessionController {
             let new = HostLiveness { last_seen: now, reported_unreachable: false };
             let liveness = self.liveness.entry(host.clone()).or_insert(new);
             if let Some(agent) = self.agents.get(host) {
-                // An agent that sends no heartbeats counts as reachable while its stream is open.
-                liveness.last_seen =
-                    if agent.beat == 0 { now } else { liveness.last_seen.max(agent.last_seen) };
+                liveness.last_seen = liveness.last_seen.max(agent.last_seen);
             }
             let silent = cx.now.since(liveness.last_seen) > cx.settings.lease.duration;
             if silent != liveness.reported_unreachable {

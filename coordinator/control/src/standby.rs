@@ -3,7 +3,6 @@
 mod disks;
 pub mod downtime;
 mod fitness;
-mod legacy;
 mod peers;
 pub mod plan;
 mod problems;
@@ -304,8 +303,7 @@ fn routine(
         let has_failed = standby.last_update.as_ref().is_some_and(|it| {
             it.operation() == Kind::Fencing && now_ms.abs_diff(it.ended_unix_ms) < RETRY_MS
         });
-        let is_possible = live.attached.contains_key(host) && state.plans_switches(vm, standby);
-        (is_possible && !has_failed).then(|| begin(Kind::Fencing))?
+        (live.attached.contains_key(host) && !has_failed).then(|| begin(Kind::Fencing))?
     };
     if let Some(failover) = &standby.failover {
         return fence(match failover.is_unannounced {
@@ -341,8 +339,7 @@ fn routine(
         None => true,
         Some(last) if last.failure.is_empty() => {
             point.id.to_string() != standby.report.point_id
-                || state.plans_switches(vm, standby)
-                    && state.jobs.active(vm).is_none()
+                || state.jobs.active(vm).is_none()
                     && is_record_outdated(vm, standby, point, live, cx)
         }
         Some(last) => {
@@ -363,13 +360,10 @@ fn is_record_outdated(
     cx: &Context<'_>,
 ) -> bool {
     let (state, report) = (cx.state, &standby.report);
-    if plan::is_recorded_as_dormant(cx, live, vm, standby) != report.is_dormant {
-        return true;
-    }
 
-    // An older agent would be asked again and again.
-    plan::has_safe_agent(state, &standby.host)
-        && (report.name != standby.name || report.is_discarded != state.is_rolled_back(vm, held))
+    report.is_dormant != plan::is_recorded_as_dormant(cx, live, vm, standby)
+        || report.name != standby.name
+        || report.is_discarded != state.is_rolled_back(vm, held)
 }
 
 /// When the test of a standby is due, all idle ones of its group are tested with it.
@@ -417,7 +411,6 @@ mod tests {
     #[test]
     fn a_vm_that_is_off_starts_with_its_group_only_if_it_went_down_with_it() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
         let vms = [1, 2, 3].map(|number| w.vm(number, "hv1"));
         for vm in vms.clone() {
             w.apply(Change::Standby(Box::new(StandbyChange::Add { vm, host: "hv2".into() })));

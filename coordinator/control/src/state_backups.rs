@@ -22,10 +22,10 @@ use std::time::Duration;
 pub use objection::Objection;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_backup::StateBackupName;
+use outrider_state::State;
 use outrider_state::access::keys::WrappedKeys;
 use outrider_state::coordinators::state_backups::BackupPosition;
 use outrider_state::coordinators::takeover::MissedChanges;
-use outrider_state::{State, levels};
 
 use self::holdings::{Holdings, keys_digest};
 use crate::alarm::{Alarm, AlarmCode};
@@ -33,9 +33,6 @@ use crate::time::Now;
 
 /// Regular backups take at most one part in this many of the time.
 const TIME_SHARE: u32 = 20;
-/// Storage nodes with an older protocol never prune backups. They get one at changes, and otherwise
-/// only once in this time.
-const UNPRUNED_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Longest pause after a failure.
 pub const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -43,8 +40,6 @@ pub const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub struct StateBackupController {
     /// The configured interval between two backups. Zero disables them, and key records with them.
     every: Duration,
-    /// Whether some nodes never prune backups.
-    is_unpruned: bool,
     /// Number of the last request for a backup, and of the last one that a written backup has met.
     requested: u64,
     served: u64,
@@ -91,8 +86,6 @@ pub struct StateDigest {
     generation: u64,
     keys: String,
     layout: LayoutEpoch,
-    /// Whether the state records its backups, which older releases do not.
-    pub is_numbered: bool,
 }
 
 /// What the storage nodes must hold.
@@ -124,7 +117,6 @@ impl BackupRequirements {
             generation: state.generation,
             keys: keys_digest(keys),
             layout: layout.epoch,
-            is_numbered: state.members.level >= levels::STATE_BACKUPS,
         };
         // Steps of the layout wait for a state backup. So a fabric that shrinks after the loss of a
         // node must not need that node for one.
@@ -236,18 +228,18 @@ impl StateBackupController {
         &mut self,
         required: &BackupRequirements,
         holdings: &Holdings,
-        (nodes, is_unpruned): (&BTreeSet<String>, bool),
+        nodes: &BTreeSet<String>,
         state: &State,
         now: Now,
     ) -> Option<u64> {
-        // A backup by an earlier leader is as good as one that this leader would write.
+        // A backup by an earlier leader is as good as one that this leader would write, if it has a stamp.
         let durable = holdings.backups.values().rfind(|(_, on)| on.len() >= required.min_durable);
+        let durable = durable.filter(|(head, _)| head.stamp.is_some());
         if let (None, Some((head, holders))) = (&self.term.newest, durable) {
             let digest = StateDigest {
                 generation: head.generation,
                 keys: head.keys.clone(),
                 layout: LayoutEpoch(head.layout),
-                is_numbered: head.stamp.is_some(),
             };
             let (at_ms, nodes) = (head.at_ms, holders.len());
             self.term.newest = Some(StateBackup { at_ms, nodes, digest, took: Duration::ZERO });
@@ -255,7 +247,6 @@ impl StateBackupController {
         let is_everywhere = holdings.backups.values().next_back().is_some_and(|(head, holders)| {
             head.stamp == state.state_backups.latest && nodes.is_subset(holders)
         });
-        self.is_unpruned = is_unpruned;
         (!is_everywhere || self.is_due(required, now)).then_some(self.requested)
     }
 
@@ -346,12 +337,10 @@ impl StateBackupController {
 
     /// Whether a backup was requested, or the newest one is outdated.
     fn is_due(&self, required: &BackupRequirements, now: Now) -> bool {
-        let interval =
-            if self.is_unpruned { self.every.max(UNPRUNED_INTERVAL) } else { self.every };
         self.requested > self.served
             || self.newest().is_none_or(|backup| {
                 backup.digest != required.digest
-                    || backup.age(now.unix_ms) >= backup.lifetime(interval)
+                    || backup.age(now.unix_ms) >= backup.lifetime(self.every)
             })
     }
 }

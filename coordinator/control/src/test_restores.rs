@@ -15,13 +15,13 @@ use outrider_proto::workload::WorkloadAction;
 use outrider_state::jobs::{BootCheck, NewJob, RestoreKind, RestoreOptions};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestore;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use self::due::DueTestRestore;
 use crate::action::Action;
 use crate::context::Context;
 use crate::protection::ProtectionOverview;
-use crate::restores::{self, HostFacts, PlanInputs, PlanRefusal, RestoreIntent, RestoreSpec};
+use crate::restores::{self, HostFacts, PlanInputs, RestoreIntent, RestoreSpec};
 use crate::schedule::LeaderFacts;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,8 +53,7 @@ impl TestRestoreController {
             return Vec::new();
         }
         self.last_check = Some(cx.now.monotonic);
-        let is_enabled = cx.state.members.level >= levels::TEST_RESTORES
-            && cx.state.groups.values().any(|group| group.policy.test_restore.is_some());
+        let is_enabled = cx.state.groups.values().any(|group| group.policy.test_restore.is_some());
         if is_enabled { vec![Action::JudgeProtection] } else { Vec::new() }
     }
 
@@ -139,18 +138,10 @@ fn plan_job(
     let inputs = PlanInputs { state, live, facts, scope: &BTreeSet::new(), now_ms: cx.now.unix_ms };
 
     let planned = restores::plan(inputs, &[intent], 0).vms.pop()?;
-    let job = NewJob { group: Some(test.group), ..planned.job(state, None, cx.ids)? };
-    let id = job.id;
-    let creation = Change::CreateJob(Box::new(job));
-
-    // An estimate is refused only for an agent of an older release, which would fill the volume.
-    if let Some(PlanRefusal::NoSpace { host, shortage, .. }) = planned.findings.refusal {
-        let by = format!("the planner: {shortage}; free space there, or upgrade host {host}");
-        return Some(Change::Many(vec![creation, Change::Cancel { job: id, by }]));
-    }
+    let job = NewJob { group: Some(test.group), ..planned.job(None, cx.ids)? };
 
     tracing::info!(vm = %test.vm, point = %test.point, host = test.host, "test restore started");
-    Some(creation)
+    Some(Change::CreateJob(Box::new(job)))
 }
 
 /// Whether a test restore on this host only reads the point, because the host makes no VM of it.
@@ -165,11 +156,6 @@ pub fn only_reads(state: &State, point: &Point, host: &str) -> bool {
 /// What PostgreSQL recovers in a test restore, if the point is a base backup of a database.
 pub fn recovery_plan(state: &State, point: &Point) -> Option<RecoveryPlan> {
     state.database_of(&state.log_key(&point.vm)?, |_| true).plan_test(point.id)
-}
-
-/// Whether the host's agent and all coordinators know such tests.
-pub fn can_read(state: &State, host: &str) -> bool {
-    state.members.level >= levels::READ_TESTS && state.agent_version(host) >= Some((0, 4))
 }
 
 /// A test VM has no network, and is started only if it has to boot.

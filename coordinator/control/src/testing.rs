@@ -15,11 +15,13 @@ use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::access::keys::DedupDomain;
 use outrider_state::access::secrets::SealedSecret;
 use outrider_state::facts::BackupKind;
+use outrider_state::groups::Group;
+use outrider_state::groups::change::GroupChange;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::offsite::{NotedVerdict, PointVerdict};
 use outrider_state::points::Point;
 use outrider_state::testing::{World, keys};
-use outrider_state::{Change, Outcome, State, levels};
+use outrider_state::{Change, Outcome, State};
 
 use crate::alarm::{Alarm, AlarmCode};
 use crate::gc::RootSearch;
@@ -55,7 +57,6 @@ impl TestLeader {
     pub(crate) fn new() -> Self {
         let mut w = World::new();
         w.now = 1_000 * millis(HOUR);
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         w.apply(Change::CreateKeys(Box::new(keys())));
         let settings = Settings {
             fabric: FabricId::random(),
@@ -141,16 +142,10 @@ impl TestLeader {
                     follow_up.map(|f| self.decide(|c, cx| c.resume(Feedback::Failed(f), cx)));
                     return false;
                 }
-                Action::CheckLeadership(_) | Action::ProposeIfSupported(_) if !self.has_quorum => {
-                    return false;
-                }
+                Action::CheckLeadership(_) if !self.has_quorum => return false,
                 Action::Propose(change, follow_up) => {
                     let outcome = self.w.apply(*change);
                     follow_up.map(|follow_up| Feedback::Succeeded(follow_up, outcome))
-                }
-                Action::ProposeIfSupported(change) => {
-                    self.w.apply(*change);
-                    None
                 }
                 Action::CheckLeadership(follow_up) => {
                     Some(Feedback::Succeeded(follow_up, Outcome::Done))
@@ -175,7 +170,7 @@ impl TestLeader {
     /// Attaches the agent process that [`World`] gives leases to.
     pub(crate) fn attach_agent(&mut self, host: &str) -> SessionId {
         let (id, realm, address) = (self.next_session(host), "cluster".into(), "10.0.0.1:9".into());
-        let hello = AgentHello { realm, boot_id: 1, renews_tickets: true, address };
+        let hello = AgentHello { realm, boot_id: 1, address };
         self.decide(|controllers, cx| controllers.attach_agent(&id, hello, cx));
         id
     }
@@ -187,15 +182,10 @@ impl TestLeader {
         done
     }
 
-    /// Attaches a node of this release, which reports an empty status.
+    /// Attaches a node that reports an empty status.
     pub(crate) fn attach_storage(&mut self, name: &str) {
         let (id, node) = (self.next_session(name), self.w.state.storage.nodes[name].clone());
-        let hello = rpc::StorageHello {
-            collects: crate::gc::PATCHES_VERSION,
-            reports_locks: true,
-            runs_target_jobs: true,
-            ..Default::default()
-        };
+        let hello = rpc::StorageHello { runs_target_jobs: true, ..Default::default() };
         self.decide(|c, cx| c.sessions.attach_storage(id, &node, &hello, cx.now));
         self.report_status(name, rpc::StorageStatus::default());
     }
@@ -248,9 +238,20 @@ impl TestLeader {
     }
 }
 
+/// Creates a group. If it has an interval, its first run is due after one.
+pub(crate) fn create_group(w: &mut World, mut group: Group) -> GroupId {
+    let id = GroupId::random();
+    let every_ms = group.policy.every_ms;
+    group.next_run_ms = (every_ms > 0).then_some(group.created_ms + every_ms);
+
+    let create = GroupChange::Create { id, group: Box::new(group), take: false, keys: None };
+    assert_eq!(w.apply(Change::Group(Box::new(create))), Outcome::Group(id));
+    id
+}
+
 pub(crate) fn proposals(actions: &[Action]) -> Vec<&Change> {
     let changes = actions.iter().filter_map(|action| match action {
-        Action::Propose(change, _) | Action::ProposeIfSupported(change) => Some(&**change),
+        Action::Propose(change, _) => Some(&**change),
         _ => None,
     });
     changes.collect()

@@ -9,7 +9,7 @@ use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::jobs::JobEnd;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use crate::action::{Action, Scan};
 use crate::context::Context;
@@ -261,7 +261,7 @@ pub(crate) fn record_damage(sessions: &SessionController, state: &State) -> Vec<
             changes.extend(damage_changes(&session.id.name, report, state));
         }
     }
-    changes.into_iter().map(|change| Action::ProposeIfSupported(Box::new(change))).collect()
+    changes.into_iter().map(Action::propose).collect()
 }
 
 /// Makes the state agree with a node's report, in an order that never shows unconfirmed damage as
@@ -285,7 +285,7 @@ fn damage_changes(node: &str, report: &rpc::Harm, state: &State) -> Vec<Change> 
     unconfirmed.extend(recorded_unconfirmed.iter().filter(is_leaving).copied());
 
     let mut changes = Vec::new();
-    if *recorded_unconfirmed != unconfirmed && state.members.level >= levels::UNCONFIRMED_DAMAGE {
+    if *recorded_unconfirmed != unconfirmed {
         let points = unconfirmed.into_iter().collect();
         changes.push(Change::UnconfirmedDamage { node: node.to_owned(), points });
     }
@@ -352,15 +352,14 @@ fn progress(
         let mut recorded = state.damage.of(node).into_iter().flat_map(BTreeMap::keys);
         let is_recorded = points.iter().all(|point| state.missing(point) > 0)
             && (damage.awaits_catalogue || recorded.all(|point| points.contains(point)));
-        damage.mending == 0 && (is_recorded || state.members.level < levels::DAMAGE)
+        damage.mending == 0 && is_recorded
     };
-    let state = match (session, status, progress, damage) {
+    let state = match (session, progress, damage) {
         (None, ..) if is_settled => "offline",
-        (_, Some(status), ..) if status.scrub.is_none() => "too old",
-        (.., Some(progress), _) if progress.is_cut_off => "cut off",
-        (.., Some(progress), Some(damage)) if progress.ended && has_verdict(damage) => "done",
-        (.., Some(progress), _) if progress.ended => "mending",
-        (.., Some(_), _) => "reading",
+        (_, Some(progress), _) if progress.is_cut_off => "cut off",
+        (_, Some(progress), Some(damage)) if progress.ended && has_verdict(damage) => "done",
+        (_, Some(progress), _) if progress.ended => "mending",
+        (_, Some(_), _) => "reading",
         _ => "waiting",
     };
     rpc::NodeVerify {

@@ -2,14 +2,14 @@
 //! (docs/internals/way-back.md). Pure.
 
 use outrider_proto::error_code::{BACKUP_WINDOW_CLOSED, LOW_SPACE};
-use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmKey, VmRole};
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_state::jobs::{
     Job, NewJob, Restore, RestoreKind, VM_HAS_MOVED, WayBackChoice, WayBackJob, Work,
 };
 use outrider_state::points::Point;
-use outrider_state::{State, levels};
+use outrider_state::{Change, State};
 
 use crate::ids::IdSource;
 use crate::job_messages;
@@ -136,7 +136,7 @@ fn result(state: &State, backup: &Job) -> rpc::StoreWayBackReply {
 
 /// Why no way back can be stored for a restore on this host until the upgrade is complete.
 pub(crate) fn version_obstacle(state: &State, host: &str) -> Option<String> {
-    if state.members.level < levels::WAYS_BACK {
+    if !is_known_to_members(state) {
         return Some("not all coordinators run this release yet".to_owned());
     }
 
@@ -197,11 +197,29 @@ pub(crate) fn replaces_disk(state: &State, backup: &Job, disk_id: &str) -> bool 
 pub(crate) fn is_wanted(state: &State, restore: &Restore) -> bool {
     let options = &restore.options;
 
-    // Below that level, the plan has refused the restore, has kept the files, or had `--discard`.
+    // Until all members know ways back, the plan has refused the restore, has kept the files, or had
+    // `--discard`.
     options.overwrite
         && options.way_back != WayBackChoice::Skip
         && !options.is_failback()
-        && state.members.level >= levels::WAYS_BACK
+        && is_known_to_members(state)
+}
+
+/// Whether the backup for a restore can be proposed. The answer is the same for all such jobs.
+fn is_known_to_members(state: &State) -> bool {
+    let id = JobId::from_bytes([0; 16]);
+    let work = Work::WayBack(WayBackJob {
+        restore: id,
+        epoch: LeaseEpoch(0),
+        is_halted: false,
+        is_held: false,
+        point: PointId::from_bytes([0; 16]),
+    });
+    let vm =
+        VmKey { realm: String::new(), guid: VmGuid::from_bytes([0; 16]), role: VmRole::Primary };
+    let job = NewJob { id, work, vm, group: None, traceparent: String::new(), scheduled: false };
+
+    state.members.knows(&Change::CreateJob(Box::new(job)))
 }
 
 /// How to undo a job. `None` if it has discarded no state, or if that point is gone.

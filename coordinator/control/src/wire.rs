@@ -148,9 +148,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
         process: reported.process.clone(),
         clone_of: parse_optional("VmImages", "clone_of", &reported.clone_of)?,
     };
-    let blocker = facts
-        .blocker
-        .unwrap_or(rpc::BackupBlocker { cause: facts.held_back, remedy: String::new() });
+    let blocker = facts.blocker.unwrap_or_default();
 
     Ok(VmInstance {
         hints: CloneHints {

@@ -36,16 +36,15 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
     use outrider_state::inventory::guardians::GuardianReport;
     use outrider_state::testing::World;
-    use outrider_state::{Change, levels};
 
     use super::*;
 
     #[test]
     fn a_confirmation_covers_exactly_the_same_guardians() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         let cases: [(&[&str], bool); 6] = [
             (&["A"], false),
             (&["A"], false),

@@ -69,16 +69,14 @@ fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use outrider_proto::time::HOUR_MS;
-    use outrider_state::Change;
-    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::groups::{BackupPolicy, Group};
     use outrider_state::jobs::AttemptReport;
     use outrider_state::points::test_restores::TestRestorePolicy;
     use outrider_state::testing::{World, attempt, backed_up, test_restore};
 
     use super::*;
+    use crate::testing::create_group;
 
     #[test]
     fn a_failed_test_restore_and_one_twice_as_old_as_required_are_alarms() {
@@ -92,14 +90,9 @@ mod tests {
             boot: true,
             since_ms: HOUR_MS,
         };
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id: GroupId::random(),
-            name: "nightly".into(),
-            vms: BTreeSet::from([vm.clone()]),
-            patterns: Vec::new(),
-            policy: BackupPolicy { test_restore: Some(proof), ..BackupPolicy::default() },
-            created_ms: 1,
-        })));
+        let policy = BackupPolicy { test_restore: Some(proof), ..BackupPolicy::default() };
+        let group = Group::new("nightly".into(), policy, 1);
+        create_group(&mut w, Group { vms: [vm.clone()].into(), ..group });
         let alarms = |w: &World, now: u64| {
             let overview = ProtectionOverview::of(&w.state, now);
             [

@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_proto::ids::PointId;
-use outrider_state::levels;
 use outrider_state::retention::dates::{DateConflicts, is_after};
 use outrider_state::retention::{RETENTION, RetentionChange, moment};
 
@@ -55,7 +54,7 @@ impl DateController {
             self.unmarked.extend(&found.backdated);
         }
         (self.found, self.next_scan) = (Some((found, began)), next_scan(began.monotonic, cx.now));
-        if self.unmarked.is_empty() || cx.state.members.level < levels::DATES {
+        if self.unmarked.is_empty() {
             return Vec::new();
         }
         tracing::warn!(points = self.unmarked.len(), "recovery points were dated by a wrong clock");

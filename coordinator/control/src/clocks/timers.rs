@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::PointId;
+use outrider_state::State;
 use outrider_state::offsite::CopyPolicy;
 use outrider_state::retention::RetentionChange;
 use outrider_state::retention::dates::SavedTimers;
-use outrider_state::{State, levels};
 
 use crate::action::Action;
 use crate::context::Context;
@@ -80,7 +80,7 @@ impl Timers {
         };
         let is_due =
             self.saved.is_none_or(|at| cx.now.since(at) >= interval) && !cx.state.is_blank();
-        if cx.state.members.level < levels::DATES || !is_due && self.are_jumps_saved(cx.state) {
+        if !is_due && self.are_jumps_saved(cx.state) {
             return Vec::new();
         }
         self.saved = Some(cx.now.monotonic);

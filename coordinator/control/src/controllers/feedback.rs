@@ -129,12 +129,6 @@ impl Controllers {
                 let agent = self.sessions.heartbeat(&session, beat, received, cx.now);
                 return agent.map(|a| self.leases.renew(a, beat, received, cx)).unwrap_or_default();
             }
-            FollowUp::RenewLeases { hosts, at } => {
-                let agents = hosts.iter().filter_map(|host| self.sessions.agent_of(host));
-                return agents
-                    .flat_map(|a| self.leases.renew_without_heartbeat(a, at, cx.state))
-                    .collect();
-            }
             FollowUp::LeaseExpired(job, epoch) => {
                 return leases::expiry_recorded(job, epoch, outcome);
             }

@@ -95,7 +95,7 @@ impl Controllers {
             What::Progress(p) => {
                 let lease = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
                 let progress = JobProgress {
-                    runs_from_point: p.is_running_from_point(),
+                    runs_from_point: p.runs_from_point,
                     phase: p.phase,
                     stats: wire::to_stats(p.stats),
                     total_bytes: p.total_bytes,

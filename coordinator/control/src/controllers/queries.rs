@@ -43,7 +43,7 @@ impl Controllers {
     /// longer than `timeout`, because a fabric may be created before its first one.
     pub fn may_create_keys(&self, timeout: Duration, cx: &Context<'_>) -> bool {
         (self.sessions.storage_nodes().next().is_some() || self.term_age(cx) >= timeout)
-            && admission::holders_of_lost_data(&self.sessions, cx).is_empty()
+            && admission::holders_of_lost_data(cx).is_empty()
     }
 
     /// The attached agents, and what else the scheduler needs beside the state.
@@ -162,13 +162,6 @@ impl Controllers {
         self.retention.kept.clone()
     }
 
-    /// Storage nodes of the layout whose release does not support locks and removal.
-    pub fn outdated_storage(&self, cx: &Context<'_>) -> Vec<String> {
-        let is_old =
-            |name: &&String| self.sessions.storage_node(name).is_some_and(|n| n.gc_version == 0);
-        cx.state.storage.layout.nodes.iter().filter(is_old).cloned().collect()
-    }
-
     /// The root record of a point that the catalogue has lost, and that has not returned, or of an
     /// uncommitted backup.
     pub fn unlisted_root(&self, point: &PointId) -> Option<Root> {
@@ -234,7 +227,7 @@ impl Controllers {
         alarms.extend(spread::alarm(&cx.state.storage, &cx.settings.storage));
         alarms.extend(self.retention.alarms.iter().cloned());
         alarms.extend(self.offsite.alarms(&self.sessions, self.is_settled(cx), cx));
-        admission::add_alarms(&mut alarms, &self.sessions, cx);
+        admission::add_alarms(&mut alarms, cx);
         alarms.extend(cx.backups.alarm(cx.now.unix_ms));
         alarms
     }

@@ -4,24 +4,18 @@ use outrider_proto::rpc::{self, agent_down, agent_up, storage_down};
 use outrider_proto::time::{HOUR, SECOND};
 use outrider_state::Change;
 use outrider_state::facts::RunStats;
-use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::testing::backed_up;
 
 use super::*;
 use crate::events::FollowEvent;
-use crate::testing::{TestLeader, proposals, to_agent, to_storage};
+use crate::testing::{TestLeader, create_group, proposals, to_agent, to_storage};
 use crate::time::millis;
 
 fn group(leader: &mut TestLeader, policy: BackupPolicy) {
-    leader.w.apply(Change::CreateGroup(Box::new(NewGroup {
-        id: outrider_proto::ids::GroupId::random(),
-        name: "all".into(),
-        vms: [].into(),
-        patterns: vec!["vm*".into()],
-        policy,
-        created_ms: leader.w.now,
-    })));
+    let group = Group::new("all".into(), policy, leader.w.now);
+    create_group(&mut leader.w, Group { patterns: vec!["vm*".into()], ..group });
 }
 
 #[test]

@@ -28,8 +28,6 @@ pub(super) struct CloneFilter {
     reports: BTreeMap<VmKey, BTreeMap<String, ImageReport>>,
     /// VMs that are being migrated, with the hosts that ran clones when the migration began.
     departures: BTreeMap<VmKey, BTreeSet<String>>,
-    /// The fabric's level at the last review. Images are recorded only from a certain level on.
-    level: u32,
 }
 
 #[derive(Debug)]
@@ -54,10 +52,8 @@ impl CloneFilter {
         let mut events = Vec::new();
         match event {
             FollowEvent::Review => {
-                let all =
-                    std::mem::replace(&mut self.level, state.members.level) != state.members.level;
                 for key in self.reports.keys().cloned().collect::<Vec<_>>() {
-                    self.review(&key, all, state, silent, &mut events);
+                    self.review(&key, state, silent, &mut events);
                 }
             }
             FollowEvent::Seen { host, instance } => {
@@ -67,7 +63,7 @@ impl CloneFilter {
             FollowEvent::Gone { host, vm } => {
                 self.remove(&vm, &host, &mut events);
                 // A clone that was reported before the VM's images were known must not get its place.
-                self.review(&vm, false, state, silent, &mut events);
+                self.review(&vm, state, silent, &mut events);
                 events.push(FollowEvent::Gone { host, vm });
             }
             FollowEvent::Inventory { host, realm, vms, up, down } => {
@@ -102,10 +98,9 @@ impl CloneFilter {
         let mut contested = self.reports.iter().filter(|(_, by_host)| {
             by_host.len() > 1 || by_host.values().any(|report| report.stand_in.is_some())
         });
-        self.level != state.members.level
-            || contested.any(|(_, by_host)| {
-                by_host.iter().any(|(host, report)| self.is_outdated(host, report, state, silent))
-            })
+        contested.any(|(_, by_host)| {
+            by_host.iter().any(|(host, report)| self.is_outdated(host, report, state, silent))
+        })
     }
 
     /// Whether the host's last report is of a superseded instance, also before its review.
@@ -138,11 +133,10 @@ impl CloneFilter {
         }
     }
 
-    /// Reports again the instances of a VM that would now be classified differently, or `all`.
+    /// Reports again the instances of a VM that would now be classified differently.
     fn review(
         &mut self,
         key: &VmKey,
-        all: bool,
         state: &State,
         silent: &BTreeSet<String>,
         events: &mut Vec<FollowEvent>,
@@ -158,9 +152,7 @@ impl CloneFilter {
         let holder = state.vms.get(key).and_then(|vm| vm.host.as_ref()).filter(|_| was_hidden);
 
         let outdated = reports().filter(|(host, report)| {
-            all && !report.instance.facts.traits.images.is_empty()
-                || holder == Some(*host)
-                || self.is_outdated(host, report, state, silent)
+            holder == Some(*host) || self.is_outdated(host, report, state, silent)
         });
         let outdated: Vec<_> =
             outdated.map(|(host, r)| (host.clone(), r.instance.clone())).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use super::hosts::HostReports;
 use super::{MAX_SOUGHT_VMS, PlacementTracker};
@@ -58,9 +58,6 @@ impl FollowController {
         for (vm, hosts) in self.placements.conflicts() {
             let since = before.get(&vm).map_or(cx.now.monotonic, |(since, _)| *since);
             self.conflicts.insert(vm, (since, hosts));
-        }
-        if cx.state.members.level < levels::CLONES {
-            return Vec::new();
         }
         let lasting = self.conflicts_older_than(CLONE_DELAY, cx.now);
         let new: Vec<_> = lasting.flat_map(|(vm, hosts)| new_clones(cx.state, vm, hosts)).collect();

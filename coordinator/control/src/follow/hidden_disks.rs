@@ -22,17 +22,16 @@ pub(super) fn keep_known_facts(report: &mut VmReport, state: &State) {
 mod tests {
     use outrider_proto::ids::JobId;
     use outrider_proto::rpc::StandbyOperation;
+    use outrider_state::Change;
     use outrider_state::facts::DiskInfo;
     use outrider_state::standby::{Operation, StandbyChange};
     use outrider_state::testing::{World, sighting};
-    use outrider_state::{Change, levels};
 
     use super::*;
 
     #[test]
     fn an_unreadable_disk_keeps_its_facts_only_while_it_may_be_hidden() {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
         let vm = world.vm(1, "hv1");
         let report_of = |id: &str, size_bytes| VmReport {
             disks: vec![DiskInfo { id: id.into(), size_bytes, slot: "0".into() }],

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::windows_names::NodeName;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use crate::action::Action;
 use crate::alarm::{Alarm, AlarmCode};
@@ -42,7 +42,7 @@ impl HostReports {
             is_new.then(|| Change::HostIsNode { host: host.clone(), node: node.to_string() })
         };
         let changes = Vec::from_iter(self.nodes.iter().filter_map(change));
-        if changes.is_empty() || state.members.level < levels::CLUSTER_NODES {
+        if changes.is_empty() {
             return Vec::new();
         }
         vec![Action::propose(Change::Many(changes))]
@@ -67,7 +67,7 @@ impl HostReports {
         if let Some((host, _)) = found {
             return host.clone();
         }
-        // Agents up to 0.3.0 report no node.
+        // A host that last attached with 0.3 has no stored node, so only its name can match.
         let may_be = |host: &str| is_silent(host) && stored(host).is_none();
         if may_be(node) {
             return node.to_owned();
@@ -165,7 +165,6 @@ mod tests {
     #[test]
     fn f20_a_new_leader_knows_the_nodes_of_hosts_that_are_down() {
         let (mut w, mut hosts) = (World::new(), HostReports::default());
-        w.state.members.level = levels::CLUSTER_NODES;
         for host in ["hv1", "hv2"] {
             hosts.set_node(host, "cluster", "Rack7".into());
             assert_eq!(hosts.record_nodes(&w.state).len(), 1);

@@ -135,7 +135,6 @@ fn f1_a_vm_that_is_defined_on_a_qemu_host_is_shown_as_off_until_it_runs() {
 #[test]
 fn f1_a_vm_whose_settings_cannot_be_read_for_a_moment_stays_in_its_group() {
     let mut l = Lead::new();
-    l.w.state.members.level = levels::TRAITS;
     let vm = key(1);
     let mut whole = alone(&vm);
     whole.facts.traits.notes = "backup=gold".into();

@@ -403,7 +403,7 @@ impl World {
                 reached: reached.into(),
                 ..rpc::CollectionProgress::default()
             };
-            GcNode { attached: true, version: MIN_VERSION, progress, ..GcNode::default() }
+            GcNode { attached: true, progress, ..GcNode::default() }
         };
         let nodes = self.nodes.iter().zip(["s1", "s2"]);
         let nodes = nodes.map(|(node, name)| (name.to_owned(), view(node))).collect();

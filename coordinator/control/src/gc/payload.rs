@@ -14,8 +14,6 @@ use crate::capacity::GroupLookup;
 /// Maximum number of damaged points in an order, which has to fit into one message. Storage nodes
 /// that know neither this entry nor the root record of a damaged point remove nothing.
 const MAX_DAMAGED: usize = 50_000;
-/// Lowest protocol version of storage nodes that ask the replicas before they erase a surplus replica.
-const MIN_SURPLUS_VERSION: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct GcPayload {
@@ -70,21 +68,18 @@ impl GcPayload {
         self.manifests.extend(root.manifest.0);
     }
 
-    /// The order for a step, with only the lists that the step needs. `version` is the node's
-    /// protocol version.
+    /// The order for a step, with only the lists that the step needs.
     pub(super) fn order(
         &self,
         collection: u64,
         step: CollectionStep,
         layout: LayoutEpoch,
-        version: u32,
     ) -> rpc::CollectionOrder {
         let mut order = rpc::CollectionOrder {
             collection,
             step: step.into(),
             open_since_unix_ms: self.open_since_ms,
-            // Without an epoch, a node keeps all records of placement groups that have moved away.
-            layout_epoch: if version >= MIN_SURPLUS_VERSION { layout.0 } else { 0 },
+            layout_epoch: layout.0,
             ..Default::default()
         };
         if matches!(step, CollectionStep::Mark | CollectionStep::Sweep) {
@@ -97,20 +92,5 @@ impl GcPayload {
             order.claims.clone_from(&self.claims);
         }
         order
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_of_an_earlier_release_gets_no_order_to_erase_surplus_replicas() {
-        let epoch = |version| {
-            GcPayload::default()
-                .order(1, CollectionStep::Mark, LayoutEpoch(7), version)
-                .layout_epoch
-        };
-        assert_eq!([epoch(1), epoch(2)], [0, 7]);
     }
 }

@@ -16,7 +16,7 @@ struct GcFixture {
 
 impl GcFixture {
     fn new() -> Self {
-        let node = || GcNode { attached: true, version: MIN_VERSION, ..GcNode::default() };
+        let node = || GcNode { attached: true, ..GcNode::default() };
         let nodes = ["s1", "s2", "s3"].map(|name| (name.to_owned(), node())).into();
         Self { gc: GcController::default(), nodes, now: SECOND }
     }

@@ -9,7 +9,7 @@ use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
 use outrider_state::coordinators::takeover::{MissedChanges, TakeoverStep};
 use outrider_state::storage::StoredLayout;
 use outrider_state::storage::desired_layout::LayoutChange;
-use outrider_state::{Change, Outcome, levels};
+use outrider_state::{Change, Outcome};
 
 use super::space;
 use super::steps::{ProgressByNode, next, plan, progress, suspend};
@@ -37,9 +37,8 @@ pub(crate) struct LayoutController {
 
 /// Creates the first layout, once enough storage nodes have registered.
 pub(crate) fn create_first(sessions: &SessionController, cx: &Context<'_>) -> Vec<Action> {
-    // A storage node is in the state before it has a session, and only that shows its data.
-    if sessions.storage_nodes().next().is_none()
-        || !admission::holders_of_lost_data(sessions, cx).is_empty()
+    // A storage node is in the state before it is admitted, and only that shows its data.
+    if sessions.storage_nodes().next().is_none() || !admission::holders_of_lost_data(cx).is_empty()
     {
         return Vec::new();
     }
@@ -146,7 +145,7 @@ impl LayoutController {
         let step = next(storage, reports, is_due);
         let is_replanned = storage.desired.revision != layout.planned;
         let is_settled = !is_replanned && layout.moves.is_empty() && !layout.is_suspended;
-        if is_settled || cx.state.members.level < levels::SUSPENDED_MOVES {
+        if is_settled {
             return step;
         }
 
@@ -190,9 +189,7 @@ pub(crate) fn was_applied(outcome: &Outcome) -> bool {
 }
 
 fn may_change(cx: &Context<'_>) -> bool {
-    cx.state.members.level >= levels::LAYOUT
-        && !cx.state.storage.layout.pgs.is_empty()
-        && !admission::is_contested(cx)
+    !cx.state.storage.layout.pgs.is_empty() && !admission::is_contested(cx)
 }
 
 fn change(change: LayoutChange) -> Vec<Action> {
@@ -202,8 +199,7 @@ fn change(change: LayoutChange) -> Vec<Action> {
 /// Whether a node has data although the state has never given it any. It has followed a layout that
 /// was lost, whose epoch the state may have passed while the node was down.
 fn is_forgotten(node: &StorageSession, cx: &Context<'_>) -> bool {
-    cx.state.members.level >= levels::STATE_BACKUPS
-        && cx.state.storage.waits_for_layout(&node.id.name)
+    cx.state.storage.waits_for_layout(&node.id.name)
         && node.status.as_ref().is_some_and(|status| status.chunks > 0)
 }
 
@@ -212,11 +208,8 @@ fn overtake(latest: LayoutEpoch, cx: &Context<'_>) -> Vec<Action> {
     let current = cx.state.storage.layout.epoch;
     tracing::warn!(current = current.0, found = latest.0, "storage nodes know another layout");
     // Even one step copies data to other nodes, which have the only copy once a disk fails.
-    if cx.state.members.level >= levels::STATE_BACKUPS {
-        let missed = MissedChanges { layout: Some(latest), ..MissedChanges::default() };
-        return vec![Action::propose(Change::Takeover(Box::new(TakeoverStep::Missed(missed))))];
-    }
-    change(LayoutChange::Overtake { epoch: latest })
+    let missed = MissedChanges { layout: Some(latest), ..MissedChanges::default() };
+    vec![Action::propose(Change::Takeover(Box::new(TakeoverStep::Missed(missed))))]
 }
 
 /// Whether a storage node lists all of its records, also those that garbage collection may remove.

@@ -1,15 +1,12 @@
 //! Records which storage nodes hold data, so that a start without it is noticed.
 
 use outrider_state::storage::disks::{DiskEvent, DiskState};
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use crate::action::Action;
 use crate::sessions::{SessionController, StorageSession};
 
 pub(crate) fn record_use(sessions: &SessionController, state: &State) -> Vec<Action> {
-    if state.members.level < levels::DISKS {
-        return Vec::new();
-    }
     let change = |session: &StorageSession| {
         let (node, status) = (&session.id.name, session.status.as_ref()?);
         // The session of a process that has lost power outlasts the start of the next one.

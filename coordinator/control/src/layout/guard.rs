@@ -84,7 +84,7 @@ pub fn approval(storage: &StorageState, change: &LayoutChange) -> Option<String>
         LayoutChange::Apply { copies: Some((copies, durable)) } => {
             let now = storage.replicas();
             (*copies < now.0 || *durable < now.1)
-                .then(|| format!("layout apply --copies {copies} --min-durable {durable}"))
+                .then(|| format!("layout apply --replicas {copies} --min-durable {durable}"))
         }
         LayoutChange::Remove { node, lose_data: true, .. } => {
             Some(format!("storage remove {node} --force --lose-data"))
@@ -185,11 +185,9 @@ pub fn is_unconfirmed(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool 
     audit(statuses, node).is_some_and(|audit| lists(&audit.unconfirmed_pg, pg))
 }
 
-/// Whether a node is attached and has found a PG complete. Releases without audits are trusted while
-/// they are attached, so that storage can be managed during an upgrade.
+/// Whether a node is attached and has found a PG complete.
 fn is_complete(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool {
-    matches!(statuses.get(node), Some(Some(_)))
-        && audit(statuses, node).is_none_or(|audit| lists(&audit.complete_pg, pg))
+    audit(statuses, node).is_some_and(|audit| lists(&audit.complete_pg, pg))
 }
 
 fn audit<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a ReplicaAudit> {

@@ -5,22 +5,18 @@ use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
 use outrider_proto::source::is_guest;
+use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
 use outrider_state::inventory::guardians::KeyCustody;
 use outrider_state::jobs::{Job, Lease, NewJob, Restore, RestoreKind, RestorePurpose, Work};
-use outrider_state::{State, levels};
 
 use crate::context::Context;
-use crate::gc::PATCHES_VERSION;
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::churn;
-use crate::sessions::SessionController;
 use crate::{test_restores, way_back, wire};
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;
-const FIRST_VERSION_WITH_PREVIEWS: (u32, u32) = (0, 3);
-const FIRST_VERSION_WITH_PATCHES: (u32, u32) = (0, 3);
 
 /// Everything that the agent needs to work, except what depends on its session: the ticket, the
 /// layout and the heartbeat.
@@ -28,7 +24,6 @@ pub(super) fn describe(
     job: &Job,
     lease: &Lease,
     (keys, default_chunk_size): (rpc::DomainKeys, u32),
-    sessions: &SessionController,
     cx: &Context<'_>,
 ) -> rpc::JobLease {
     let state = cx.state;
@@ -41,7 +36,7 @@ pub(super) fn describe(
         let next_run_ms = group.and_then(|(_, group)| group.next_run_ms).unwrap_or(0);
         backup.next_run_in_ms = next_run_ms.saturating_sub(cx.now.unix_ms);
         let newest = state.history(&job.vm).into_iter().rfind(|point| point.domain == job.domain);
-        if let Some(point) = newest.filter(|_| all_read_patches(state, sessions)) {
+        if let Some(point) = newest {
             backup.patch_manifest_id = point.manifest.to_string();
         }
     }
@@ -85,9 +80,7 @@ pub(super) fn describe(
             Some(work) => way_back::time_limit_ms(state, work),
             None => BackupWindows::new(state).time_left(job, cx.now.unix_ms),
         },
-        ticket: Vec::new(),
-        layout: None,
-        beat: 0,
+        ..rpc::JobLease::default()
     }
 }
 
@@ -104,25 +97,11 @@ fn missing_base_reason(state: &State, job: &Job, is_trusted: bool) -> String {
     "change tracking does not reach back to the VM's last recovery point".to_owned()
 }
 
-/// Any host may have to restore a point. The release of a storage node is known only while it is attached.
-pub fn all_read_patches(state: &State, sessions: &SessionController) -> bool {
-    let is_current = |name: &String| {
-        sessions.storage_node(name).is_some_and(|node| node.gc_version >= PATCHES_VERSION)
-    };
-    state.members.level >= levels::PATCHES
-        && state.storage.layout.nodes.iter().all(is_current)
-        && state
-            .hosts
-            .keys()
-            .all(|host| state.agent_version(host) >= Some(FIRST_VERSION_WITH_PATCHES))
-}
-
-/// Adds the VM's excluded disks and the state of its guardians. Work that an older agent would do
-/// differently gets a case that such an agent refuses.
+/// Adds the VM's excluded disks and the state of its guardians.
 fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
     let excluded = |vm: &VmKey| state.excluded_disks(vm).iter().map(|disk| disk.id.clone());
-    match (work, &job.work) {
-        (WireWork::Backup(mut backup), _) => {
+    match work {
+        WireWork::Backup(mut backup) => {
             backup.excluded_disks = excluded(&job.vm).collect();
             backup.excluded_disks.retain(|id| !way_back::replaces_disk(state, job, id));
             if job.is_urgent {
@@ -138,31 +117,13 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
                 state.guardians.custody(&job.vm) == Some(KeyCustody::Confirmed);
             // A VM without a group is backed up like the members of a new one.
             backup.keep_guardians |= state.policy_of(&job.vm).is_none();
-            match backup.excluded_disks.is_empty() {
-                true => WireWork::Backup(backup),
-                false => WireWork::ExtendedBackup(backup),
-            }
+            WireWork::Backup(backup)
         }
-        (WireWork::Restore(mut work), Work::Restore(restore)) if work.overwrite => {
-            let ids = excluded_from_replaced(&work, &job.vm, state);
-            // Where ids follow from slots, an older agent deletes any image in the slot of a restored disk.
-            work.keep_replaced |= state
-                .agent_version(&restore.host)
-                .is_some_and(|version| version < FIRST_VERSION_WITH_PREVIEWS)
-                && state
-                    .hosts
-                    .get(&restore.host)
-                    .is_some_and(|host| !host.capabilities().stable_disk_ids);
-            // An older agent deletes the file of each disk that the point holds.
-            let would_delete = !work.keep_replaced
-                && state
-                    .points
-                    .get(&restore.point)
-                    .is_some_and(|point| point.disks.iter().any(|disk| ids.contains(&disk.id)));
-            work.excluded_disks = ids;
-            if would_delete { WireWork::ExtendedRestore(work) } else { WireWork::Restore(work) }
+        WireWork::Restore(mut restore) if restore.overwrite => {
+            restore.excluded_disks = excluded_from_replaced(&restore, &job.vm, state);
+            WireWork::Restore(restore)
         }
-        (work, _) => work,
+        work => work,
     }
 }
 
@@ -190,13 +151,12 @@ pub fn preview_request<'j>(
             request.ticket = super::tickets::for_preview(keys, job.id, point, &check.host, cx);
             request.keys = Some(keys.job_keys(state, point.domain)?.0);
         }
-        return state.knows_plans(&check.host).then_some((&check.host, request));
+        return Some((&check.host, request));
     }
     let (Work::Restore(planned), state, keys) = (&job.work, cx.state, cx.keys?) else {
         return None;
     };
-    if state.agent_version(&planned.host)? < FIRST_VERSION_WITH_PREVIEWS || is_guest(&planned.host)
-    {
+    if is_guest(&planned.host) {
         return None;
     }
 
@@ -320,7 +280,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         zero_lost: r.options.zero_lost,
         with_checkpoints: r.options.with_checkpoints,
         checkpoint: r.options.checkpoint.clone(),
-        keep_replaced: r.options.keep_replaced || needs_old_way_back(r, state),
+        keep_replaced: r.options.keep_replaced || keeps_data_instead(r, state),
         skips_way_back: !way_back::is_wanted(state, r),
         boot_check: r.options.boot_check.clone().map(Into::into),
         instant: r.kind == RestoreKind::Instant,
@@ -353,8 +313,8 @@ fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {
         manifest_id: restore.manifest.to_string(),
         quick: restore.is_quick_rollback(),
         force: restore.options.force,
-        keep_replaced: restore.options.keep_replaced || needs_old_way_back(restore, state),
-        // An older coordinator may have promised to keep the state.
+        keep_replaced: restore.options.keep_replaced || keeps_data_instead(restore, state),
+        // A rollback with `keep_replaced` must keep the state, also if it has no way back.
         skips_way_back: !way_back::is_wanted(state, restore) && !restore.options.keep_replaced,
         power_on: restore.options.power_on,
         boot_check: restore.options.boot_check.clone().map(Into::into),
@@ -367,7 +327,7 @@ fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {
 }
 
 /// Whether the job has followed its VM to an agent that stores no way back, but can keep the old data.
-fn needs_old_way_back(restore: &Restore, state: &State) -> bool {
+fn keeps_data_instead(restore: &Restore, state: &State) -> bool {
     let host = state.hosts.get(&restore.host);
 
     way_back::is_wanted(state, restore)
@@ -385,30 +345,11 @@ fn is_duplicate(restore: &Restore, original: &VmKey, state: &State) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
     use outrider_state::facts::DiskInfo;
     use outrider_state::testing::{World, backed_up};
-    use outrider_state::{Change, levels};
 
     use super::*;
-    use crate::testing::TestLeader;
-
-    #[test]
-    fn patches_wait_for_every_coordinator_storage_node_and_host() {
-        let allowed = |change: fn(&mut TestLeader)| {
-            let mut leader = TestLeader::with_storage();
-            leader.w.vm(1, "hv1");
-            leader.w.state.members.level = levels::PATCHES;
-            for name in leader.w.state.hosts.keys().cloned().collect::<Vec<_>>() {
-                leader.w.state.hosts.get_mut(&name).unwrap().version = "0.3.0".into();
-            }
-            change(&mut leader);
-            all_read_patches(&leader.w.state, &leader.controllers.sessions)
-        };
-        assert!(allowed(|_| ()));
-        assert!(!allowed(|it| it.w.state.members.level -= 1));
-        assert!(!allowed(|it| it.w.state.hosts.get_mut("hv1").unwrap().version = "0.2.0".into()));
-        assert!(!allowed(|it| it.detach_storage("s1")));
-    }
 
     #[test]
     fn the_last_backup_of_a_switch_runs_no_hooks() {
@@ -430,44 +371,26 @@ mod tests {
     }
 
     #[test]
-    fn only_work_that_an_older_agent_would_do_differently_gets_a_case_that_it_refuses() {
+    fn a_backup_and_a_replacement_name_the_excluded_disks() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         let (vm, point) = backed_up(&mut w, 1, "hv1");
-        let mut point = w.state.points.get(&point).expect("committed").clone();
-        let disk = |id: &str| DiskInfo { id: id.into(), size_bytes: 1, slot: "0".into() };
-        point.disks = [disk("held")].into();
-        w.state.points.remove(&point.id);
-        w.state.points.insert(point.id, point.clone());
+        let manifest = w.state.points.get(&point).expect("committed").manifest;
+        let disk = DiskInfo { id: "scratch".into(), size_bytes: 1, slot: "0".into() };
+        w.apply(Change::ExcludeDisk { vm: vm.clone(), disk, excluded: true });
+
         let backup = w.backup(&vm).expect("created");
         let backup = w.state.jobs.get(backup).expect("there").clone();
-        let mut restore = Restore::copy(point.id, point.manifest, "hv1".into(), "vm1".into());
+        let mut restore = Restore::copy(point, manifest, "hv1".into(), "vm1".into());
         restore.options.overwrite = true;
-        restore.options.way_back = outrider_state::jobs::WayBackChoice::Skip;
         let restore = Job { work: Work::Restore(Box::new(restore)), ..backup.clone() };
-        let extended = |state: &State, policy: &BackupPolicy| {
-            [&backup, &restore].map(|job| {
-                let work = with_vm_settings(work(job, policy, state), job, state);
-                matches!(work, WireWork::ExtendedBackup(_) | WireWork::ExtendedRestore(_))
-            })
-        };
-        let policy = BackupPolicy::default();
-        assert_eq!(extended(&w.state, &policy), [false, false]);
-        for (id, expected) in [("other", [true, false]), ("held", [true, true])] {
-            w.apply(Change::ExcludeDisk { vm: vm.clone(), disk: disk(id), excluded: true });
-            assert_eq!(extended(&w.state, &BackupPolicy::default()), expected, "{id}");
-        }
 
-        for (version, keeps) in [("0.2.0", true), ("0.3.0", false)] {
-            let host = w.state.hosts.get_mut("hv1").expect("attached");
-            (host.version, host.hypervisor, host.capabilities) =
-                (version.into(), "qemu".into(), None);
-            let work = with_vm_settings(work(&restore, &policy, &w.state), &restore, &w.state);
-            assert_eq!(
-                matches!(work, WireWork::Restore(work) if work.keep_replaced),
-                keeps,
-                "{version}"
-            );
-        }
+        let offered = [&backup, &restore].map(|job| {
+            with_vm_settings(work(job, &BackupPolicy::default(), &w.state), job, &w.state)
+        });
+        let [WireWork::Backup(backup), WireWork::Restore(restore)] = &offered else {
+            panic!("{offered:?}");
+        };
+        assert_eq!(backup.excluded_disks, ["scratch"]);
+        assert_eq!(restore.excluded_disks, ["scratch"]);
     }
 }

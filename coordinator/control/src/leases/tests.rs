@@ -49,16 +49,12 @@ fn a_lease_lasts_from_the_last_heartbeat_that_a_confirmed_leader_answered() {
 }
 
 #[test]
-fn an_agent_without_heartbeats_keeps_its_lease_while_its_stream_is_open() {
-    let (mut leader, id, job) = running();
-    for _ in 0..6 {
+fn an_open_stream_without_heartbeats_keeps_no_lease() {
+    let (mut leader, _, job) = running();
+    for _ in 0..4 {
         leader.pass(10 * SECOND);
         leader.dispatch();
     }
-    assert!(is_leased(&leader, job));
-    leader.controllers.sessions.detach_agent(&id);
-    leader.pass(30 * SECOND);
-    leader.dispatch();
     assert!(!is_leased(&leader, job));
 }
 

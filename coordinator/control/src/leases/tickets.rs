@@ -13,31 +13,20 @@ use outrider_state::points::Point;
 use crate::context::{Context, FabricKeys};
 use crate::time::millis;
 
-/// Validity of a backup's ticket for agents that cannot renew it. The first backup of a large VM
-/// takes days.
-const MAX_BACKUP_TIME: Duration = Duration::from_secs(60 * DAY.as_secs());
-/// Validity of a ticket that reads data and is not renewed: of an export, and of a restore by an
-/// agent that cannot renew tickets.
-const MAX_RESTORE_TIME: Duration = Duration::from_secs(14 * DAY.as_secs());
+/// Validity of an operator's ticket, which is not renewed. An export can take days.
+const OPERATOR_VALIDITY: Duration = Duration::from_secs(14 * DAY.as_secs());
 /// A preview takes seconds; the rest allows for clocks that differ.
 const PREVIEW_VALIDITY: Duration = Duration::from_secs(600);
 
-/// Issues the ticket of a lease, and returns it with its expiry time in Unix milliseconds. `renews`:
-/// the agent accepts new tickets while the job runs.
+/// Issues the ticket of a lease, and returns it with its expiry time in Unix milliseconds.
 pub(super) fn issue(
     keys: &dyn FabricKeys,
     job: &Job,
     lease: &Lease,
-    renews: bool,
     cx: &Context<'_>,
 ) -> (Vec<u8>, u64) {
     let operations = operations(&job.work);
-    let validity = match renews {
-        true => ticket::VALIDITY,
-        false if operations.allows(Operations::GET_DATA) => MAX_RESTORE_TIME,
-        false => MAX_BACKUP_TIME,
-    };
-    let expires_ms = cx.now.unix_ms.saturating_add(millis(validity));
+    let expires_ms = cx.now.unix_ms.saturating_add(millis(ticket::VALIDITY));
     let ticket = keys.sign_ticket(&Ticket {
         operations,
         fabric: cx.settings.fabric,
@@ -94,7 +83,7 @@ pub fn for_operator(
         vm: point.origin().guid,
         domain: point.domain.unwrap_or(keys.first_domain()),
         lease_epoch: LeaseEpoch(0),
-        not_after_unix_ms: now_ms.saturating_add(millis(MAX_RESTORE_TIME)),
+        not_after_unix_ms: now_ms.saturating_add(millis(OPERATOR_VALIDITY)),
         host: operator.to_owned(),
         quota: 0,
     })
@@ -129,17 +118,16 @@ fn operations(work: &Work) -> Operations {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::DomainId;
+    use outrider_state::Change;
     use outrider_state::inventory::guests::Guest;
     use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind};
     use outrider_state::testing::{World, backed_up};
-    use outrider_state::{Change, levels};
 
     use super::*;
 
     #[test]
     fn only_a_linked_guest_restores_files_of_a_vm_and_it_gets_no_access_to_storage() {
         let (mut w, name, domain) = (World::new(), "guest:db".to_owned(), DomainId::random());
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let manifest = w.state.points.get(&point).expect("committed").manifest;
         let host = w.state.hosts.get("hv1").expect("attached").clone();

@@ -36,7 +36,7 @@ impl OffsiteController {
             let failure = failure.or_else(|| recorded_failure(target));
             let failing = failure.map(|mut why| {
                 let mut deleted = cx.state.retention.deleted.keys();
-                if deleted.any(|point| self.has_unread_copy((*id, target), *point, cx.state)) {
+                if deleted.any(|point| self.has_unread_copy((*id, target), *point)) {
                     why.push_str(
                         ". Until it has been read, expired points with a copy there keep their \
                          space",

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_proto::ids::PointId;
+use outrider_state::State;
 use outrider_state::offsite::{TargetChange, UnqueuedPoints};
-use outrider_state::{State, levels};
 
 use super::OffsiteController;
 use super::outcome::MAX_BATCH;
@@ -20,7 +20,7 @@ const MAX_REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 impl OffsiteController {
     pub(crate) fn review_backlog(&self, cx: &Context<'_>) -> Vec<Action> {
         let began = cx.now.monotonic;
-        let is_due = is_reviewed(cx.state) && began >= self.next_review;
+        let is_due = !cx.state.offsite.targets.is_empty() && began >= self.next_review;
         Vec::from_iter(is_due.then_some(Action::Scan(Scan::UnqueuedPoints { began })))
     }
 
@@ -44,14 +44,10 @@ impl OffsiteController {
 
 /// Leaves out the expired points that the next review will queue, and thereby exempt from retention.
 pub(crate) fn spare_unqueued(mut expired: Vec<PointId>, state: &State) -> Vec<PointId> {
-    if !expired.is_empty() && is_reviewed(state) {
+    if !expired.is_empty() && !state.offsite.targets.is_empty() {
         let unqueued: BTreeSet<_> =
             state.unqueued_points().into_iter().flat_map(|u| u.points).collect();
         expired.retain(|id| !unqueued.contains(id));
     }
     expired
-}
-
-fn is_reviewed(state: &State) -> bool {
-    state.members.level >= levels::RECONCILED_COPIES && !state.offsite.targets.is_empty()
 }

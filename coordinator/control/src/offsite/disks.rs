@@ -11,9 +11,9 @@ use crate::context::Context;
 
 impl OffsiteController {
     pub(crate) fn record_served(&self, cx: &Context<'_>) -> Vec<Action> {
-        let (level, mut actions) = (cx.state.members.level, Vec::new());
+        let mut actions = Vec::new();
         for (id, target) in
-            cx.state.offsite.targets.iter().filter(|it| it.1.serves_each_disk(level))
+            cx.state.offsite.targets.iter().filter(|(_, target)| target.settings.has_disks())
         {
             let disks = || self.workers_of(*id).filter(|disk| disk.presence != Presence::Absent);
             if disks().next().is_none() || disks().any(|disk| disk.presence != Presence::Ready) {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
+use outrider_state::State;
 use outrider_state::offsite::{CopyUpdate, Repository, Target, TargetChange, TargetFindings};
-use outrider_state::{State, levels};
 
 use super::{JobKind, RunningJob, TargetWorker, updates};
 use crate::context::Context;
@@ -84,46 +84,34 @@ pub(super) fn record(
     job: &RunningJob,
     outcome: &rpc::TargetJobOutcome,
     damaged: &BTreeSet<PointId>,
-    cx: &Context<'_>,
 ) -> Vec<TargetChange> {
-    let known = target.repositories.get(&job.repository);
-    let Some(known) = known.filter(|_| cx.state.members.level >= levels::TARGET_FINDINGS) else {
-        return Vec::new();
-    };
-    let (mut earlier, tampered_objects) =
-        (known.findings.clone().unwrap_or_default(), outcome.tampered_objects);
-    earlier.intact_files.clear();
+    let Some(known) = target.repositories.get(&job.repository) else { return Vec::new() };
+    let Some(found) = &outcome.findings else { return Vec::new() };
+
+    let earlier = known.findings.clone().unwrap_or_default();
     let intact: Vec<_> = known.damaged.difference(damaged).copied().collect();
-    if job.kind == JobKind::Maintenance && cx.state.members.level >= levels::DELETION_OBSTACLES {
-        earlier.deletion_obstacle.clone_from(&outcome.deletion_obstacle);
-    }
-    let findings = match &outcome.findings {
-        Some(found) => TargetFindings {
-            damaged_objects: found.damaged_objects.iter().cloned().collect(),
-            explains_damage: earlier.explains_damage || intact.is_empty() || job.reads_everything,
-            archived_objects: found.archived_objects,
-            unreadable_objects: found.unreadable_objects,
-            first_unreadable: found.first_unreadable.clone(),
-            tampered_objects,
-            unlocked_copies: unlocked_copies(target, job, outcome),
-            intact_files: found
-                .intact_files
-                .iter()
-                .filter_map(|it| Some((it.point_id.parse().ok()?, it.indexes.clone())))
-                .filter(|(id, _)| damaged.contains(id))
-                .collect(),
-            deletion_obstacle: earlier.deletion_obstacle,
-        },
-        // The storage node runs an older release.
-        None if job.kind == JobKind::Maintenance => {
-            TargetFindings { explains_damage: false, tampered_objects, ..earlier }
-        }
-        None => TargetFindings {
-            explains_damage: false,
-            tampered_objects: known.tampered_objects(),
-            ..earlier
-        },
+    let deletion_obstacle = if job.kind == JobKind::Maintenance {
+        outcome.deletion_obstacle.clone()
+    } else {
+        earlier.deletion_obstacle
     };
+    let findings = TargetFindings {
+        damaged_objects: found.damaged_objects.iter().cloned().collect(),
+        explains_damage: earlier.explains_damage || intact.is_empty() || job.reads_everything,
+        archived_objects: found.archived_objects,
+        unreadable_objects: found.unreadable_objects,
+        first_unreadable: found.first_unreadable.clone(),
+        tampered_objects: outcome.tampered_objects,
+        unlocked_copies: unlocked_copies(target, job, outcome),
+        intact_files: found
+            .intact_files
+            .iter()
+            .filter_map(|it| Some((it.point_id.parse().ok()?, it.indexes.clone())))
+            .filter(|(id, _)| damaged.contains(id))
+            .collect(),
+        deletion_obstacle,
+    };
+
     let mut changes = Vec::new();
     if known.findings.as_ref() != Some(&findings) {
         let (repository, update) = (job.repository.clone(), CopyUpdate::Findings(findings.clone()));

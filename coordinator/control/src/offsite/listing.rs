@@ -26,10 +26,10 @@ pub(super) fn record_stored(
     }
     job.recorded = job.reported.len();
     let written = std::mem::take(&mut job.notes);
-    let noted = match target.settings.pulls() {
-        _ if !cx.state.carries_verdicts() => Vec::new(),
-        true => notes::of_other_fabric(known, &written),
-        false => Vec::from_iter(notes::newest(&written, |note| cx.keys?.open_note(note))),
+    let noted = if target.settings.pulls() {
+        notes::of_other_fabric(known, &written)
+    } else {
+        Vec::from_iter(notes::newest(&written, |note| cx.keys?.open_note(note)))
     };
     changes.extend(updates(&job.repository, &noted, CopyUpdate::Noted));
     changes
@@ -117,16 +117,14 @@ pub(super) fn reconcile(
     found
         .extend(rootless.filter_map(|id| Some((*id, unidentified(target, known, *id, None, cx)?))));
     found.sort_by_key(|(_, copy)| copy.taken_ms);
-    let noted = match target.settings.pulls() {
-        _ if !cx.state.carries_verdicts() => Vec::new(),
-        true => notes::of_other_fabric(known, &job.notes),
-        false => {
-            verdicts.extend(notes::newest(&job.notes, |note| cx.keys?.open_note(note)));
-            notes::differences(known, verdicts)
-        }
+    let noted = if target.settings.pulls() {
+        notes::of_other_fabric(known, &job.notes)
+    } else {
+        verdicts.extend(notes::newest(&job.notes, |note| cx.keys?.open_note(note)));
+        notes::differences(known, verdicts)
     };
     let changes = [
-        findings::record(target, job, outcome, &damaged, cx),
+        findings::record(target, job, outcome, &damaged),
         updates(&job.repository, &found, CopyUpdate::Stored),
         updates(&job.repository, &locks, CopyUpdate::Locked),
         updates(&job.repository, &superseded, CopyUpdate::Superseded),
@@ -175,7 +173,7 @@ fn unidentified(
     let pulls = target.settings.pulls();
     // A forged root must not pass for the copy of a point.
     let may_be_forged = !pulls && stored.is_some() && cx.state.stored_point(&id).is_some();
-    if may_be_forged || !cx.state.carries_verdicts() {
+    if may_be_forged {
         return None;
     }
     let stored = stored.cloned().unwrap_or_default();
@@ -202,7 +200,7 @@ fn described(
     let mut copy = OffsiteCopy {
         full: point.kind() == rpc::BackupKind::Full,
         good: !point.tracking_unproven && point.suspicion.is_empty(),
-        log: LogEntry::from_json(&point.log).filter(|_| cx.state.keeps_logs()).map(Into::into),
+        log: LogEntry::from_json(&point.log).map(Into::into),
         has_change_warning: !point.change_warning.is_empty(),
         vm_name: point.vm_name,
         ..OffsiteCopy::new(vm, point.manifest_id.parse().ok()?, point.taken_unix_ms)

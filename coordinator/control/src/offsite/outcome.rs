@@ -40,11 +40,6 @@ impl OffsiteController {
             ended.sort_by_key(|(_, job)| std::cmp::Reverse(job.kind));
             for (_, mut job) in ended {
                 let mut outcome = job.outcome.take().unwrap_or_default();
-                if job.kind == JobKind::Notes && job.notes.is_empty() && outcome.failure.is_empty()
-                {
-                    "the storage node runs an older release; upgrade it"
-                        .clone_into(&mut outcome.failure);
-                }
                 if job.kind == JobKind::Reading && outcome.failure.is_empty() {
                     let current = self.sealed_settings.as_ref().map(|(.., sealed)| sealed);
                     actions.extend(worker.reading_ended(*id, &job, &mut outcome, current, cx));
@@ -149,7 +144,7 @@ impl TargetWorker {
             ) => Vec::new(),
         };
         if matches!(job.kind, JobKind::Maintenance | JobKind::Verification) {
-            self.survey_ended(target, job, outcome, cx);
+            self.survey_ended(target, job, outcome);
         }
         // So the settings are checked, and their lock is renewed, as often as the copies.
         if job.kind == if failed { JobKind::Settings } else { JobKind::Maintenance } {
@@ -169,13 +164,7 @@ impl TargetWorker {
         changes
     }
 
-    fn survey_ended(
-        &mut self,
-        target: &Target,
-        job: &RunningJob,
-        outcome: &rpc::TargetJobOutcome,
-        cx: &Context<'_>,
-    ) {
+    fn survey_ended(&mut self, target: &Target, job: &RunningJob, outcome: &rpc::TargetJobOutcome) {
         let has_succeeded = outcome.failure.is_empty();
         if let Some(known) = target.repositories.get(&job.repository)
             && !target.settings.pulls()
@@ -186,7 +175,7 @@ impl TargetWorker {
         {
             self.presence = Presence::Ready;
         }
-        if job.meets_request && has_succeeded && target.serves_each_disk(cx.state.members.level) {
+        if job.meets_request && has_succeeded && target.settings.has_disks() {
             self.met_requests.extend(is_requested(target, job.kind).then_some(job.kind));
         }
         // The other fabric has to learn what is damaged or gone.

@@ -7,7 +7,6 @@ use outrider_proto::ids::{PointId, TargetId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::target_job::Work;
 use outrider_proto::target::Immutability;
-use outrider_state::levels;
 use outrider_state::offsite::{
     CopyPolicy, CopyUpdate, OffsiteCopy, Repository, Target, TargetChange,
 };
@@ -171,7 +170,7 @@ impl Planner<'_> {
     }
 
     fn read(&mut self, repository: &Repository) {
-        if !reading::is_needed(self.target, self.cx.state) || !self.may_start(JobKind::Reading) {
+        if !reading::is_needed(self.target) || !self.may_start(JobKind::Reading) {
             return;
         }
         // A key that was installed since may open the roots that were listed without a name.
@@ -246,9 +245,7 @@ impl Planner<'_> {
         }
 
         let mut revisions = repository.settings_revisions.clone();
-        if self.cx.state.members.level >= levels::TARGET_EVIDENCE
-            && revisions.insert(sealed.revision.clone())
-        {
+        if revisions.insert(sealed.revision.clone()) {
             let update = CopyUpdate::SettingsRevisions(revisions);
             let change =
                 TargetChange::Update { repository: self.worker.repository.clone(), update };
@@ -300,7 +297,7 @@ impl Planner<'_> {
         }
         let (state, keys) = (self.cx.state, self.cx.keys);
         let due = self.target.policies.values().flat_map(CopyPolicy::due).map(|(id, _)| id);
-        let stays_queued = self.target.serves_each_disk(state.members.level);
+        let stays_queued = self.target.settings.has_disks();
         let due = due.filter(|id| !stays_queued || !self.target.is_served(repository, id));
         let is_kept = |id: &PointId| repository.copies.get(id).is_some_and(|copy| !copy.deleted);
         let wanted: BTreeSet<_> =

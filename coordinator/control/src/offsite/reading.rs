@@ -14,7 +14,7 @@ use outrider_state::offsite::{
     CopyUpdate, LaterSettings, NotedVerdict, Repository, Target, TargetChange, TargetEvidence,
 };
 use outrider_state::points::imports::job_of;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use super::{OffsiteController, Presence, RunningJob, TargetWorker, notes};
 use crate::action::Action;
@@ -34,10 +34,8 @@ pub enum StoredSettings {
 }
 
 /// A target that pulls holds nothing that this fabric has written.
-pub(super) fn is_needed(target: &Target, state: &State) -> bool {
-    state.members.level >= levels::TARGET_EVIDENCE
-        && !target.settings.pulls()
-        && target.settings.reader().is_none()
+pub(super) fn is_needed(target: &Target) -> bool {
+    !target.settings.pulls() && target.settings.reader().is_none()
 }
 
 impl OffsiteController {
@@ -45,16 +43,15 @@ impl OffsiteController {
     /// hold. Rotated disks are not waited for while they are away.
     pub(crate) fn awaits_reading(&self, point: PointId, state: &State) -> bool {
         let mut targets = state.offsite.targets.iter();
-        targets.any(|(id, target)| self.has_unread_copy((*id, target), point, state))
+        targets.any(|(id, target)| self.has_unread_copy((*id, target), point))
     }
 
     pub(super) fn has_unread_copy(
         &self,
         (id, target): (TargetId, &Target),
         point: PointId,
-        state: &State,
     ) -> bool {
-        is_needed(target, state)
+        is_needed(target)
             && target.copies_of(point).any(|(identity, repository, _)| {
                 self.workers.get(&(id, identity.clone())).is_none_or(|worker| {
                     worker.presence != Presence::Absent
@@ -66,7 +63,7 @@ impl OffsiteController {
 
 impl TargetWorker {
     pub(super) fn is_read(&self, target: &Target, cx: &Context<'_>) -> bool {
-        !is_needed(target, cx.state)
+        !is_needed(target)
             || self.last_reading.is_some_and(|read| {
                 cx.now.since(read.monotonic) < MAX_READING_AGE
                     && cx.now.unix_ms.abs_diff(read.unix_ms) < millis(MAX_READING_AGE)

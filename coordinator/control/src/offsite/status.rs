@@ -101,8 +101,7 @@ impl OffsiteController {
         // a full target. Their alarm follows from the recorded failure.
         let is_hindered = |kind| workers.clone().any(|it| it.failures.contains_key(&kind));
         let is_under_way = |kind| is_requested(target, kind) && !is_hindered(kind);
-        activity.is_failing &= !cx.state.carries_verdicts()
-            || is_hindered(JobKind::Connect)
+        activity.is_failing &= is_hindered(JobKind::Connect)
             || is_hindered(JobKind::Maintenance)
             || !(is_under_way(JobKind::Maintenance) || is_under_way(JobKind::Verification));
         activity.failure = activity.failure.or_else(|| recorded_failure(target));
@@ -121,7 +120,7 @@ impl OffsiteController {
             let (repository, update) = (identity.clone(), CopyUpdate::Failing(failure));
             Some(Action::propose(TargetChange::Update { repository, update }.of(*id)))
         };
-        self.workers.iter().filter(|_| cx.state.carries_verdicts()).filter_map(change).collect()
+        self.workers.iter().filter_map(change).collect()
     }
 }
 

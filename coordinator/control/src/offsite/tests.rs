@@ -122,7 +122,12 @@ impl Scene {
         (job, expired)
     }
 
-    fn end(&mut self, job: &StartedJob, points: &[PointId], outcome: rpc::TargetJobOutcome) {
+    fn end(&mut self, job: &StartedJob, points: &[PointId], mut outcome: rpc::TargetJobOutcome) {
+        // A survey that succeeds always has findings.
+        if matches!(job.work, Work::Maintain(_) | Work::Verify(_)) && outcome.failure.is_empty() {
+            outcome.findings.get_or_insert_default();
+        }
+
         let stored = |id: &PointId| {
             let (point_id, description) = (id.to_string(), id.to_bytes().to_vec());
             let point = Some(rpc::SealedPoint { point_id, description, ..Default::default() });

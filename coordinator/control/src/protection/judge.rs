@@ -7,7 +7,7 @@ mod lateness;
 mod moves;
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use outrider_postgres::WalArchive;
@@ -45,8 +45,6 @@ pub(super) struct ProtectionEvaluator<'s> {
     gates: BackupWindows<'s>,
     /// The former group of each VM that dropped out, and when it did.
     dropouts: BTreeMap<&'s VmKey, (&'s Group, u64)>,
-    /// Groups and names of the VMs that hosts have.
-    present: OnceCell<HashSet<(GroupId, &'s str)>>,
     restored: OnceCell<RestoredVms<'s>>,
     /// The instances that have passed their history on.
     former_instances: OnceCell<BTreeMap<VmGuid, Vec<&'s VmKey>>>,
@@ -103,7 +101,6 @@ impl<'s> ProtectionEvaluator<'s> {
             roster: MembershipIndex::of(state),
             gates: BackupWindows::new(state),
             dropouts: dropouts.map(|(key, (_, group), at_ms)| (key, (group, at_ms))).collect(),
-            present: OnceCell::new(),
             restored: OnceCell::new(),
             former_instances: OnceCell::new(),
             copies: NewestCopies::of(state, now_ms),
@@ -363,7 +360,7 @@ impl<'s> ProtectionEvaluator<'s> {
         let id = quote(key);
         let moved = self.advice_to_inherit(key);
         let (passed, newest) = (span(self.now_ms.saturating_sub(since_ms)), self.newest(subject));
-        let is_missed = self.has_skipped_too_many(subject) && !self.is_replaced(subject);
+        let is_missed = self.has_skipped_too_many(subject);
         if let Some((job, _)) = self.replacing_job(key) {
             let why = format!("is being replaced by a restore; {newest}");
             let next = format!("`outrider job show {}` says what the restore waits for", job.id);
@@ -436,21 +433,6 @@ impl<'s> ProtectionEvaluator<'s> {
             format!("add it to a group: `outrider group edit GROUP --vm {}`", subject.argument());
 
         Finding::new(Condition::Ungrouped, why, next)
-    }
-
-    /// Whether the group has a VM of the same name on a host, as after a restore under a new id
-    /// by an older release.
-    fn is_replaced(&self, subject: &Subject<'_>) -> bool {
-        if self.state.requires_evidence() {
-            return false;
-        }
-
-        let present = self.present.get_or_init(|| {
-            let vms = self.state.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_none());
-            vms.filter_map(|(key, vm)| Some((self.roster.group_of(key, vm)?.0, vm.name.as_str())))
-                .collect()
-        });
-        subject.group.is_some_and(|(id, _)| present.contains(&(id, subject.vm.name.as_str())))
     }
 
     /// The last backup of a VM and its end, if it failed.

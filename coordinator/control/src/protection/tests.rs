@@ -1,34 +1,25 @@
 //! Tests the protection of VMs for given states and times.
 
-use std::collections::BTreeSet;
-
 use outrider_proto::model::OmittedDisk;
 use outrider_proto::time::{DAY_MS, HOUR_MS, MINUTE_MS};
 use outrider_state::conditions::ConditionUpdate;
 use outrider_state::groups::calendar::Schedule;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
-use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::jobs::{AttemptReport, Restore, Work};
 use outrider_state::points::Point;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 use outrider_state::testing::{World, attempt, backed_up, sighting, test_restore};
-use outrider_state::{Change, Command, Outcome};
+use outrider_state::{Change, Outcome};
 
 use super::*;
+use crate::testing::create_group;
 
 fn group(w: &mut World, name: &str, vms: &[&VmKey], every_ms: u64) -> GroupId {
-    let id = GroupId::random();
-    let new = NewGroup {
-        id,
-        name: name.to_owned(),
-        vms: vms.iter().map(|vm| (*vm).clone()).collect::<BTreeSet<_>>(),
-        patterns: Vec::new(),
-        policy: BackupPolicy { every_ms, ..BackupPolicy::default() },
-        created_ms: w.now,
-    };
-    w.apply(Change::CreateGroup(Box::new(new)));
-    id
+    let policy = BackupPolicy { every_ms, ..BackupPolicy::default() };
+    let group = Group::new(name.to_owned(), policy, w.now);
+    create_group(w, Group { vms: vms.iter().copied().cloned().collect(), ..group })
 }
 
 fn back_up(w: &mut World, vm: &VmKey) {
@@ -64,7 +55,6 @@ fn edit(w: &mut World, id: GroupId, edit: GroupEdit) {
 fn protected() -> (World, VmKey, GroupId) {
     let mut w = World::new();
     w.now = 100 * DAY_MS;
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
     let vm = w.vm(1, "hv1");
     let id = group(&mut w, "daily", &[], DAY_MS);
     edit(&mut w, id, GroupEdit { patterns: Some(vec!["vm*".into()]), ..GroupEdit::default() });
@@ -203,8 +193,6 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
         let successor = w.vm(2, "hv2");
         w.apply(Change::VmSeen(Box::new(sighting(&successor, "vm1"))));
         assert!(seen(&w, &vm).alarm.is_some(), "a namesake proves nothing: {condition:?}");
-        w.state.members.level = outrider_state::levels::SUCCESSION - 1;
-        assert_eq!(seen(&w, &vm).alarm.is_some(), condition == Condition::Paused, "{condition:?}");
     }
 }
 
@@ -472,7 +460,6 @@ fn vms_that_cannot_be_backed_up_are_never_called_protected() {
 #[test]
 fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
     let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::PLACES });
     let vm = w.vm(1, "hv1");
     let held_back = "it was started with the UUID of another VM; start it with its own".to_owned();
     let seen_now = VmReport { held_back, is_clone: true, ..sighting(&vm, "copy") };
@@ -491,7 +478,6 @@ fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
 #[test]
 fn a_semicolon_in_the_cause_of_a_blocker_does_not_begin_its_remedy() {
     let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::BLOCKER_REMEDIES });
     let vm = w.vm(1, "hv1");
     let report = VmReport {
         held_back: r#"it has the UUID of VM "web; old""#.to_owned(),
@@ -509,7 +495,6 @@ fn a_semicolon_in_the_cause_of_a_blocker_does_not_begin_its_remedy() {
 fn a_vm_that_left_its_group_behind_in_another_cluster_is_an_alarm_until_it_has_it_again() {
     let mut w = World::new();
     w.now = 100 * DAY_MS;
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::INHERITING });
     w.attach("far", "other");
     let old = w.vm(1, "hv1");
     let new = VmKey { realm: "other".into(), ..old.clone() };
@@ -536,17 +521,8 @@ fn a_look_at_all_vms_finds_the_groups_that_single_looks_find() {
     let vms: Vec<VmKey> = (1..40).map(|n| w.vm(n, "hv1")).collect();
     group(&mut w, "named", &[&vms[0], &vms[7]], 0);
     for (name, pattern) in [("ones", "vm1*"), ("all", "VM?*"), ("late", "*")] {
-        let id = GroupId::random();
-        let new = NewGroup {
-            id,
-            name: name.to_owned(),
-            vms: BTreeSet::new(),
-            patterns: vec![pattern.to_owned()],
-            policy: BackupPolicy::default(),
-            created_ms: w.now,
-        };
-        let command = Command { at_ms: w.now, change: Change::CreateGroup(Box::new(new)) };
-        w.state.apply(command);
+        let group = Group::new(name.to_owned(), BackupPolicy::default(), w.now);
+        create_group(&mut w, Group { patterns: vec![pattern.to_owned()], ..group });
         w.now += 1;
     }
     let overview = ProtectionOverview::of(&w.state, w.now);
@@ -590,7 +566,6 @@ fn a_guest_completes_its_vm_only_with_each_disk_that_could_be_the_missing_one() 
 #[test]
 fn a_vm_that_is_being_replaced_is_not_called_lost_and_one_that_cannot_return_is_an_alarm() {
     let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
     let (vm, point) = backed_up(&mut w, 1, "hv1");
     let manifest = w.state.points.get(&point).expect("committed").manifest;
     let mut restore = Restore::copy(point, manifest, "hv1".into(), "vm1".into());

@@ -47,7 +47,7 @@ impl HostFacts {
         self.points.get(&(intent.point.id, intent.name.clone()))
     }
 
-    /// Where the disks of an existing VM lie. Empty if its agent is of version 0.4.0 or older.
+    /// Where the disks of an existing VM lie. Empty if its host has not answered.
     pub(super) fn present_disks(&self, state: &State, vm: &VmKey) -> Vec<rpc::DiskLocation> {
         let host = state.vms.get(vm).and_then(|vm| vm.host.as_ref());
         let Some(answer) = host.and_then(|host| self.rooms.get(host)) else { return Vec::new() };

@@ -76,7 +76,7 @@ fn can_keep_guid(
     let existing_vm =
         state.vms.get(instance).filter(|vm| vm.gone_since_ms.is_none() && target_host.is_some());
 
-    let is_later_instance = instance.guid != intent.point.origin().guid && state.tracks_workloads();
+    let is_later_instance = instance.guid != intent.point.origin().guid;
     let is_copy_in_cluster = intent.purpose == RestorePurpose::Copy
         && target_host.is_some_and(|host| host.cluster_node.is_some());
     let unseen_vm = existing_vm.filter(|vm| {

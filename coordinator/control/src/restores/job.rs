@@ -2,13 +2,12 @@
 
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_state::State;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{
-    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, RunConfirmation,
-    WayBackChoice, Work,
+    Continuation, NewJob, Restore, RestoreKind, RestoreOrder, RestorePurpose, RunConfirmation, Work,
 };
 use outrider_state::points::test_restores::test_vm_name;
-use outrider_state::{State, levels};
 
 use super::intent::{RestoreIntent, Selection, is_vm};
 use super::{PlanRefusal, PlannedVm, identity, network, rollback, way_back};
@@ -61,7 +60,6 @@ fn replaced_id<'a>(
     host: &str,
     namesakes: usize,
 ) -> Result<Option<&'a VmKey>, PlanRefusal> {
-    // Agents of older releases replace whatever has the name on their host.
     let is_there = |key: &VmKey| {
         state.vms.get(key).is_some_and(|vm| {
             vm.name == intent.name && vm.host.as_deref().is_none_or(|own| own == host)
@@ -69,11 +67,9 @@ fn replaced_id<'a>(
     };
 
     let Some(named) = &intent.spec.replace else {
-        let is_later_instance =
-            intent.instance != *intent.point.origin() && state.tracks_workloads();
+        let is_later_instance = intent.instance != *intent.point.origin();
         let is_ambiguous = namesakes > 1 && !intent.spec.options.keep_guid;
-        let is_planned = matches!(intent.purpose, RestorePurpose::Replace(_))
-            && state.members.level >= levels::RESTORE_PLANS;
+        let is_planned = matches!(intent.purpose, RestorePurpose::Replace(_));
 
         let is_replaced = intent.spec.options.overwrite
             && (is_planned || is_later_instance || is_ambiguous)
@@ -136,29 +132,14 @@ impl PlannedVm {
     /// The job that carries this plan out. `None` if the VM is skipped or refused outright.
     ///
     /// `run` is the id that the jobs of one request share. The first of them gives it its own.
-    pub fn job(&self, state: &State, run: Option<JobId>, ids: &dyn IdSource) -> Option<NewJob> {
+    pub fn job(&self, run: Option<JobId>, ids: &dyn IdSource) -> Option<NewJob> {
         let intent = &self.intent;
         let mut restore = self.restore.clone()?;
-        let mut selection = self.selection_digest.clone();
-
-        // Older coordinators would drop these fields, and then disagree with this one.
-        if state.members.level < levels::RESTORE_PLANS {
-            restore.options.disk_places.clear();
-            restore.options.continues = Continuation::Undecided;
-            restore.options.purpose = None;
-            selection.clear();
-        }
-
-        if state.members.level < levels::WAYS_BACK {
-            restore.options.way_back = WayBackChoice::default();
-        }
-
-        let confirmation =
-            if intent.spec.will_confirm && state.members.level >= levels::CONFIRMED_RESTORES {
-                RunConfirmation::Expected
-            } else {
-                RunConfirmation::NotExpected
-            };
+        let confirmation = if intent.spec.will_confirm {
+            RunConfirmation::Expected
+        } else {
+            RunConfirmation::NotExpected
+        };
 
         Some(ids.new_job(intent.instance.clone(), None, |id| {
             if intent.purpose == RestorePurpose::Test {
@@ -168,7 +149,7 @@ impl PlannedVm {
                     run: run.unwrap_or(id),
                     order: intent.order(),
                     delay_ms: intent.spec.delay_ms,
-                    selection,
+                    selection: self.selection_digest.clone(),
                     confirmation,
                 });
             }

@@ -14,7 +14,7 @@ use super::intent::{RestoreIntent, is_vm};
 use super::{Findings, PlanInputs, Planner};
 use crate::instances::{Presence, answers};
 use crate::protection::flaws;
-use crate::test_restores::{can_read, recovery_plan};
+use crate::test_restores::recovery_plan;
 
 /// Why no job is created for a restore.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -298,8 +298,7 @@ fn check_host_suits(
     if options.keep_guid || options.overwrite || restore.kind == RestoreKind::Instant {
         return Err(PlanRefusal::MachineInPlace);
     }
-    let action =
-        "make a VM of a machine: choose a Hyper-V or libvirt host with an agent of this release";
+    let action = "make a VM of a machine: choose a Hyper-V or libvirt host";
     require_feature(state, &restore.host, HostFeature::MachineRestore, action)
 }
 
@@ -375,8 +374,6 @@ pub(super) fn of_reading(
         obstacles.push(format!(
             "the agent on host {host} is unreachable: start it, or name another host"
         ));
-    } else if !can_read(state, host) {
-        obstacles.push(format!("upgrade host {host} and all coordinators first"));
     }
 
     let has_to_boot = intent.spec.options.boot_check.is_some();

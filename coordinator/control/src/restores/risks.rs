@@ -155,22 +155,18 @@ impl Planner<'_> {
         let (old_key, old_vm) = replaced?;
         let (old_group_id, old_group) = state.group_of(old_key)?;
 
-        let keep_guid = restore.options.keep_guid;
-        let is_succeeded = *old_key == intent.instance
-            && restore.options.continues != Continuation::Nothing
-            && state.tracks_workloads();
-        if is_succeeded && (state.keeps_groups() || !keep_guid) {
+        if *old_key == intent.instance && restore.options.continues != Continuation::Nothing {
             return None;
         }
 
         // The copy from a drill gives way to its original, which has a group of its own.
-        let has_own_group = !is_succeeded
-            && matches!(restore.options.continues, Continuation::Workload(_))
+        let has_own_group = matches!(restore.options.continues, Continuation::Workload(_))
             && state.group_of(&intent.instance).is_some();
         if has_own_group {
             return None;
         }
 
+        let keep_guid = restore.options.keep_guid;
         let guid = if keep_guid { intent.point.origin().guid } else { VmGuid::from_bytes([0; 16]) };
         let new_key = VmKey { guid, ..old_key.clone() };
         let mut new_vm = Vm { name: restore.name.clone(), kept_group: None, ..old_vm.clone() };

@@ -4,10 +4,10 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use outrider_state::points::Point;
-use outrider_state::{State, levels};
 
 use super::intent::{RestoreIntent, is_vm};
 use super::job::starts_vm;
@@ -28,8 +28,6 @@ const PASSES_OF_A_DIFFERENCE: u64 = 3;
 /// Why a VM cannot be rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RollbackRefusal {
-    #[error("a VM can be rolled back when all coordinators run this release: upgrade them first")]
-    OldCoordinators,
     #[error("{name:?} is not a VM, so it cannot be rolled back: {way_back}")]
     NoVm { name: String, way_back: String },
     #[error(
@@ -48,11 +46,8 @@ pub enum RollbackRefusal {
          bring the VM back elsewhere with `outrider restore --to-host`"
     )]
     Unreachable { name: String, host: String },
-    #[error(
-        "the agent on host {host} cannot roll VMs back: upgrade it, or use `outrider restore \
-         --overwrite`"
-    )]
-    OldAgent { host: String },
+    #[error("host {host} cannot roll VMs back: use `outrider restore --overwrite`")]
+    Unsupported { host: String },
 }
 
 /// Refuses a VM that no host can roll back now.
@@ -60,9 +55,6 @@ pub(super) fn check(inputs: PlanInputs<'_>, intent: &RestoreIntent) -> Result<()
     let PlanInputs { state, live, .. } = inputs;
     let name = intent.name.clone();
 
-    if state.members.level < levels::ROLLBACKS {
-        return Err(RollbackRefusal::OldCoordinators);
-    }
     if !is_vm(&intent.point) {
         let name = intent.point.vm_name.clone();
         return Err(RollbackRefusal::NoVm { name, way_back: flaws::way_back(&intent.point) });
@@ -74,7 +66,7 @@ pub(super) fn check(inputs: PlanInputs<'_>, intent: &RestoreIntent) -> Result<()
 
     match Presence::of(state, live, &intent.instance) {
         Presence::On(host) if can_roll_back(host) => Ok(()),
-        Presence::On(host) => Err(RollbackRefusal::OldAgent { host: host.to_owned() }),
+        Presence::On(host) => Err(RollbackRefusal::Unsupported { host: host.to_owned() }),
         Presence::Unreachable(host) => {
             Err(RollbackRefusal::Unreachable { name, host: host.to_owned() })
         }

@@ -530,7 +530,7 @@ fn selection_digest(intents: &[RestoreIntent], unresolved_vms: usize) -> String 
     hex::encode(&blake3::hash(lines.as_bytes()).as_bytes()[..DIGEST_BYTES])
 }
 
-/// Orders jobs by their creation. Older releases do not number them.
+/// Orders jobs by their creation. Stored jobs may lack a number, which is 0 then.
 fn position(job: &Job) -> (u64, u64) {
     (job.number, job.created_ms)
 }

@@ -11,10 +11,10 @@ use outrider_proto::restore_space::{
 };
 use outrider_proto::rpc;
 use outrider_proto::windows_names::WindowsPath;
+use outrider_state::State;
 use outrider_state::facts::{BackupKind, DiskInfo};
 use outrider_state::jobs::{DiskPlace, Job, Restore, RestorePurpose, Work};
 use outrider_state::points::Point;
-use outrider_state::{State, levels};
 
 use super::facts::former_folders;
 use super::intent::RestoreIntent;
@@ -177,18 +177,13 @@ impl<'a> Volumes<'a> {
             vm.question = Some(PointQuestion::Sizes);
         }
 
-        let replaced_vm = match &intent.purpose {
-            RestorePurpose::Replace(key) => state.vms.get(key),
-            RestorePurpose::Recover | RestorePurpose::Copy | RestorePurpose::Test => None,
-        };
         if let Err(shortage) = self.check(&host, &disks) {
             let is_measured = facts.of_point(intent).is_some_and(|point| !point.disks.is_empty());
-            let ways_out = if replaced_vm.is_some() { WAYS_OUT_IN_PLACE } else { WAYS_OUT };
+            let is_in_place = matches!(intent.purpose, RestorePurpose::Replace(_));
+            let ways_out = if is_in_place { WAYS_OUT_IN_PLACE } else { WAYS_OUT };
 
-            // An estimate can be far too high. It stops a restore only if the agent would not
-            // protect the volume itself, and the operator has not chosen the place.
-            let is_chosen = !restore.folder.is_empty() || !intent.spec.hosts.is_empty();
-            if is_measured || !(self.agent_guards_space(&host) || is_chosen) {
+            // An estimate can be far too high, and the agent protects the volume itself.
+            if is_measured {
                 findings.refuse(PlanRefusal::NoSpace { host: host.clone(), shortage, ways_out });
             } else {
                 let warning = format!("The disks may not fit. By an estimate, {shortage}.");
@@ -196,19 +191,6 @@ impl<'a> Volumes<'a> {
             }
         }
 
-        // An older agent takes the volume of the VM's first disk, which it has not reported.
-        if let Some(replaced_vm) = replaced_vm
-            && restore.folder.is_empty()
-            && !self.agent_guards_space(&host)
-        {
-            if replaced_vm.traits.volumes.len() > 1 {
-                findings.warnings.push(format!(
-                    "The agent on host {host} puts all disks on one volume. Upgrade it first, so \
-                     that each disk returns to its own."
-                ));
-            }
-            return;
-        }
         record_places(restore, &disks);
     }
 
@@ -271,11 +253,6 @@ impl<'a> Volumes<'a> {
                 Some(volume) => Destination::Folder { folder, volume },
                 None => return Placement::Unknown,
             },
-            RestorePurpose::Replace(_)
-                if present_disks.is_empty() && !self.agent_guards_space(host) =>
-            {
-                return Placement::Unknown;
-            }
             RestorePurpose::Replace(_) => Destination::InPlace(&present_disks),
             RestorePurpose::Recover | RestorePurpose::Copy => {
                 let first_volume = present_disks.first().and_then(|disk| disk.volume.as_ref());
@@ -366,14 +343,6 @@ impl<'a> Volumes<'a> {
 
         self.check(host, &full_disks).is_ok()
     }
-
-    /// Agents report the capacity of a volume since they keep its reserve.
-    fn agent_guards_space(&self, host: &str) -> bool {
-        let Some(answer) = self.inputs.facts.rooms.get(host) else { return false };
-
-        let mut rooms = answer.volumes.iter().chain(&answer.folders);
-        !answer.disks.is_empty() || rooms.any(|room| room.capacity_bytes > 0)
-    }
 }
 
 fn record_places(restore: &mut Restore, disks: &[rpc::DiskPlace]) {
@@ -385,7 +354,7 @@ fn record_places(restore: &mut Restore, disks: &[rpc::DiskPlace]) {
     });
     restore.options.disk_places = places.collect();
 
-    // Older agents read only this field.
+    // A test VM has one folder, for which its host prefers this volume.
     if let Some(first) = disks.first().filter(|_| restore.folder.is_empty()) {
         restore.options.volume.clone_from(&first.volume);
     }
@@ -529,9 +498,7 @@ pub fn place_single_disk(
         return DiskSpace::Refused(PlanRefusal::NoSpace { host, shortage, ways_out: WAYS_OUT });
     }
 
-    if inputs.state.members.level >= levels::RESTORE_PLANS {
-        record_places(restore, &place);
-    }
+    record_places(restore, &place);
     DiskSpace::Granted
 }
 

@@ -14,7 +14,7 @@ use outrider_state::facts::DiskInfo;
 use outrider_state::jobs::{AttemptReport, Continuation, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::test_restores::TestRestore;
 use outrider_state::testing::{World, sighting};
-use outrider_state::{Change, Outcome, levels};
+use outrider_state::{Change, Outcome};
 
 use super::*;
 use crate::ids::IdSource;
@@ -78,12 +78,15 @@ fn volumes_of(vm: &PlannedVm) -> Vec<&str> {
 impl Site {
     fn new(free_gib: [u64; 2]) -> Self {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
 
         for host in world.state.hosts.values_mut() {
-            let mut capabilities = Capabilities::of_legacy_agent("hyperv");
-            capabilities.features = HostFeature::ALL.map(|feature| feature.as_str().into()).into();
-            host.capabilities = Some(capabilities);
+            host.capabilities = Some(Capabilities {
+                lists_stopped_vms: true,
+                shared_storage: true,
+                restores: vec!["hyperv".into()],
+                stable_disk_ids: false,
+                features: HostFeature::ALL.map(|feature| feature.as_str().into()).into(),
+            });
         }
 
         let hosts = ["hv1", "hv2"].map(str::to_owned);
@@ -169,7 +172,7 @@ impl Site {
     }
 
     fn start(&mut self, vm: &PlannedVm, run: Option<JobId>) -> JobId {
-        let job = vm.job(&self.world.state, run, &RandomIds).expect("it has a job");
+        let job = vm.job(run, &RandomIds).expect("it has a job");
         let id = job.id;
 
         assert_eq!(self.world.apply(Change::CreateJob(Box::new(job))), Outcome::Jobs(vec![id]));

@@ -10,9 +10,9 @@ use std::time::Duration;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
+use outrider_state::State;
 use outrider_state::retention::RetentionChange;
 use outrider_state::retention::locks::PointLock;
-use outrider_state::{State, levels};
 
 use super::ledger::LockLedger;
 use super::{MAX_BATCH, keep, next_scan};
@@ -71,7 +71,7 @@ impl LockController {
         let mut actions = Vec::new();
         for node in sessions.storage_nodes() {
             let asked = &mut self.exchanges.entry(&node.id).asked;
-            if asked.is_none() && node.reports_locks {
+            if asked.is_none() {
                 actions.push(Action::to_storage(&node.id.name, What::ListLocks(rpc::ListLocks {})));
             }
             asked.get_or_insert(cx.now.monotonic);
@@ -96,7 +96,7 @@ impl LockController {
         let mut messages: BTreeMap<Option<u64>, Vec<rpc::PointLock>> = BTreeMap::new();
         let mut actions = Vec::new();
         for node in sessions.storage_nodes() {
-            if node.gc_version == 0 || !self.has_listed(node) {
+            if !self.has_listed(node) {
                 continue;
             }
             let exchange = self.exchanges.entry(&node.id);
@@ -114,15 +114,11 @@ impl LockController {
                 });
                 new.filter(|lock| lock.duration_ms > 0).collect()
             });
-            let message =
-                rpc::PointLocks { revision, locks: new.clone(), report: node.reports_locks };
+            let message = rpc::PointLocks { revision, locks: new.clone(), report: true };
             actions.push(Action::to_storage(&node.id.name, What::Locks(message)));
             exchange.sent = Some(revision);
             if since.is_none() {
                 exchange.provisional = !complete;
-            }
-            if !node.reports_locks {
-                exchange.answered = Some(revision);
             }
         }
         actions
@@ -149,9 +145,6 @@ impl LockController {
 
     /// Writes reported locks that the state lacks to it.
     pub(crate) fn adopt(&mut self, cx: &Context<'_>) -> Vec<Action> {
-        if cx.state.members.level < levels::RETENTION {
-            return Vec::new();
-        }
         let mut locks = self.ledger.check(cx.now.monotonic);
         locks.retain(|found| cx.state.lacks_lock(found));
         self.adopting = locks.iter().map(|lock| lock.point).collect();
@@ -198,7 +191,6 @@ impl LockController {
         // `None` if a node is offline, or has not answered yet.
         let answered =
             nodes.iter().map(|name| self.answered(sessions.storage_node(name)?)).min().flatten();
-        let answered = answered.filter(|_| cx.state.members.level >= levels::RETENTION);
         expired.retain(|(point, lock)| {
             answered.is_some_and(|answered| lock.revision <= answered)
                 && self.ledger.left_ms(point, cx.now.monotonic) == 0
@@ -232,8 +224,7 @@ impl LockController {
         sessions: &SessionController,
         state: &State,
     ) -> bool {
-        state.members.level >= levels::RETENTION
-            && term_age < LOCK_READ_BACK_TIMEOUT
+        term_age < LOCK_READ_BACK_TIMEOUT
             && !(self.all_listed(sessions, state) && self.ledger.is_settled())
     }
 
@@ -253,7 +244,7 @@ impl LockController {
     }
 
     fn has_listed(&self, node: &StorageSession) -> bool {
-        !node.reports_locks || self.exchanges.get(&node.id).is_some_and(|exchange| exchange.listed)
+        self.exchanges.get(&node.id).is_some_and(|exchange| exchange.listed)
     }
 
     /// Whether all nodes of the layout are attached and have listed their locks.

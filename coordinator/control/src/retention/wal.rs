@@ -58,7 +58,7 @@ impl WalController {
             return Vec::new();
         }
         self.next_search = cx.now.monotonic + SEARCH_INTERVAL;
-        let has_logs = cx.state.keeps_logs() && cx.state.vms.keys().any(VmKey::is_log);
+        let has_logs = cx.state.vms.keys().any(VmKey::is_log);
         let scan = Scan::WalRuns { began: cx.now.monotonic, now_ms: cx.now.unix_ms };
         Vec::from_iter(has_logs.then_some(Action::Scan(scan)))
     }

@@ -68,7 +68,6 @@ mod tests {
     fn the_space_follows_from_what_changed_and_how_long_backups_take() {
         const GIB: u64 = 1 << 30;
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
         let vm = w.vm(1, "hv1");
         let mut back_up = |at: u64, kind, changed_bytes| {
             w.now = at;

@@ -7,7 +7,7 @@ use outrider_proto::ids::{JobId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::groups::calendar::Schedule;
 use outrider_state::jobs::{NewJob, Work};
-use outrider_state::{Change, Outcome, levels};
+use outrider_state::{Change, Outcome};
 
 use super::{JobPlanner, LeaderFacts, ScheduleDecision, crash_check};
 use crate::action::{Action, Counter, FollowUp};
@@ -85,12 +85,10 @@ fn change(decision: ScheduleDecision, cx: &Context<'_>) -> Option<Change> {
         ScheduleDecision::Drop { job, host } => {
             Change::Cancel { job, by: format!("the fabric: host {host} is leaving it") }
         }
-        ScheduleDecision::Skip { job, why: by, code } => {
-            match code.filter(|_| state.members.level >= levels::TYPED_FACTS) {
-                Some(code) => Change::CancelWithCode { job, by, error_code: code.to_owned() },
-                None => Change::Cancel { job, by },
-            }
-        }
+        ScheduleDecision::Skip { job, why: by, code } => match code {
+            Some(code) => Change::CancelWithCode { job, by, error_code: code.to_owned() },
+            None => Change::Cancel { job, by },
+        },
         ScheduleDecision::TakeOver { job, host } => {
             tracing::info!(job_id = %job, host, "the host of a restore is down; this one continues");
             Change::TakeOverRestore { job, host }

@@ -54,7 +54,7 @@ fn due(
     spread: u8,
     now_ms: u64,
 ) -> bool {
-    // Bases that an earlier release marked have no time, so their check is due now.
+    // A stored mark without a time may be of any age, so its check is due now.
     let Some(since) = base.unproven_since_ms else { return true };
     let within = policy.check_within_ms;
     if within == 0 {
@@ -117,6 +117,6 @@ mod tests {
             assert_eq!(due(&base, policy, taken, share, now), expected, "{why} ({share})");
         }
         let old = IncrementalBase { unproven_since_ms: None, ..base };
-        assert!(due(&old, &hourly, 11 * DAY_MS, 255, 11 * DAY_MS), "marked by an earlier release");
+        assert!(due(&old, &hourly, 11 * DAY_MS, 255, 11 * DAY_MS), "its mark has no time");
     }
 }

@@ -102,10 +102,7 @@ impl<'s> Load<'s> {
         if !job.is_limited() {
             return Ok(());
         }
-        if self.state.has_safe_switches()
-            && matches!(job.work, Work::Backup { .. })
-            && self.switching.contains(&job.vm)
-        {
+        if matches!(job.work, Work::Backup { .. }) && self.switching.contains(&job.vm) {
             return Err(WaitReason::Switch);
         }
         if self.is_full(limits) {

@@ -137,10 +137,11 @@ fn is_busy(state: &State, vm: &VmKey) -> bool {
 mod tests {
     use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
-    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::groups::{BackupPolicy, Group};
     use outrider_state::testing::World;
 
     use super::*;
+    use crate::testing::create_group;
 
     #[test]
     fn groups_that_do_not_fit_into_a_tick_start_in_the_next_ones_in_the_order_in_which_they_came_due()
@@ -149,16 +150,10 @@ mod tests {
         let mut groups = Vec::new();
         for n in 0..4 {
             w.now += 1000;
-            let group = NewGroup {
-                id: GroupId::random(),
-                name: format!("group-{n}"),
-                vms: [w.vm(2 * n + 1, "hv1"), w.vm(2 * n + 2, "hv1")].into(),
-                patterns: Vec::new(),
-                policy: BackupPolicy { every_ms: HOUR_MS, ..BackupPolicy::default() },
-                created_ms: w.now,
-            };
-            groups.push(group.id);
-            w.apply(Change::CreateGroup(Box::new(group)));
+            let vms = [w.vm(2 * n + 1, "hv1"), w.vm(2 * n + 2, "hv1")].into();
+            let policy = BackupPolicy { every_ms: HOUR_MS, ..BackupPolicy::default() };
+            let group = Group::new(format!("group-{n}"), policy, w.now);
+            groups.push(create_group(&mut w, Group { vms, ..group }));
         }
         w.now += HOUR_MS;
         let mut runs = Runs::default();

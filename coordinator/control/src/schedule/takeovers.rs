@@ -58,7 +58,7 @@ mod tests {
     use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
     use outrider_state::jobs::takeover::TakeoverOffer;
     use outrider_state::testing::{World, backed_up};
-    use outrider_state::{Change, Outcome, levels};
+    use outrider_state::{Change, Outcome};
 
     use super::*;
 
@@ -141,11 +141,7 @@ mod tests {
     /// A VM on `hv1`, and its restore in place on `host`.
     fn replacing(host: &str) -> (World, VmKey, JobId) {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::FOLLOWING_RESTORES });
         let (vm, point) = backed_up(&mut w, 1, "hv1");
-        for host in w.state.hosts.keys().cloned().collect::<Vec<_>>() {
-            w.state.hosts.get_mut(&host).expect("attached").version = "0.5.0".into();
-        }
 
         let name = w.state.vms[&vm].name.clone();
         let mut restore = Restore::copy(point, ChunkId([1; 32]), host.into(), name);
@@ -202,10 +198,6 @@ mod tests {
             lose_hv1(&mut w, &[(job, epoch)]);
             w.place(&vm, "hv2");
             assert_eq!(chosen(&w), ["hv2"]);
-
-            let mut older = w.state.clone();
-            older.hosts.get_mut("hv2").expect("attached").version = "0.4.0".into();
-            assert!(older.stranded(older.jobs.get(job).expect("there")).is_none());
 
             w.apply(Change::TakeOverRestore { job, host: "hv2".into() });
             assert_eq!(w.state.jobs.get(job).expect("there").must_resume(), has_withdrawn);

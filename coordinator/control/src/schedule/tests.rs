@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::time::{DAY_MS, HOUR_MS};
-use outrider_state::groups::{BackupPolicy, NewGroup, calendar};
+use outrider_state::groups::{BackupPolicy, Group, calendar};
 use outrider_state::jobs::RestoreKind;
 use outrider_state::jobs::cleanup::CleanupState;
 use outrider_state::testing::{World, test_restore};
 use outrider_state::{Change, Command};
 
 use super::*;
+use crate::testing::create_group;
 
 /// The first tick of a leader.
 pub(super) fn decide(
@@ -33,17 +34,9 @@ fn all() -> LeaderFacts {
 }
 
 fn group(w: &mut World, vms: &[&VmKey], every_ms: u64) -> GroupId {
-    let id = GroupId::random();
-    let new = NewGroup {
-        id,
-        name: id.to_string(),
-        vms: vms.iter().map(|v| (*v).clone()).collect::<BTreeSet<_>>(),
-        patterns: Vec::new(),
-        policy: BackupPolicy { every_ms, ..BackupPolicy::default() },
-        created_ms: 10_000,
-    };
-    w.apply(Change::CreateGroup(Box::new(new)));
-    id
+    let policy = BackupPolicy { every_ms, ..BackupPolicy::default() };
+    let group = Group::new(format!("group{}", w.state.groups.len()), policy, 10_000);
+    create_group(w, Group { vms: vms.iter().copied().cloned().collect(), ..group })
 }
 
 fn leased(decisions: &[ScheduleDecision]) -> Vec<(JobId, String)> {

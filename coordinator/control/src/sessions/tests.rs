@@ -31,11 +31,11 @@ fn each_session_receives_everything_once_and_then_only_changes() {
 }
 
 #[test]
-fn a_node_with_data_of_a_lost_fabric_gets_no_key_and_no_layout() {
+fn no_node_gets_a_key_or_a_layout_while_one_has_data_of_a_lost_fabric() {
     let mut leader = TestLeader::new();
     leader.w.state.storage.layout = Default::default();
     leader.attach_storage("s1");
-    leader.report_status("s1", rpc::StorageStatus { chunks: 1, ..Default::default() });
+    leader.backups.object("s2", crate::state_backups::Objection::Foreign);
     let actions = leader.dispatch();
     assert_eq!((proposals(&actions), to_storage(&actions, "s1")), (vec![], vec![]));
     assert!(!leader.decide(|controllers, cx| controllers.may_create_keys(Duration::ZERO, cx)));

@@ -35,14 +35,7 @@ impl CurrentStep<'_> {
                 continue;
             }
 
-            let has_moved = match running {
-                Some(peer) => failure.is_empty() && peer.has_begun(peer.shutdown()),
-                None => failure.is_empty() || standby.is_on_new_side(self.operation.kind),
-            };
-            // Older coordinators neither restart a VM that was shut down, nor bring one back.
-            if has_moved && !state.has_safe_switches() {
-                return None;
-            }
+            let has_moved = running.is_none() && standby.is_on_new_side(self.operation.kind);
             if !has_moved && !failure.is_empty() {
                 failed_name = Some(standby.name.as_str());
             }
@@ -108,8 +101,7 @@ impl CurrentStep<'_> {
             peer.steps.iter().any(|step| writes.contains(step))
         };
 
-        self.cx.state.has_safe_switches()
-            && self.operation.needs_all
+        self.operation.needs_all
             && self.operation.log.failure.is_none()
             && self.peers().any(lacks_data)
     }

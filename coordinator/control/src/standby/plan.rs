@@ -28,10 +28,6 @@ pub(super) const HELD: &str = "Outrider has detected an unusual change of the VM
 pub(super) const ROLLED_BACK: &str = "the VM was restored to an earlier recovery point, and the \
     standby has the data that this restore has discarded";
 
-/// The first release whose agents unregister a standby that has moved to their host, and record
-/// that its data was discarded.
-const FIRST_SAFE_VERSION: (u32, u32) = (0, 5);
-
 /// VMs that go off within this time were shut down together, for example by a UPS.
 const GROUP_SHUTDOWN_MS: u64 = 15 * 60_000;
 
@@ -165,7 +161,6 @@ pub fn obstacle(
     operation: &Operation,
 ) -> Option<String> {
     let standby = &state.standbys.vms[key];
-    let is_forced = operation.options.force;
     if let Some(why) = unusable_host(state, live, &standby.host) {
         return Some(why);
     }
@@ -183,8 +178,9 @@ pub fn obstacle(
     }
 
     match operation.kind {
-        Kind::UnplannedFailover if is_forced && state.plans_switches(key, standby) => None,
-        Kind::UnplannedFailover => running_original(state, live, key, is_forced),
+        Kind::UnplannedFailover if !operation.options.force => {
+            running_original(state, live, key, false)
+        }
         Kind::PlannedFailover if state.unusual_change_of(key).is_some() => Some(HELD.into()),
         Kind::PlannedFailover | Kind::Failback | Kind::Undo => {
             original_obstacle(state, live, key, operation)
@@ -240,22 +236,19 @@ fn storage_obstacle(
 
 /// A host that was removed from the fabric is no obstacle, because no step waits for it.
 fn unusable_host(state: &State, live: &LeaderFacts, name: &str) -> Option<String> {
-    if !state.hosts.get(name)?.supports(HostFeature::Standbys) {
-        Some(format!("the agent on host {name} is too old for standbys: upgrade it"))
-    } else if !live.attached.contains_key(name) {
+    let host = state.hosts.get(name)?;
+
+    if !live.attached.contains_key(name) {
         Some(format!(
             "the agent on host {name} is not connected: start it, or, if the host is lost, run \
              `outrider host remove {} --force`",
             quote(name)
         ))
+    } else if !host.supports(HostFeature::Standbys) {
+        Some(format!("host {name} does not support standbys"))
     } else {
         None
     }
-}
-
-pub(super) fn has_safe_agent(state: &State, host: &str) -> bool {
-    state.has_safe_switches()
-        && state.agent_version(host).is_none_or(|version| version >= FIRST_SAFE_VERSION)
 }
 
 /// Why the failover of a standby that has moved to another host cannot be ended there.
@@ -271,13 +264,7 @@ fn moved_standby_obstacle(
         return None;
     }
 
-    if !has_safe_agent(state, host) {
-        Some(format!(
-            "the VM has moved to host {host}: upgrade the coordinators and that agent, or move \
-             the VM back to host {}",
-            standby.host
-        ))
-    } else if chooses_point(operation) && !state.hosts.contains_key(&standby.host) {
+    if chooses_point(operation) && !state.hosts.contains_key(&standby.host) {
         Some(format!(
             "only host {} could bring it to another recovery point, and that host was removed: run \
              `outrider standby commit`, and then `outrider restore --overwrite`",
@@ -319,12 +306,11 @@ fn original_obstacle(
                 .into(),
         ),
         None if [&standby.host, standby_host].contains(&to_host)
-            || hypervisor(to_host) != hypervisor(standby_host)
-            || !state.knows_plans(to_host) =>
+            || hypervisor(to_host) != hypervisor(standby_host) =>
         {
             Some(format!(
                 "the original cannot be rebuilt on host {to_host}: choose a host other than the \
-                 standby's, with the same hypervisor and an agent of this release"
+                 standby's, with the same hypervisor"
             ))
         }
         None => unusable_host(state, live, to_host),
@@ -347,13 +333,6 @@ pub fn outline(
     let warnings = admitted.unwrap_or_else(|| warnings(state, original, operation)).into_iter();
     let warnings = warnings.chain(precautions(state, live, original, operation.kind));
     items.extend(warnings.map(|it| PlanItem::new(PlanItem::WARNING, it)));
-    if !state.plans_switches(original, standby) {
-        let text = "upgrade the coordinators and both hosts: until then, the hosts check nothing \
-                    before the shutdown, and a failback replaces the original as `restore \
-                    --overwrite` does";
-        items.push(PlanItem::new(PlanItem::WARNING, text));
-        return Some((items, jobs));
-    }
     if operation.kind == Kind::PlannedFailover
         && let Some(last) = standby.last_update.as_ref().filter(|it| !it.failure.is_empty())
         && last.operation() == Kind::Update

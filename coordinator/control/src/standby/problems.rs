@@ -266,7 +266,7 @@ impl Subject<'_> {
             return gone_ms.is_none_or(|ms| ms.saturating_sub(since_ms) < INTERRUPTION_WATCH_MS);
         }
 
-        // Older coordinators record only the result.
+        // A switch that ended under 0.4 has left only its result.
         let has_started_nothing = |last: &StandbyResult| {
             let kind = last.operation();
             let is_unplanned =

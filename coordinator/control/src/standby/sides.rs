@@ -28,7 +28,7 @@ pub(super) fn is_standby_gone(state: &State, standby: &Standby) -> bool {
     let Some(failover) = standby.failover.as_ref().filter(|failover| !failover.is_permanent) else {
         return false;
     };
-    let Some(vm) = state.vms.get(&failover.active) else { return state.tracks_workloads() };
+    let Some(vm) = state.vms.get(&failover.active) else { return true };
 
     // It is also listed as gone from the failover until its host's first event.
     vm.gone_since_ms.is_some_and(|ms| ms != failover.since_ms || standby.interrupted_ms.is_some())

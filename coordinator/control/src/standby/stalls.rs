@@ -20,7 +20,7 @@ pub(super) const MAX_STALL_MS: u64 = 120_000;
 pub fn stranded_switch(state: &State, live: &LeaderFacts, original: &VmKey) -> Option<JobId> {
     let switch = state.standbys.vms.get(original)?.operation.as_ref()?;
     let is_switch = switch.kind.is_planned() || switch.kind == Kind::Undo;
-    if !is_switch || !switch.is_interruptible(state) || !state.stores_standby_facts() {
+    if !is_switch || !switch.is_interruptible(state) {
         return None;
     }
 

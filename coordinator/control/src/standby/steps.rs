@@ -310,7 +310,7 @@ impl CurrentStep<'_> {
             }
             Step::ConfirmOff => self.work(host_of_side?, StandbyAction::ConfirmOff, None),
             Step::Activate => {
-                let is_confirmed = is_forced && state.plans_switches(original, standby);
+                let is_confirmed = is_forced && self.has_asked_original();
                 match running_original(state, live, original, is_forced).filter(|_| !is_confirmed) {
                     Some(why) => return Err(why),
                     None => match moved_host {
@@ -327,9 +327,6 @@ impl CurrentStep<'_> {
             Step::ConfirmIdle | Step::EndTest => at_standby(StandbyAction::ConfirmIdle, None),
             Step::Release => at_standby(StandbyAction::Release, None),
             Step::Remove => at_standby(StandbyAction::Remove, None),
-            Step::StopOriginal if operation.steps.contains(&Step::RestoreOriginal) => {
-                self.stop_for_replacement(host_of_side?)
-            }
             Step::StopOriginal | Step::StopStandby => {
                 self.work(host_of_side?, StandbyAction::ShutDown, None)
             }
@@ -356,6 +353,14 @@ impl CurrentStep<'_> {
             state.group_of(vm).map(|(id, _)| id),
             |_| work,
         ))))
+    }
+
+    /// Whether the original's hypervisor has said during this operation that the VM is off. That
+    /// outweighs an inventory that lags behind.
+    fn has_asked_original(&self) -> bool {
+        let mut jobs = self.operation.log.jobs.iter().filter_map(|id| self.cx.state.jobs.get(*id));
+
+        jobs.any(|job| matches!(&job.work, Work::Standby(work) if work.step == Step::ConfirmOff))
     }
 
     pub(super) fn point<'s>(&'s self, default: Option<&'s Point>) -> Result<&'s Point, String> {
@@ -394,7 +399,7 @@ impl CurrentStep<'_> {
         let excluded_disks = sides.into_iter().flat_map(|side| state.excluded_disks(side));
         let group_test = operation.steps.contains(&Step::EndTest).then(|| operation.id.to_string());
 
-        let mut work = StandbyWork {
+        let work = StandbyWork {
             action: action.into(),
             name: standby.name.clone(),
             guid: self.side().guid.to_string(),
@@ -415,7 +420,6 @@ impl CurrentStep<'_> {
             excluded_disks: excluded_disks.map(|disk| disk.id.clone()).collect(),
             group_test: group_test.unwrap_or_default(),
         };
-        self.clear_unknown_fields(&mut work);
         Work::Standby(Box::new(StandbyJob { host: host.to_owned(), step, work }))
     }
 

@@ -46,10 +46,6 @@ impl IdleStandbys {
 
     /// The changes that bring [`Standby::stray_host`] up to date.
     pub(super) fn review(&self, state: &State) -> Vec<StandbyChange> {
-        if !state.stores_standby_facts() {
-            return Vec::new();
-        }
-
         let mut hosts_by_name: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
         for (host, names) in self.0.iter().filter(|(host, _)| state.hosts.contains_key(*host)) {
             for name in names.values() {

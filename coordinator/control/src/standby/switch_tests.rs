@@ -3,6 +3,7 @@
 mod fitness;
 mod interference;
 mod outages;
+mod stored;
 mod unplanned;
 
 use outrider_proto::ids::{JobId, VmKey};
@@ -150,6 +151,7 @@ impl Sites {
     fn carry_out(&mut self, number: u8, job: &Job, step: Step, verdict: Verdict) {
         let host = match &job.work {
             Work::Standby(work) => work.host.clone(),
+            Work::Restore(restore) => restore.host.clone(),
             _ => self.state().vms[&job.vm].host.clone().expect("placed"),
         };
         let Outcome::Leased(epoch) = self.leader.w.lease(job.id, &host) else {

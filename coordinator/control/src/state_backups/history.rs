@@ -50,7 +50,7 @@ pub fn judge(
 ) -> BackupRelation {
     let is_included = match backup.state_backups.latest {
         Some(stamp) => state.state_backups.includes(stamp),
-        // Older releases do not number their backups.
+        // Backups of 0.1 have no stamp.
         None => {
             let mut domains = backup.keys.iter().flat_map(|keys| keys.domains.keys());
             BackupPosition::of(name) <= position.max(state.state_backups.floor)

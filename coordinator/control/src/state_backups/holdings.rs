@@ -69,7 +69,7 @@ pub struct StateBackupHead {
     pub ca_pem: String,
     /// Number of recovery points in the backup.
     pub points: u64,
-    /// Identifies the backup in the history of the state. Older releases write none.
+    /// Identifies the backup in the history of the state. Absent in backups of 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<BackupStamp>,
 }

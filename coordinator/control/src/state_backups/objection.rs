@@ -35,9 +35,7 @@ impl Objection {
                 format!(
                     "storage node {node} holds a state backup or keys that the coordinators have not taken over yet"
                 ),
-                format!(
-                    "keep the node running, and run this release on all coordinators; if that does not help, {RECOVER}"
-                ),
+                format!("keep the node running; if that does not help, {RECOVER}"),
             ),
             Self::Foreign => (
                 format!(

@@ -18,7 +18,7 @@ fn backed_up() -> TestLeader {
     assert!(!leader.backups.cover_keys(&required.keys) && !leader.backups.has_surveyed(Some(1)));
     let (now, backups) = (leader.now(), &mut leader.backups);
     backups.surveyed(round);
-    let nodes = (&BTreeSet::new(), false);
+    let nodes = &BTreeSet::new();
     let request = backups.plan_backup(&required, &Holdings::default(), nodes, &leader.w.state, now);
     let backup =
         StateBackup { at_ms: now.unix_ms, nodes: 3, digest: required.digest, took: Duration::ZERO };

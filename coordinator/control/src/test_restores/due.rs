@@ -99,9 +99,8 @@ pub fn candidates<'s>(
         found.newest_ms?;
         let vm = state.vms.get(key).filter(|vm| vm.is_workable() && vm.paused.is_none())?;
         let kind = state.latest(key)?.workload_kind();
-        let is_tested = kind.supports(WorkloadAction::BootTest)
-            || kind.supports(WorkloadAction::TestRestore)
-                && super::can_read(state, vm.host.as_ref()?);
+        let is_tested =
+            kind.supports(WorkloadAction::BootTest) || kind.supports(WorkloadAction::TestRestore);
         is_tested.then(|| TestCandidate {
             key,
             vm,
@@ -211,12 +210,13 @@ mod tests {
     use outrider_proto::time::DAY_MS;
     use outrider_state::Change;
     use outrider_state::facts::DiskInfo;
-    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::groups::BackupPolicy;
+    use outrider_state::groups::change::{GroupChange, GroupEdit};
     use outrider_state::jobs::AttemptReport;
     use outrider_state::testing::{World, attempt, backed_up, test_restore};
 
     use super::*;
-    use crate::testing::{TestLeader, to_agent};
+    use crate::testing::{TestLeader, create_group, to_agent};
 
     fn rule(host: &str) -> TestRestorePolicy {
         let host = host.to_owned();
@@ -231,16 +231,9 @@ mod tests {
     }
 
     fn group(w: &mut World, rule: TestRestorePolicy) -> GroupId {
-        let id = GroupId::random();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: "nightly".into(),
-            vms: BTreeSet::new(),
-            patterns: vec!["*".into()],
-            policy: BackupPolicy { test_restore: Some(rule), ..BackupPolicy::default() },
-            created_ms: 1,
-        })));
-        id
+        let policy = BackupPolicy { test_restore: Some(rule), ..BackupPolicy::default() };
+        let group = Group::new("nightly".into(), policy, 1);
+        create_group(w, Group { patterns: vec!["*".into()], ..group })
     }
 
     fn live(hosts: &[&str]) -> LeaderFacts {
@@ -312,10 +305,10 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduled_test_is_planned_onto_a_volume_with_room_and_no_older_agent_fills_one() {
+    fn a_scheduled_test_is_planned_onto_a_volume_with_room_if_there_is_one() {
         const GIB: u64 = 1 << 30;
 
-        for (free_bytes, fits) in [(50 * GIB, true), (2 * GIB, false)] {
+        for free_bytes in [50 * GIB, 2 * GIB] {
             let mut leader = TestLeader::new();
             let agents = ["hv1", "hv2", "hv3"].map(|host| leader.attach_agent(host));
             let vm = leader.w.vm(1, "hv1");
@@ -332,7 +325,6 @@ mod tests {
             let messages = to_agent(&actions, "hv1");
             assert!(messages.iter().any(|message| matches!(message, agent_down::What::Room(_))));
 
-            // Older agents report no capacity.
             let room = |path: &str, free_bytes| rpc::Room {
                 path: path.into(),
                 free_bytes,
@@ -348,7 +340,7 @@ mod tests {
             let mut jobs = leader.w.state.jobs.iter();
             let (job, test) = jobs.find_map(|job| Some((job, job.test_restore()?))).expect("a job");
             assert_eq!(test.options.disk_places[0].volume, "V2");
-            assert_eq!(job.has_ended(), !fits, "{job:?}");
+            assert!(!job.has_ended(), "an estimate stops no test: {job:?}");
         }
     }
 
@@ -377,7 +369,8 @@ mod tests {
         let without_one = live(&["hv1", "hv2", "spare"]);
         assert_eq!(starts(&w, &without_one, DAY_MS), [], "hv3 is unreachable");
         let policy = BackupPolicy { test_restore: Some(rule("spare")), ..BackupPolicy::default() };
-        w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
+        let edit = Box::new(GroupEdit { policy: Some(policy), ..GroupEdit::default() });
+        w.apply(Change::Group(Box::new(GroupChange::Edit { id, edit })));
         assert_eq!(starts(&w, &without_one, DAY_MS), [(vm.clone(), "spare".to_owned())]);
         let full =
             Work::Backup { kind: BackupKind::Full, why: String::new(), point: PointId::random() };

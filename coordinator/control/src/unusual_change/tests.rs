@@ -23,7 +23,6 @@ pub(super) struct Guest {
 impl Guest {
     pub(super) fn new() -> Self {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
         let vm = w.vm(1, "hv1");
         Self { w, vm }
     }

@@ -176,9 +176,11 @@ impl HostInventory for Host {
             return Capabilities { lists_stopped_vms: true, ..Capabilities::default() };
         }
         Capabilities {
+            lists_stopped_vms: self.vms.is_clustered,
+            shared_storage: self.vms.is_clustered,
+            restores: vec![self.name().to_owned()],
             stable_disk_ids: self.vms.is_clustered,
             features: self.features(),
-            ..Capabilities::of_legacy_agent(self.name())
         }
     }
 

@@ -59,7 +59,7 @@ fn content(source: Source, segment: usize) -> Vec<u8> {
     }
 }
 
-/// Every fourth segment has none, as from an agent of version 0.3. That also keeps runs short.
+/// Every fourth segment has none, like the points that 0.3 has stored. That also keeps runs short.
 fn entry(segment: usize) -> Option<LogEntry> {
     let run = SegmentRun {
         system: 1,

@@ -23,7 +23,6 @@ fn with_images(inodes: &[u64], process: &str) -> VmInstance {
 /// A fabric in which VM 1 runs on hv1, with image 10 over the template 1.
 fn production() -> Lead {
     let mut l = Lead::new();
-    l.w.apply(Change::RaiseLevel { level: levels::LEVEL });
     l.inventory("hv1", vec![with_images(&[10, 1], "first")]);
     l
 }
@@ -168,9 +167,8 @@ fn f18_a_failover_after_an_unreported_snapshot_moves_the_vm() {
 }
 
 #[test]
-fn f18_a_clone_whose_agent_is_upgraded_first_does_not_become_the_original() {
+fn f18_a_clone_whose_images_are_reported_first_does_not_become_the_original() {
     let mut l = Lead::new();
-    l.w.apply(Change::RaiseLevel { level: levels::LEVEL });
     l.inventory("hv1", vec![alone(&key(1))]);
     l.inventory("hv2", vec![with_images(&[20], "clone")]);
     l.inventory("hv1", vec![with_images(&[10], "first")]);

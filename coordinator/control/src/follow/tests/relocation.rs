@@ -2,11 +2,8 @@
 
 use outrider_proto::time::HOUR_MS;
 use outrider_state::facts::DiskInfo;
-use outrider_state::levels;
 
 use super::*;
-use crate::alarm::AlarmCode;
-use crate::protection::ProtectionOverview;
 
 const HOSTS: [&str; 3] = ["hv1", "hv2", "hv3"];
 
@@ -20,7 +17,6 @@ fn with_disk(vm: &VmKey, host: &str, disk: &str) -> VmInstance {
 fn protected() -> (Lead, VmKey, VmKey) {
     let mut l = Lead::new();
     l.follow = PlacementTracker::new(Duration::from_secs(60));
-    l.w.apply(Change::RaiseLevel { level: levels::LEVEL });
     l.w.attach("far", "other");
     let old = key(1);
     l.inventory("hv1", vec![with_disk(&old, "hv1", "a")]);
@@ -41,37 +37,19 @@ fn confirm_absence(l: &mut Lead, vm: &VmKey) {
 }
 
 #[test]
-fn f17_a_vm_that_moved_stays_in_its_group_and_its_points_wait_for_an_operator() {
+fn f17_a_vm_that_moved_continues_its_workload_once_it_is_proven_absent() {
     let (mut l, old, new) = protected();
-    l.w.state.members.level = levels::WORKLOADS - 1;
     l.w.apply(Change::PauseVm { vm: old.clone(), by: Some("ann".into()) });
     l.gone("hv1", &old);
     l.seen("far", with_disk(&new, "far", "a"));
     l.searched(5, &HOSTS, &old, false);
     assert!(l.w.state.group_of(&new).is_none(), "its absence is not proven");
-    assert_eq!(l.w.state.expired(l.w.now).len(), 3);
+    assert_eq!(l.w.state.history(&new).len(), 0);
 
     confirm_absence(&mut l, &old);
     assert_eq!(l.w.state.group_of(&new).expect("it stays").1.name, "nightly");
     assert!(l.w.state.vms[&new].paused.is_some());
-    assert_eq!((l.w.state.history(&new).len(), l.w.state.expired(l.w.now).len()), (0, 0));
     assert_eq!(l.follow.sought("cluster", &l.w.state), []);
-    let overview = ProtectionOverview::of(&l.w.state, l.w.now);
-    let (code, _, next) = overview.vms[&old].alarms().next().expect("an alarm");
-    assert_eq!(code, AlarmCode::VmMoved);
-    assert!(next.contains(&format!("outrider vm inherit {new} --from {old}")), "{next}");
-
-    l.w.apply(Change::InheritVm { vm: new.clone(), from: old });
-    assert_eq!((l.w.state.history(&new).len(), l.w.state.expired(l.w.now).len()), (6, 3));
-}
-
-#[test]
-fn f17_a_vm_that_moved_continues_its_workload_once_it_is_proven_absent() {
-    let (mut l, old, new) = protected();
-    l.gone("hv1", &old);
-    l.seen("far", with_disk(&new, "far", "a"));
-    assert_eq!(l.w.state.history(&new).len(), 0);
-    confirm_absence(&mut l, &old);
     assert_eq!((l.w.state.history(&new).len(), l.w.state.vms.len()), (6, 1));
 }
 

@@ -1,6 +1,9 @@
 //! Hyper-V Replica, and VMs in several realms.
 
+use outrider_state::groups::{BackupPolicy, Group};
+
 use super::*;
+use crate::testing::create_group;
 
 #[test]
 fn f13_a_replica_has_a_place_of_its_own_and_moves_in_its_cluster() {
@@ -42,20 +45,10 @@ fn f13_patterns_take_in_no_replica() {
     let mut l = Lead::new();
     let vm = replica(&key(1));
     l.seen("hv1", clustered(&vm, "hv1"));
-    let group = |vms: &[&VmKey], patterns: &[&str]| outrider_state::groups::NewGroup {
-        id: outrider_proto::ids::GroupId::random(),
-        name: format!("{patterns:?}"),
-        vms: vms.iter().map(|vm| (*vm).clone()).collect(),
-        patterns: patterns.iter().map(|p| (*p).to_owned()).collect(),
-        policy: outrider_state::groups::BackupPolicy::default(),
-        created_ms: 1,
-    };
-    let (all, named) = (group(&[], &["*"]), group(&[&vm], &[]));
-    let ids = (all.id, named.id);
-    for group in [all, named] {
-        l.w.apply(Change::CreateGroup(Box::new(group)));
-    }
-    assert_eq!((l.w.state.members(ids.0), l.w.state.members(ids.1)), (vec![], vec![vm]));
+    let group = |name: &str| Group::new(name.into(), BackupPolicy::default(), 1);
+    let all = create_group(&mut l.w, Group { patterns: vec!["*".into()], ..group("all") });
+    let named = create_group(&mut l.w, Group { vms: [vm.clone()].into(), ..group("named") });
+    assert_eq!((l.w.state.members(all), l.w.state.members(named)), (vec![], vec![vm]));
 }
 
 #[test]
@@ -79,7 +72,7 @@ fn f14_a_planned_failover_swaps_the_roles_and_neither_side_continues_from_its_ol
     l.seen("hv1", clustered(&replica(&vm), "hv1"));
     assert_eq!(l.at(&there), Some(("far", 1)), "the VM is there now");
     assert_eq!(l.at(&replica(&vm)), Some(("hv1", 1)), "and its replica here");
-    assert!(!l.w.state.vms[&vm].is_workable() && !l.w.state.vms[&replica(&there)].is_workable());
+    assert!(!l.w.state.vms[&vm].is_workable() && !l.w.state.vms.contains_key(&replica(&there)));
     assert!(!l.w.state.bases.contains_key(&vm), "its disks change behind its change tracking");
     assert!(l.w.state.vms[&vm].incarnation > incarnation);
     assert!(l.w.state.points.contains_key(&point), "its history is its own");
@@ -92,7 +85,7 @@ fn f14_a_planned_failover_swaps_the_roles_and_neither_side_continues_from_its_ol
     l.seen("hv1", clustered(&vm, "hv1"));
     assert!(l.w.state.vms[&vm].is_workable());
     assert_eq!(l.at(&vm).map(|(host, _)| host), Some("hv1"));
-    assert!(!l.w.state.vms[&replica(&vm)].is_workable());
+    assert!(!l.w.state.vms.contains_key(&replica(&vm)));
 }
 
 #[test]
@@ -132,7 +125,6 @@ fn f8_a_vm_whose_host_was_removed_does_not_become_the_duplicate_of_its_copy() {
 #[test]
 fn f17_a_vm_in_another_realm_is_a_new_one_until_an_operator_joins_the_histories() {
     let mut l = Lead::new();
-    l.w.apply(Change::RaiseLevel { level: levels::INHERITING });
     l.w.attach("far", "other");
     let vm = key(1);
     l.seen("hv1", clustered(&vm, "hv1"));

@@ -9,7 +9,6 @@ use crate::protection::{Condition, ProtectionOverview};
 /// A VM with a recovery point in a group, and its key in another cluster.
 fn protected() -> (Lead, VmKey, VmKey) {
     let mut lead = Lead::new();
-    lead.w.apply(Change::RaiseLevel { level: levels::LEVEL });
     lead.w.attach("far", "other");
     let old = key(1);
     lead.seen("hv1", clustered(&old, "hv1"));

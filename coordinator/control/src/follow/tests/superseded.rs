@@ -38,7 +38,6 @@ impl Recovery {
     fn begin(has_images: bool) -> Self {
         let vm = key(1);
         let mut lead = Lead::new();
-        lead.w.apply(Change::RaiseLevel { level: levels::LEVEL });
         lead.inventory("hv1", vec![instance(has_images, 10, "running")]);
         lead.inventory("hv2", vec![]);
         lead.hear(FollowEvent::Review);

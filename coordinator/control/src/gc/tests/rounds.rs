@@ -53,18 +53,6 @@ fn condemn(leader: &mut TestLeader, state: &str) {
 }
 
 #[test]
-fn a_node_that_cannot_read_patches_stops_gc_once_they_may_exist() {
-    let mut state = TestLeader::with_storage().w.state;
-    let node = |version| GcNode { attached: true, version, ..GcNode::default() };
-    let nodes =
-        [("s1".into(), node(PATCHES_VERSION)), ("s2".into(), node(PATCHES_VERSION - 1))].into();
-    state.members.level = levels::PATCHES - 1;
-    assert_eq!(obstacle(&state, &nodes), None);
-    state.members.level = levels::PATCHES;
-    assert_eq!(obstacle(&state, &nodes), Some(GcObstacle::OldStorage("s2".into())));
-}
-
-#[test]
 fn the_sweep_waits_for_a_running_backup_and_a_quorum_and_marks_the_new_point() {
     let mut leader = TestLeader::with_storage();
     let vm = leader.w.vm(1, "hv1");

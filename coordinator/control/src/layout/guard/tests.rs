@@ -23,7 +23,7 @@ fn storage(copies: u8, durable: u8) -> StorageState {
     storage
 }
 
-/// One letter for each of `s1`, `s2`, ...: complete, pending, unconfirmed, lost, an earlier release,
+/// One letter for each of `s1`, `s2`, ...: complete, pending, unconfirmed, lost, `n` for no audit,
 /// or `-` for detached.
 fn statuses(letters: &str) -> StorageStatuses {
     let attached = letters.chars().zip(1..).filter(|(letter, _)| *letter != '-');
@@ -34,7 +34,7 @@ fn statuses(letters: &str) -> StorageStatuses {
             unconfirmed_pg: pg_if("ul"),
             lost_pg: pg_if("l"),
         };
-        let seen = LayoutSeen { audit: (letter != 'e').then_some(audit), ..LayoutSeen::default() };
+        let seen = LayoutSeen { audit: (letter != 'n').then_some(audit), ..LayoutSeen::default() };
         (format!("s{n}"), Some(StorageStatus { layout: Some(seen), ..StorageStatus::default() }))
     };
     attached.map(status).collect()
@@ -52,7 +52,7 @@ fn apply(copies: u8, durable: u8) -> LayoutChange {
 fn a_node_is_removed_only_when_enough_other_replicas_are_complete() {
     for (durable, nodes, node, force, expected) in [
         (2, "-c", "s1", true, true),
-        (2, "-e", "s1", true, true),
+        (2, "-n", "s1", true, false),
         (2, "-p", "s1", true, false),
         (2, "cu", "s1", true, false),
         (2, "-cc", "s1", true, true),

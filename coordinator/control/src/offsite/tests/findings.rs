@@ -1,5 +1,5 @@
 use outrider_proto::ids::ChunkId;
-use outrider_state::offsite::CopyUpdate;
+use outrider_state::offsite::{CopyUpdate, TargetFindings};
 
 use super::*;
 
@@ -19,11 +19,15 @@ fn a_copy_that_the_fabric_cannot_make_again_is_rebuilt_and_only_explained_damage
         let mut s = Scene::new();
         let points = s.copied::<1>();
         let (job, _) = s.maintain();
-        let mut outcome = surveyed(&points);
-        outcome.findings.take_if(|_| !is_explained);
-        s.end(&job, &points, outcome);
+        s.end(&job, &points, surveyed(&points));
         let [copy] = s.round();
-        assert_eq!(copy.suspects.len(), usize::from(is_explained));
+        assert_eq!(copy.suspects, ["pack"]);
+
+        // Stored damage may have no findings.
+        if !is_explained {
+            let update = CopyUpdate::Findings(TargetFindings::default());
+            s.apply(TargetChange::Update { repository: String::new(), update });
+        }
         s.end(&copy, &[], failure(false));
         let [job] = s.round();
         assert!(

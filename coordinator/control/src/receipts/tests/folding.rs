@@ -111,12 +111,3 @@ fn a_folded_receipt_for_anything_else_or_signed_by_another_key_does_not_count() 
     forged[0].receipts = vec![receipt.expect("good").sign(&pair(3))];
     assert_eq!(judged(&case, forged, &layout()), pgs(&[0, 1]), "signed by a storage node");
 }
-
-/// Coordinators of earlier releases expect every receipt of a claim to be from a storage node.
-#[test]
-fn a_coordinator_that_does_not_know_folded_receipts_finds_their_pgs_lacking() {
-    let case = Case::good();
-    let sum = folded(&case, &[window(&case, 1, &[3, 4])], 1, &layout());
-    assert!(Receipt::decode(&sum[0].receipts[0]).is_err());
-    assert!(sum[0].pgs.iter().all(|(_, puts, haves)| *puts > 0 || *haves > 0));
-}

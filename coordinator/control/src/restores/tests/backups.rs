@@ -46,20 +46,6 @@ fn a_copy_and_a_restore_with_an_obstacle_cancel_nothing() {
 }
 
 #[test]
-fn a_running_backup_stays_an_obstacle_for_an_agent_that_would_leave_its_checkpoint() {
-    let mut site = Site::new([100, 100]);
-    let (vm, point) = site.vm(1, &["V1"]);
-    site.world.state.hosts.get_mut("hv1").expect("known").version = "0.5.0".into();
-
-    let backup = site.world.backup(&vm).expect("queued");
-    assert_eq!(site.plan(point, &in_place()).step, Step::Restore);
-
-    site.world.lease(backup, "hv1");
-    let obstacles = site.plan(point, &in_place()).findings.obstacles.concat();
-    assert!(obstacles.contains(&format!("job cancel {backup}")), "{obstacles}");
-}
-
-#[test]
 fn another_vm_that_is_replaced_loses_its_present_and_its_later_backups() {
     let mut site = Site::new([100, 100]);
     let (_, point) = site.vm(1, &["V1"]);

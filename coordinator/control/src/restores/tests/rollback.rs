@@ -54,11 +54,9 @@ fn each_refusal_names_the_way_out() {
     assert!(refusal_of(&site, point).contains("`outrider restore --vm vm1`"));
 
     let (mut site, _, point) = crowded_site();
-    site.world.state.hosts.get_mut("hv1").expect("known").capabilities = None;
-    assert!(refusal_of(&site, point).contains("upgrade it"));
-
-    site.world.state.members.level = levels::ROLLBACKS - 1;
-    assert!(refusal_of(&site, point).contains("all coordinators"));
+    let host = site.world.state.hosts.get_mut("hv1").expect("known");
+    host.capabilities.as_mut().expect("reported").features.clear();
+    assert!(refusal_of(&site, point).contains("`outrider restore --overwrite`"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::*;
 
 /// Each makes it impossible to store the state of the VM.
 const OBSTACLES: [fn(&mut Site, &VmKey); 4] = [
-    |site, _| site.world.state.members.level = levels::WAYS_BACK - 1,
+    |site, _| site.world.state.members.level = outrider_state::levels::FLOOR,
     |site, _| {
         let host = site.world.state.hosts.get_mut("hv1").expect("known");
         let features = &mut host.capabilities.as_mut().expect("reported").features;

@@ -121,7 +121,7 @@ fn a_return_to_the_group_is_known_by_its_field_or_else_by_the_warning_of_an_olde
     current.last_operation.as_mut().expect("it has returned").warnings.clear();
     assert!(current.follows_failed_failback());
 
-    let older = Standby { last_occasion: None, ..sites.standby(1).clone() };
-    assert!(older.follows_failed_failback());
+    let without_occasion = Standby { last_occasion: None, ..sites.standby(1).clone() };
+    assert!(without_occasion.follows_failed_failback());
     assert!(!Sites::failed_over(1).standby(1).follows_failed_failback());
 }

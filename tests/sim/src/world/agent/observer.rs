@@ -36,12 +36,12 @@ impl Agent {
     pub(super) fn observe_lease(&self, lease: &mut rpc::JobLease) {
         lease.chunk_size = CHUNK_SIZE;
         if let (Some(Work::Backup(work)), false) = (&mut lease.work, self.world.shape.patches) {
-            // As in a fabric with an older member.
+            // Only some stories have patches.
             work.patch_manifest_id.clear();
         }
-        let point = match lease.clone().with_plain_work().work {
-            Some(Work::Backup(work)) => work.point_id,
-            Some(Work::Restore(work)) => work.point_id,
+        let point = match &lease.work {
+            Some(Work::Backup(work)) => &work.point_id,
+            Some(Work::Restore(work)) => &work.point_id,
             _ => return,
         };
         self.host

@@ -8,6 +8,7 @@ use outrider_process::runtime::clock::Clock;
 use outrider_raft::peers::MemberFacts;
 use outrider_raft::space::DiskReserve;
 use outrider_raft::{Consensus, MemberMetrics, MembershipError, PeerView, ProposeError, Replica};
+use outrider_state::levels::FLOOR;
 use outrider_state::{Change, Command, Outcome};
 use parking_lot::MutexGuard;
 use tokio::sync::watch;
@@ -102,7 +103,13 @@ impl Consensus for LogMember {
     }
 
     async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
-        Ok(self.lead().await?.slots[&self.id].database.term)
+        let mut members = self.lead().await?;
+        if self.replica.read(|state| state.members.level) < FLOOR {
+            let change = Change::RaiseLevel { level: FLOOR };
+            let command = Command { at_ms: self.clock.unix_millis(), change };
+            self.log.append(&mut members, self.id, EntryPayload::Normal(command));
+        }
+        Ok(members.slots[&self.id].database.term)
     }
 
     fn stand_back(&self) {
