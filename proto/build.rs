@@ -42,6 +42,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(true)
         .boxed(".outrider.v1.TargetOrder.what.start")
         .boxed(".outrider.v1.StorageUp.what.target_job")
+        .boxed(".outrider.v1.JobLease.extended_backup")
+        .boxed(".outrider.v1.JobLease.extended_restore")
         .skip_debug([".outrider.v1.TargetCredentials"])
         .compile_fds(descriptors)?;
     Ok(())

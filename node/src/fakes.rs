@@ -329,7 +329,7 @@ impl Coordinator for MemoryCoordinator {
         &self,
         _request: FoldClaimsRequest,
     ) -> Result<FoldClaimsReply, CoordinatorError> {
-        // Like an older coordinator: the claims are not folded.
+        // The claims stay unfolded.
         Ok(FoldClaimsReply::default())
     }
 

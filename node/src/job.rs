@@ -29,6 +29,9 @@ use crate::pipeline::{PipelineLimits, StatsSnapshot, WorkerPool};
 use crate::store::ChunkStore;
 use crate::stream::{StreamAnswer, StreamSources};
 
+/// Phase of a restore whose VM runs from the recovery point.
+pub(crate) const RUNS_FROM_POINT: &str = "copying disks while the VM runs";
+
 /// Everything that a job works with.
 #[derive(Clone)]
 pub struct JobContext {

@@ -172,7 +172,7 @@ async fn restore_point(
 ) -> JobOutcome {
     let mut request = request.clone();
     if message.attempt > 1 {
-        // The VM of an instant recovery may be running from the files that an older agent has named.
+        // The VM of an instant recovery may be running from files with numbered names.
         match location::begun_by(context, &request).await {
             Ok(Some((_, progress))) if !progress.keeps_disk_names => {
                 request.disk_names = DiskNames::Numbered;

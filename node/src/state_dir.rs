@@ -38,8 +38,8 @@ impl Config {
         self.state_dir.clone().unwrap_or_else(|| self.default_state_dir())
     }
 
-    /// The folder that has the standbys' records now. A command beside the agent must not move them:
-    /// the agent may be of a release that keeps them in `scratch_dir`.
+    /// The folder that has the standbys' records now. Only the agent moves them, at its start, so
+    /// a command beside it may still find them in a former folder.
     #[must_use]
     pub fn standby_state_dir(&self) -> PathBuf {
         let mut folders = [self.state_dir()].into_iter().chain(self.former_state_dirs());

@@ -201,7 +201,6 @@ impl StreamSources {
                 answer.send(Ok(StoredStream { job_id, point_id, read_bytes: 0, sent_bytes: 0 }));
             return Ok((reply.job_id, answered));
         }
-        let entry = entry.filter(|_| reply.keeps_log);
         let wal_file = (!name.is_empty()).then_some(WalUpload { name, entry, id, reply });
         pushed.insert(job_id.clone(), PushedStream { input, wal_file, answer });
         Ok((job_id, answered))

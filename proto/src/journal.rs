@@ -15,13 +15,11 @@ use crate::wire::{DecodeError, Put, Reader};
 
 /// Version of the sealed body when no ranges of the disks are excluded.
 pub const JOURNAL_VERSION: u16 = 1;
-/// Version of a [`JournalStart`] that is followed by [`JournalStart::excluded`]. An older release
-/// treats such a journal as not started and starts over, which is required.
+/// Version of a [`JournalStart`] that is followed by [`JournalStart::excluded`].
 const VERSION_WITH_EXCLUDED: u16 = 2;
-/// Version of a [`JournalEntry::Layers`]. An older release skips the entry and the leaves that
-/// belong to it. It then reads the checkpoints again, or does not keep them.
+/// Version of a [`JournalEntry::Layers`].
 const VERSION_OF_LAYERS: u16 = 3;
-/// Version of a [`JournalEntry::Histories`]. An older release skips the entry.
+/// Version of a [`JournalEntry::Histories`].
 const VERSION_OF_HISTORIES: u16 = 4;
 
 /// One entry.
@@ -114,8 +112,8 @@ pub struct JournalStart {
     /// Empty if no disk has any (version 1), otherwise one list per disk.
     #[serde(skip)]
     pub excluded: Vec<Vec<(u64, u64)>>,
-    /// Disks of the VM that the checkpoint lacks. They follow `excluded`, where version 0.1.0
-    /// ignores them.
+    /// Disks of the VM that the checkpoint lacks. They follow `excluded`. Absent in journals of
+    /// 0.1.0.
     #[serde(skip)]
     pub omitted: Vec<OmittedDisk>,
 }

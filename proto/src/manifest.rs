@@ -81,8 +81,8 @@ pub struct Manifest {
     /// The user checkpoints of the VM (section 2).
     #[serde(skip)]
     pub tree: CheckpointTree,
-    /// Disks of the VM that the point lacks (section 6). Version 0.1.0 names them only in the
-    /// reasons: see [`OmittedDisk::resolve`].
+    /// Disks of the VM that the point lacks (section 6). Manifests of 0.1.0 name them only in
+    /// the reasons: see [`OmittedDisk::resolve`].
     #[serde(skip)]
     pub omitted: Vec<OmittedDisk>,
     /// What the point holds (section 7).

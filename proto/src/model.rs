@@ -7,7 +7,6 @@ mod capabilities;
 mod disks;
 pub mod legacy;
 mod omitted;
-mod work;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -26,26 +25,8 @@ use crate::seal::{DomainKeys, Key32};
 /// Default period within which incremental backups compare every allocated byte with its source.
 pub const DEFAULT_COMPARE_WITHIN_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// Phase of a restore whose VM runs from the recovery point.
-pub const RUNS_FROM_POINT: &str = "copying disks while the VM runs";
 /// The last phase, in which an attempt only reports its outcome.
 pub const FINISHING: &str = "finishing";
-
-impl rpc::JobProgress {
-    /// Whether the restored VM runs from the recovery point, whichever release sent the message.
-    #[must_use]
-    pub fn is_running_from_point(&self) -> bool {
-        self.runs_from_point || self.phase == legacy::RUNS_FROM_POINT_PHASE
-    }
-}
-
-impl rpc::Job {
-    /// Whether the restored VM runs from the recovery point, whichever release sent the message.
-    #[must_use]
-    pub fn is_running_from_point(&self) -> bool {
-        self.runs_from_point || self.phase == legacy::RUNS_FROM_POINT_PHASE
-    }
-}
 
 /// A message field with an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -6,8 +6,8 @@
 
 tonic::include_proto!("outrider.v1");
 
-/// Every field, enum value and call of these services, one a line. A test compares it with those of
-/// earlier releases.
+/// Every field, enum value and call of these services, one a line. A test compares it with the
+/// golden files.
 pub const SCHEMA: &str = include_str!(concat!(env!("OUT_DIR"), "/schema.txt"));
 
 /// Calls a macro with the fields of [`JobStats`]. Every type that holds a job's counters is declared

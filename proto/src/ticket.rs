@@ -6,7 +6,7 @@
 //! 72 8 lease epoch · 80 8 not after (Unix ms) · 88 2+n host · then 64 signature over all before it
 //! ```
 //!
-//! Version 2 has 8 bytes of quota after the host. Storage nodes that would not enforce it refuse that version.
+//! Version 2 has 8 bytes of quota after the host.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ impl Operations {
     /// Put root records.
     pub const ROOT: Self = Self(16);
     /// Have the storage node read records before it confirms that they exist, for consistency
-    /// checks. Older storage nodes do not support this.
+    /// checks.
     pub const COMPARE: Self = Self(32);
     /// All operations of a backup. Reading data is not among them.
     pub const BACKUP: Self = Self(1 | 2 | 4 | 16);

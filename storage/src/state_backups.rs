@@ -25,7 +25,7 @@ use crate::set_aside::{aside_paths, set_aside};
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
-/// Subfolder for key records. Older releases remove every file in [`FOLDER`] that they do not know.
+/// Subfolder for key records.
 const KEY_FOLDER: &str = "keys";
 const EXTENSION: &str = "record";
 

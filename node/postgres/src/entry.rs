@@ -208,7 +208,7 @@ impl LogEntry {
         serde_json::from_str(text).ok().filter(Self::is_valid)
     }
 
-    /// What the catalogue shows of a WAL file without an entry, as version 0.3 archives them.
+    /// What the catalogue shows of a WAL file without an entry, such as one in an archive of 0.3.
     #[must_use]
     pub fn of_plain_file(
         (name, size, hash): (&str, u64, &str),

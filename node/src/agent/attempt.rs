@@ -106,12 +106,9 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
 /// Removes what would have let another attempt report the same outcome.
 async fn forget_records(context: &JobContext, message: &rpc::JobLease) {
     match &message.work {
-        Some(
-            Work::Restore(_)
-            | Work::ExtendedRestore(_)
-            | Work::UndoRestore(_)
-            | Work::DiscardRestore(_),
-        ) => restore::host_record::forget(context).await,
+        Some(Work::Restore(_) | Work::UndoRestore(_) | Work::DiscardRestore(_)) => {
+            restore::host_record::forget(context).await
+        }
         Some(Work::Rollback(_)) => {
             if let Ok(vm) = model::vm_key("JobLease", message.vm.as_ref()) {
                 restore::rollback::forget(context, vm.guid).await;
@@ -141,7 +138,7 @@ async fn dispatch(
     }
 
     match (&message.work, restore::RestoreContext::new(context)) {
-        (Some(Work::Backup(work) | Work::ExtendedBackup(work)), _) => {
+        (Some(Work::Backup(work)), _) => {
             backup::run(context, message, vm, work, stats).boxed().await
         }
         (Some(Work::Cleanup(work)), _) => {

@@ -9,7 +9,7 @@ use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
-use outrider_proto::model::{FINISHING, RUNS_FROM_POINT, parse};
+use outrider_proto::model::{FINISHING, parse};
 use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self};
 use outrider_proto::seal::{DomainKeys, Sealer};
@@ -22,7 +22,7 @@ use crate::backup;
 use crate::hooks::HookReports;
 use crate::hooks::pending::LateHook;
 use crate::job::sources::SourceSet;
-use crate::job::{AttemptProgress, JobContext, JobError};
+use crate::job::{AttemptProgress, JobContext, JobError, RUNS_FROM_POINT};
 use crate::restore::request::RestoreMode;
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
@@ -199,9 +199,7 @@ impl JobTable {
             earlier.push(running.done.clone());
         }
         let checkpointed_vm = match message.work {
-            Some(Work::Backup(_) | Work::ExtendedBackup(_) | Work::Cleanup(_)) => {
-                message.vm.clone()
-            }
+            Some(Work::Backup(_) | Work::Cleanup(_)) => message.vm.clone(),
             _ => None,
         };
         // A VM has one job at a time, so a second one means that the leader has lost the first. Until
@@ -359,7 +357,7 @@ fn context(
     let store = agent.storage.open_long_job(access, Arc::new(folds)).with_keys(sealer.clone());
     let timeout = agent.config.jobs.storage_patience;
     let mut store = RetryingStore::new(Arc::new(store), timeout, lease.clone());
-    if matches!(message.work, Some(Work::Backup(_) | Work::ExtendedBackup(_))) {
+    if matches!(message.work, Some(Work::Backup(_))) {
         store = store.for_backup();
     }
     let restores = message.work.as_ref().is_some_and(is_under_restore_limit);
@@ -373,7 +371,7 @@ fn context(
     let bandwidth = agent.bandwidth.clone();
     let is_urgent = matches!(
         &message.work,
-        Some(Work::Backup(work) | Work::ExtendedBackup(work)) if work.is_urgent
+        Some(Work::Backup(work)) if work.is_urgent
     );
     let store = LimitedStore::new(Arc::new(store), bandwidth, lease.clone(), restores)
         .with_urgency(is_urgent);
@@ -403,17 +401,13 @@ fn context(
 /// point or is failing over would have to wait for the end of a pause.
 fn is_under_restore_limit(work: &Work) -> bool {
     match work {
-        Work::Restore(work) | Work::ExtendedRestore(work) => {
-            RestoreMode::parse(work) != RestoreMode::Instant
-        }
+        Work::Restore(work) => RestoreMode::parse(work) != RestoreMode::Instant,
         Work::Standby(work) => !work.is_urgent,
         Work::Rollback(work) => !work.undo,
         Work::TestRestore(_) | Work::RestoreFiles(_) | Work::RestoreDisk(_) => true,
-        Work::Backup(_)
-        | Work::ExtendedBackup(_)
-        | Work::Cleanup(_)
-        | Work::UndoRestore(_)
-        | Work::DiscardRestore(_) => false,
+        Work::Backup(_) | Work::Cleanup(_) | Work::UndoRestore(_) | Work::DiscardRestore(_) => {
+            false
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 use outrider_hypervisor::orphans::{CheckpointKind, ForeignBitmap, VmArtifacts};
 use outrider_hypervisor::{Inventory, InventoryEvent, ReplicaRole, VmImages, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
-use outrider_proto::model::legacy;
 use outrider_proto::rpc;
 
 use crate::restore::in_place::UnfinishedWrite;
@@ -48,11 +47,6 @@ impl MessageEncoder {
             folders: vm.folders(),
             disk_names: vm.disks.iter().map(|disk| disk_name(&disk.path)).collect(),
             volumes: vm.volumes.clone(),
-            held_back: vm
-                .blocker
-                .as_ref()
-                .map(|blocker| legacy::blocker_text(&blocker.cause, &blocker.remedy))
-                .unwrap_or_default(),
             blocker: vm.blocker.as_ref().map(|blocker| rpc::BackupBlocker {
                 cause: blocker.cause.clone(),
                 remedy: blocker.remedy.clone(),

@@ -12,6 +12,7 @@ use outrider_process::telemetry::host_events;
 use outrider_process::telemetry::observability::Readiness;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::Layout;
+use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self, AgentUp, agent_down, agent_up::What};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -201,7 +202,7 @@ async fn attach(
                         if send(&stream_in, What::Closed(closed)).await.is_err() {
                             return gone();
                         }
-                    } else if jobs.leased(lease.with_plain_work()) {
+                    } else if jobs.leased(with_plain_work(lease)) {
                         // A new lease permits no changes until a heartbeat is answered, so send one
                         // now.
                         next_beat = Instant::now();
@@ -288,6 +289,17 @@ fn accept_layout(agent: &Agent, layout: Option<&rpc::Layout>, newest: &mut Layou
     }
 }
 
+/// A coordinator of 0.6.0 sends some backups and restores in fields of their own.
+fn with_plain_work(mut lease: rpc::JobLease) -> rpc::JobLease {
+    if let Some(backup) = lease.extended_backup.take() {
+        lease.work = Some(Work::Backup(*backup));
+    }
+    if let Some(restore) = lease.extended_restore.take() {
+        lease.work = Some(Work::Restore(*restore));
+    }
+    lease
+}
+
 /// Heartbeats of one stream, with their sending times.
 struct Heartbeats<'a> {
     agent: &'a Agent,
@@ -311,5 +323,29 @@ impl<'a> Heartbeats<'a> {
 
     fn sent(&self, beat: u64) -> Option<Duration> {
         self.sent.iter().find(|(b, _)| *b == beat).map(|(_, at)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_extended_work_of_a_coordinator_of_0_6_becomes_plain_work() {
+        let excluded_disks = vec!["scratch".to_owned()];
+        let backup =
+            rpc::BackupWork { excluded_disks: excluded_disks.clone(), ..Default::default() };
+        let restore = rpc::RestoreWork { excluded_disks, ..Default::default() };
+        let plain = |work| rpc::JobLease { work: Some(work), ..Default::default() };
+
+        let lease =
+            rpc::JobLease { extended_backup: Some(Box::new(backup.clone())), ..Default::default() };
+        assert_eq!(with_plain_work(lease), plain(Work::Backup(backup)));
+
+        let lease = rpc::JobLease {
+            extended_restore: Some(Box::new(restore.clone())),
+            ..Default::default()
+        };
+        assert_eq!(with_plain_work(lease), plain(Work::Restore(restore)));
     }
 }

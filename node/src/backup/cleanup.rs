@@ -63,7 +63,7 @@ pub(crate) async fn run(
 /// Removes what a backup has left at the VM that a restore is to replace. No cleanup job can run
 /// meanwhile, and a later one would not find the VM. A failure must not stop the restore.
 pub(crate) async fn before_replacement(context: &JobContext, message: &rpc::JobLease, vm: VmGuid) {
-    let Some(Work::Restore(work) | Work::ExtendedRestore(work)) = &message.work else { return };
+    let Some(Work::Restore(work)) = &message.work else { return };
     let has_checkpoint = message.duties.iter().any(|task| !task.checkpoint_name.is_empty());
     if !work.overwrite || !has_checkpoint || context.source.local_vm(vm).await.is_err() {
         return;

@@ -85,7 +85,7 @@ pub(crate) async fn after_interruption(
     message: &rpc::JobLease,
     cancelled: bool,
 ) -> Option<LateHook> {
-    let Some(Work::Backup(work) | Work::ExtendedBackup(work)) = &message.work else { return None };
+    let Some(Work::Backup(work)) = &message.work else { return None };
     if work.after_command.is_empty() {
         return None;
     }

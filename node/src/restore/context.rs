@@ -27,7 +27,7 @@ impl Deref for RestoreContext {
     }
 }
 
-/// Coordinators of earlier releases do not check whether a host has one.
+/// The configuration may have changed since the coordinators chose this host.
 pub(crate) fn hypervisor_of<'a>(
     source: &'a Backend,
     host: &str,

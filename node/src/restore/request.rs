@@ -1,7 +1,7 @@
 //! What the coordinator asks a restore to do.
 //!
-//! The wire format has a flag for each feature that a release has added, and some flags change the
-//! meaning of others. They are parsed here, once. No other code of the agent reads them.
+//! The wire format has a flag for each feature, and some flags change the meaning of others. They are
+//! parsed here, once. No other code of the agent reads them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -57,7 +57,7 @@ pub(crate) struct RestoreRequest {
     pub(crate) name: String,
     pub(crate) identity: VmIdentity,
     pub(crate) destination: Destination,
-    /// The volume that the plan names for the disk in each slot. An older coordinator names none.
+    /// The volume that the plan names for the disk in each slot.
     pub(crate) planned_volumes: BTreeMap<String, PathBuf>,
     /// `None`: a VM with the same name or GUID is an obstacle.
     pub(crate) replacement: Option<Replacement>,
@@ -171,7 +171,7 @@ impl RestoreJob {
     pub(crate) fn parse(work: &Work) -> Result<Option<Self>, FieldError> {
         let (action, work) = match work {
             Work::TestRestore(work) if work.read_only => return Self::without_vm(work).map(Some),
-            Work::Restore(work) | Work::ExtendedRestore(work) | Work::TestRestore(work) => {
+            Work::Restore(work) | Work::TestRestore(work) => {
                 let only_removes = work.discard && work.discard_only;
                 (if only_removes { VmAction::RemoveTestVm } else { VmAction::Restore }, work)
             }
@@ -263,7 +263,7 @@ impl RestoreRequest {
         let replacement = Replacement {
             named_vm: parse_optional(MESSAGE, "replace", &work.replace)?,
             keeps_files: work.keep_replaced,
-            // A failback has made its own backup, also under an older coordinator.
+            // A failback has made its own backup. A coordinator of 0.6.0 does not say so.
             stores_way_back: !work.skips_way_back && work.original_manifest_id.is_empty(),
         };
         let planned_volumes = work

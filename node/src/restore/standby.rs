@@ -44,9 +44,6 @@ pub(crate) use self::plan::{missing_hook, preview};
 use self::record::{Phase, RecordFile};
 use crate::job::{JobError, JobOutcome};
 use crate::pipeline::JobCounters;
-use crate::restore::check::guardians;
-use crate::restore::check::inputs::RestoreInputs;
-use crate::restore::request::RestoreRequest;
 use crate::restore::{RestoreContext, RestoreReader};
 
 /// A host, and the right to change its VMs.
@@ -79,21 +76,6 @@ pub(crate) async fn run(
     }
 }
 
-/// A failback by replacement names a point, to check its TPM while the standby still runs.
-async fn check_failback(
-    context: &RestoreContext,
-    reader: &RestoreReader,
-    work: &StandbyWork,
-) -> Result<(), JobError> {
-    let Ok(id) = work.manifest_id.parse() else { return Ok(()) };
-    // The failback itself does not need this point.
-    let Ok(manifest) = super::fetch_manifest(reader, id).await else { return Ok(()) };
-    let (restore, facts) =
-        (RestoreRequest::new(manifest.point, id), context.hypervisor.host_facts().await?);
-    let inputs = RestoreInputs::of(context, reader, &manifest, &restore);
-    guardians::provide(inputs, Some(&context.lease), &facts, false).await?.require().map(drop)
-}
-
 async fn carry_out(
     context: &RestoreContext,
     vm: &VmKey,
@@ -118,7 +100,6 @@ async fn carry_out(
     let hook_warning = missing_hook(&context.commands, &context.host, work).map(|item| item.text);
     match work.action() {
         ShutDown => {
-            Box::pin(check_failback(context, reader, work)).await?;
             host.shut_down(side, options.turn_off, work.keeps_autostart).await?;
             if side != vm.guid {
                 host.watch_for_restart(side).await?;

@@ -91,7 +91,7 @@ async fn ask(
 
     match until_answered(context, || context.coordinator.store_way_back(request.clone())).await {
         Err(JobError::Coordinator(CoordinatorError::Refused { reason, .. })) => {
-            // Those of an older release do not know the call, and give no reason.
+            // Those of 0.6.0 do not know the call, and give no reason.
             let failure = if reason.is_empty() {
                 "the coordinators are of an older release, and have to be upgraded first".to_owned()
             } else {

@@ -251,12 +251,7 @@ impl StreamServer {
                 rpc::OpenStreamRequest { name: name.to_owned(), has_command, ..request.clone() };
             async move { StreamsClient::new(channel).open_stream(request).await }
         };
-        match self.leader.call(self.leader_timeout, call).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                Err(Failure::new("the coordinators know no streams: upgrade them"))
-            }
-            reply => Ok(reply?.into_inner()),
-        }
+        Ok(self.leader.call(self.leader_timeout, call).await?.into_inner())
     }
 
     /// Marks the segment of a server that archives beside production. Only the coordinators know the
@@ -269,8 +264,7 @@ impl StreamServer {
         }
 
         let log = LogEntry::Run(run.clone()).to_json();
-        // Older coordinators take this for a file, and must not refuse it as a conflict.
-        let request = rpc::OpenStreamRequest { log, may_fork: true, ..Default::default() };
+        let request = rpc::OpenStreamRequest { log, ..Default::default() };
         match self.open(name, request).await {
             Err(refusal) if refusal.code.as_deref() == Some(error_code::STREAM_FAILED.code) => {
                 run.is_beside = true;
@@ -356,9 +350,7 @@ impl StreamServer {
             write_frames(to, access.text.as_bytes()).await.map_err(Failure::of)?;
             return Ok(Some(String::new()));
         }
-        if !request.log_query.is_empty() {
-            return Err(Failure::new("the coordinators know no recovery windows: upgrade them"));
-        }
+
         let Agent { storage, fabric, config, .. } = &*self.agent;
         let id: Option<PointId> = access.point.as_ref().and_then(|it| it.point_id.parse().ok());
         let open = self.open_run.lock().take_if(|it| Some(it.0.id) == id);

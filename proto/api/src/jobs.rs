@@ -85,7 +85,7 @@ view! {
         target_name: String,
         instant: bool,
         /// An instant recovery has started the VM, and its disks are not hydrated yet.
-        runs_from_point: bool = job.is_running_from_point(),
+        runs_from_point: bool,
         omitted_disks: Vec<OmittedDisk> = list(&job.omitted_disks()),
         /// Its log, if this job alone was asked for.
         #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -79,7 +79,7 @@ view! {
 }
 
 /// What a change means for the retention of recovery points. The keys are absent if it has no effect
-/// on retention, or if the coordinators run an older release.
+/// on retention.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub struct RetentionEffect {
     /// Points that expire now.

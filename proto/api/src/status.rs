@@ -77,7 +77,7 @@ view! {
         quorum: String,
         /// `survives`, `lost`, or `partial` if the newest backups may be only there.
         data: String,
-        /// `continue` without an operator, `stop`, or `unknown` like the quorum. Empty from 0.3.0.
+        /// `continue` without an operator, `stop`, or `unknown` like the quorum.
         backups: String,
         /// What to change so that the loss does no harm.
         remedies: Vec<String>,

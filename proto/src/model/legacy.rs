@@ -1,7 +1,6 @@
-//! Texts by which earlier versions marked facts that are fields now.
+//! Texts by which stored data of earlier versions marks facts that are fields now.
 //!
-//! They occur in stored data and in messages from those versions, so they are formats: never reword
-//! them. Each is read only as a fallback for its field.
+//! They are formats: never reword them. Each is read only as a fallback for its field.
 
 use crate::ids::VmKey;
 
@@ -10,10 +9,8 @@ pub(super) const OMITTED_DISK_SUFFIX: &str = "it is not part of this recovery po
 /// Start of a recovery point's reason that says why no VM can be created from it.
 pub(crate) const DISKS_ONLY_PREFIX: &str =
     "only the disks of this point can be restored, no VM can be made of it";
-/// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
+/// Points of version 0.1.0 list firmware flash as an omitted disk, with this cause.
 pub const FIRMWARE_REASON: &str = "it is the firmware's memory and not a disk";
-/// Phase of a restore whose VM runs from the recovery point.
-pub(super) const RUNS_FROM_POINT_PHASE: &str = "copying disks while the VM runs";
 /// Start of the message of a backup that was cancelled because its VM is off or gone.
 pub const VM_NOT_THERE_PREFIX: &str = "cancelled by the fabric: VM";
 /// Start of the end of an attempt whose lease was lost.
@@ -72,7 +69,6 @@ mod tests {
         let all = [
             OMITTED_DISK_SUFFIX,
             DISKS_ONLY_PREFIX,
-            RUNS_FROM_POINT_PHASE,
             VM_NOT_THERE_PREFIX,
             LEASE_LOST_PREFIX,
             NO_BASE_AFTER_RECOVERY,

@@ -19,10 +19,10 @@ pub struct OmittedDisk {
 }
 
 impl OmittedDisk {
-    /// A disk whose message also marks it as omitted for coordinators of version 0.1.0.
+    /// `explanation` says why the host cannot capture the disk, and what to do.
     #[must_use]
     pub fn new(slot: &str, path: &str, explanation: &str) -> Self {
-        let message = format!("{explanation}; {}", legacy::OMITTED_DISK_SUFFIX);
+        let message = format!("{explanation}; it is not part of this recovery point");
         Self { slot: slot.to_owned(), path: path.to_owned(), message }
     }
 
@@ -60,23 +60,19 @@ impl From<&rpc::OmittedDisk> for OmittedDisk {
     }
 }
 
-fn resolve(recorded: &[rpc::OmittedDisk], reasons: &[String]) -> Vec<OmittedDisk> {
-    OmittedDisk::resolve(&recorded.iter().map(Into::into).collect::<Vec<_>>(), reasons)
-}
-
 impl rpc::Point {
-    /// The disks that the point lacks, whichever release sent the message.
+    /// The disks that the point lacks.
     #[must_use]
     pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
-        resolve(&self.omitted, &self.reasons)
+        self.omitted.iter().map(Into::into).collect()
     }
 }
 
 impl rpc::Job {
-    /// The disks that the job's point lacks, whichever release sent the message.
+    /// The disks that the job's point lacks.
     #[must_use]
     pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
-        resolve(&self.omitted, &self.reasons)
+        self.omitted.iter().map(Into::into).collect()
     }
 }
 

@@ -96,7 +96,7 @@ pub fn looks_like_bits(text: &str) -> bool {
     number_and_unit(text).is_some_and(|(_, unit)| unit.len() == 2 && unit.ends_with('b'))
 }
 
-/// An exact size in the spelling that every release reads: `20MiB` or `12500kB`.
+/// An exact size in the spelling that is stored: `20MiB` or `12500kB`.
 #[must_use]
 pub fn stored_size(bytes: u64) -> String {
     let fitting = UNITS.into_iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit));

@@ -114,7 +114,7 @@ impl rpc::Point {
         self.disks_only.clone().into()
     }
 
-    /// Why no VM can be created from the point, whichever release sent the message.
+    /// Why no VM can be created from the point.
     #[must_use]
     pub fn vm_obstacle(&self) -> Option<String> {
         self.content().vm_obstacle(&self.reasons).map(str::to_owned)
@@ -129,11 +129,10 @@ impl rpc::Point {
 }
 
 impl rpc::Vm {
-    /// Its kind. Coordinators of version 0.3 state none.
+    /// Its kind. One that this release does not know counts as a VM.
     #[must_use]
     pub fn workload_kind(&self) -> WorkloadKind {
-        let implied = || Some(VmKey::try_from(self.key.as_ref()?).ok()?.implied_kind());
-        WorkloadKind::named(&self.kind).or_else(implied).unwrap_or(WorkloadKind::Vm)
+        WorkloadKind::named(&self.kind).unwrap_or(WorkloadKind::Vm)
     }
 }
 

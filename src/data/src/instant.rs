@@ -244,7 +244,7 @@ fn chosen<'a>(jobs: &'a [rpc::Job], wanted: &str) -> Result<&'a rpc::Job, Comman
 fn show(jobs: &[rpc::Job]) {
     let rows = jobs.iter().map(|job| {
         let read = job.stats.unwrap_or_default().read_bytes;
-        let copied = match (job.is_running_from_point(), job.total_bytes) {
+        let copied = match (job.runs_from_point, job.total_bytes) {
             (true, total) if total > 0 => format!("{} of {}", bytes(read), bytes(total)),
             _ => "-".to_owned(),
         };

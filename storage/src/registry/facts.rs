@@ -19,8 +19,7 @@ pub struct FabricFacts {
     pub layout: Layout,
     /// Public key that verifies tickets.
     pub ticket_key: Option<[u8; 32]>,
-    /// Revoked certificates. They follow the other fields in the file, because older releases wrote
-    /// only those.
+    /// Revoked certificates. They follow the other fields in the file, which may end before them.
     #[serde(skip)]
     pub refused: RevokedCertificates,
 }
@@ -60,11 +59,8 @@ mod tests {
 
     use super::*;
 
-    /// What the earlier release reads and writes.
-    type Earlier = (Layout, Option<[u8; 32]>);
-
     #[test]
-    fn facts_of_this_and_the_earlier_release_open_in_both() {
+    fn facts_open_with_and_without_revoked_certificates() {
         let dir = tempfile::tempdir().expect("a folder");
         let message = rpc::RefusedCertificates {
             members: vec!["operator/ann".into()],
@@ -79,10 +75,8 @@ mod tests {
         facts.save(dir.path()).expect("saved");
         let loaded = FabricFacts::load(dir.path());
         assert_eq!((loaded.ticket_key, loaded.refused), (Some([7; 32]), refused));
-        let bytes = std::fs::read(dir.path().join(FILE)).expect("read");
-        let earlier: Earlier = postcard::from_bytes(&bytes).expect("it ignores what follows");
-        assert_eq!(earlier.1, Some([7; 32]));
-        let bytes = postcard::to_stdvec(&earlier).expect("encoded");
+
+        let bytes = postcard::to_stdvec(&(Layout::default(), Some([7_u8; 32]))).expect("encoded");
         std::fs::write(dir.path().join(FILE), bytes).expect("written");
         let loaded = FabricFacts::load(dir.path());
         assert_eq!(

@@ -23,7 +23,7 @@ pub(super) fn open(
     let mut is_stale = false;
     let (named, db) = open_or_replace(&dir.join(FOLDER), |dir| {
         let db = sled::Config::new().path(dir).cache_capacity(cache).open()?;
-        // Release 0.1 keeps its chunk index here, and changes segments without updating any other.
+        // A data folder of 0.1 has its chunk index here. Any other index beside it is stale.
         is_stale = db.drop_tree("chunks")?;
         Ok((NamedTable::open(&db)?, db))
     })?;

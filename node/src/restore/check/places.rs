@@ -1,5 +1,5 @@
 //! Decides on which volume each disk of a restored VM is written. A disk goes where the plan says.
-//! Without a plan, as from an older coordinator, the host applies the planner's rule itself.
+//! If the plan names no volume that this host has, the host applies the planner's rule itself.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn in_place_each_disk_returns_to_its_volume_whatever_an_older_plan_names() {
+    fn in_place_each_disk_returns_to_its_volume_if_the_plan_has_no_places() {
         let host = Host::new();
         let work = RestoreWork { volume: host.path("roomy"), ..RestoreWork::default() };
         assert_eq!(host.place(&work, Predecessor::Replaced(&host.vm)), ["full", "roomy"]);

@@ -37,7 +37,7 @@ pub(crate) struct StagedWrite {
     pub(crate) log: PathBuf,
     /// 0: nothing differs, and there need not be a log.
     pub(crate) log_bytes: u64,
-    /// Empty for the logs of standbys that 0.6.0 has written.
+    /// Empty in the records of standbys up to 0.6.0.
     pub(crate) log_checksum: String,
     /// Of the key that encrypts the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -49,11 +49,11 @@ pub(crate) struct ProgressFile {
     /// By slot, the paths to which the disks return if they can.
     #[serde(default)]
     pub(crate) former_paths: BTreeMap<String, PathBuf>,
-    /// Whether the disk files have their names of the recovery point. Older agents number them.
+    /// Whether the disk files have their names of the recovery point. Otherwise they are numbered.
     #[serde(default)]
     pub(crate) keeps_disk_names: bool,
-    /// All files that the restore writes, relative to the folder if they are in it. `None`: an agent of
-    /// an older release began, which did not record them.
+    /// All files that the restore writes, relative to the folder if they are in it. `None`: the file
+    /// lists only `disks` and `unfinished`.
     #[serde(default)]
     pub(crate) writes: Option<Vec<PathBuf>>,
     /// The disk file that is being written.
@@ -88,7 +88,7 @@ pub(crate) struct ProgressFile {
     #[serde(default)]
     #[serde(rename = "filled")]
     pub(crate) hydrated: bool,
-    /// `None`: a test restore, or an agent of an older release. No other job uses such disks.
+    /// `None`: a test restore, or a file without this key. No other job uses such disks.
     #[serde(default)]
     pub(crate) origin: Option<RestoreOrigin>,
     /// The failed cluster role of the lost VM that is restored. Set before that role is removed.
@@ -164,8 +164,8 @@ pub(crate) struct ReplacedVm {
     /// Those of its disk files that are excluded from backups, which the restored VM gets.
     #[serde(default)]
     pub(crate) reattach: Vec<PathBuf>,
-    /// The disks that no recovery point can hold, which the restored VM gets, too. `None`: an agent of
-    /// an older release has removed the VM.
+    /// The disks that no recovery point can hold, which the restored VM gets, too. `None`: they
+    /// were not recorded before the VM was removed.
     #[serde(default)]
     pub(crate) shared_disks: Option<Vec<SharedDisk>>,
     #[serde(default)]
@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_progress_file_of_an_older_agent_has_all_disks_in_its_own_folder() {
+    fn a_progress_file_without_disk_folders_has_all_disks_in_its_own_folder() {
         let written = ProgressFile::new(JobId::random(), PointId::random());
         let mut older = serde_json::to_value(&written).expect("JSON");
         older.as_object_mut().and_then(|keys| keys.remove("disk_folders")).expect("a key");

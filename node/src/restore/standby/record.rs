@@ -107,7 +107,7 @@ pub(super) struct StandbyDisk {
     /// What a committed update has yet to write into it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) write: Option<StagedWrite>,
-    /// The same as 0.6.0 has recorded it: a log below the standby's folder, and its length in bytes.
+    /// The same in records up to 0.6.0: a log below the standby's folder, and its length in bytes.
     #[serde(default, rename = "redo", skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_log: Option<(PathBuf, u64)>,
     /// During an update: by how much the file is too small for that log.

@@ -11,12 +11,11 @@ use outrider_hypervisor::{ExportedDisk, Hypervisor, HypervisorError, InstantReco
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::record::Record;
 use outrider_proto::restore_space::SpaceShortage;
 use outrider_repository::{BackendError, ReadBackend};
 
-use crate::job::JobError;
+use crate::job::{JobError, RUNS_FROM_POINT};
 use crate::pipeline::JobCounters;
 use crate::restore::VmRestore;
 use crate::restore::request::RestoreRequest;

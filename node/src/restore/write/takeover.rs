@@ -194,11 +194,7 @@ impl VmRestore<'_> {
     async fn send_offer(&self, mut request: OfferRestoreRequest) -> Result<(), JobError> {
         request.replaces = self.target.replaces.map(|vm| vm.to_string()).unwrap_or_default();
 
-        match offer(self.context, request).await {
-            // Coordinators of an older release know no offers.
-            Err(JobError::Coordinator(CoordinatorError::Refused { .. })) => Ok(()),
-            answer => answer,
-        }
+        offer(self.context, request).await
     }
 }
 
@@ -216,7 +212,7 @@ async fn pause_on_move(context: &JobContext, pause: &Pause) -> Infallible {
     }
 }
 
-/// What the coordinators know about the restore. Those of an older release know nothing.
+/// What the coordinators know about the restore.
 pub(crate) async fn status(context: &JobContext) -> Result<RestoreStatus, JobError> {
     ask(context, Vec::new()).await
 }

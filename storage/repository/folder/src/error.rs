@@ -40,11 +40,6 @@ pub enum FolderError {
         /// The entry's file.
         path: PathBuf,
     },
-    /// The coordinators sent no wrapped keys.
-    #[error(
-        "the coordinators are older than this command and do not hand out the sealed keys that a copy needs"
-    )]
-    OldCoordinators,
     /// The entry of a point has no usable keys.
     #[error("the keys of recovery point {point} in {} are damaged; copy the point again", dir.display())]
     NoKeys {
@@ -96,7 +91,6 @@ impl FolderError {
                 "Use a folder for each fabric, and the recovery kit that belongs to it."
             }
             Self::NewerFormat { .. } => "Use that release.",
-            Self::OldCoordinators => "Update the coordinators.",
             _ => return None,
         })
     }

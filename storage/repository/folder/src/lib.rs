@@ -163,7 +163,9 @@ impl FolderRepository {
     ) -> Result<CopyStats, FolderError> {
         let point = model::required("ReadAccessReply", "point", access.point.as_ref())?;
         if access.wrapped_keys.is_empty() {
-            return Err(FolderError::OldCoordinators);
+            let reason = "is missing".to_owned();
+            let field = "wrapped_keys";
+            return Err(model::FieldError { message: "ReadAccessReply", field, reason }.into());
         }
         let entry = PointEntry::new(self.fabric, point, &access.wrapped_keys)?;
         let stats = copy_point(source, &*self.backend, check).await?;
@@ -172,7 +174,7 @@ impl FolderRepository {
     }
 
     /// Brings the entries of earlier copies up to date with the fabric's list of a VM's points. Their
-    /// commit numbers are missing if an older release wrote them, and change when coordinators are
+    /// commit numbers are missing in entries of 0.1.0, and change when coordinators are
     /// recovered; their VM changes when another one inherits its history; they may turn suspect.
     ///
     /// # Errors

@@ -19,9 +19,9 @@ use crate::format::Digest;
 use crate::sightings::Sightings;
 
 const FACTS_FILE: &str = "facts-2";
-/// Written by version 0.2.0, which kept damage nowhere else.
+/// The facts in a cache of 0.2.0. They are its only record of damage.
 const LEGACY_FACTS_FILE: &str = "facts-1";
-/// Apart from the other facts, which releases up to 0.4.0 read and write without these.
+/// Absent in caches up to 0.4.0.
 const SIGHTINGS_FILE: &str = "sightings-1";
 const OBJECTS_DIR: &str = "objects";
 

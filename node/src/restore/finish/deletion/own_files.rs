@@ -24,7 +24,7 @@ const DISK_EXTENSIONS: [&str; 7] = ["vhdx", "vhd", "qcow2", "raw", "img", "vmdk"
 /// # Errors
 /// A file could not be removed. The progress file is still there, so this can be repeated.
 pub(crate) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, JobError> {
-    // An older release recorded only the disks.
+    // A progress file without `writes` lists only the disks.
     let disks = progress.disks.iter().chain(progress.unfinished.iter().map(|disk| &disk.name));
     let disks = disks.map(|name| Path::new(DISKS_FOLDER).join(name));
     for file in progress.writes.iter().flatten().cloned().chain(disks) {
