@@ -3,6 +3,7 @@
 //! The coordinators keep the secret sealed with the fabric's key-encryption key, so that a stolen
 //! data folder does not give away the second factor, too.
 
+use data_encoding::BASE32_NOPAD;
 use outrider_coordinator::ActiveKek;
 use outrider_process::io::text::url_encoded;
 use outrider_process::secret::Secret;
@@ -18,34 +19,15 @@ const STEP_SECONDS: u64 = 30;
 /// Number of steps by which the clocks of a phone and the coordinator may differ.
 const MAX_SKEW_STEPS: u64 = 1;
 const DIGITS: u32 = 6;
-const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 /// A new secret, in the Base32 form that apps take.
 pub(crate) fn new_secret() -> String {
-    let secret = Secret::<SECRET_BYTES>::random();
-    // 20 bytes are 32 letters of 5 bits, without padding.
-    let letters = secret.expose().chunks(5).flat_map(|five| {
-        let bits = five.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte));
-        (0..8).rev().map(move |n| char::from(BASE32[(bits >> (5 * n) & 31) as usize]))
-    });
-    letters.collect()
+    BASE32_NOPAD.encode(Secret::<SECRET_BYTES>::random().expose())
 }
 
 /// The bytes of a secret. `None` if it is not one of [`new_secret`].
 fn bytes_of(secret: &str) -> Option<Vec<u8>> {
-    if secret.len() != SECRET_BYTES * 8 / 5 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(SECRET_BYTES);
-    for eight in secret.as_bytes().chunks(8) {
-        let mut bits = 0u64;
-        for letter in eight {
-            let value = BASE32.iter().position(|known| known == letter)?;
-            bits = bits << 5 | value as u64;
-        }
-        bytes.extend_from_slice(&bits.to_be_bytes()[3..]);
-    }
-    Some(bytes)
+    BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|bytes| bytes.len() == SECRET_BYTES)
 }
 
 /// The code of a step (RFC 4226, section 5.3).
@@ -121,6 +103,9 @@ mod tests {
         }
         let text = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
         assert_eq!(bytes_of(text).as_deref(), Some(&secret[..]));
+        for other in [&text.to_lowercase(), &format!("{text}="), &text.repeat(2), &text[..24]] {
+            assert_eq!(bytes_of(other), None, "{other}");
+        }
     }
 
     #[test]
