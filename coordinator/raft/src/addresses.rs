@@ -54,7 +54,7 @@ impl Member {
 
         for address in candidates {
             let answer = peers::ask(self.network(), &address).await;
-            if matches!(answer, Ok(Some(facts)) if facts.id == id) {
+            if matches!(answer, Ok(facts) if facts.id == id) {
                 tracing::info!(
                     id,
                     from = silent,

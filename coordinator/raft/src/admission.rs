@@ -34,8 +34,7 @@ use crate::memory::{AcknowledgedPosition, PeerAcknowledgements};
 use crate::replica::Replica;
 use crate::{LogId, frame};
 
-/// What a member reports about itself and others. Members of other releases send and read fewer
-/// fields.
+/// What a member reports about itself and others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberKnowledge {
     /// The latest term that the member has seen.
@@ -45,16 +44,9 @@ pub(super) struct MemberKnowledge {
     /// False if the member has lost what it once knew, or has just started a new database.
     pub(super) remembers: bool,
     /// False until the member knows whether it was rolled back.
-    #[serde(default = "settled")]
     pub(super) settled: bool,
     /// What the member knows others to have acknowledged.
-    #[serde(default)]
     pub(super) others: BTreeMap<u64, AcknowledgedPosition>,
-}
-
-/// The default for members of releases without this check.
-fn settled() -> bool {
-    true
 }
 
 impl MemberKnowledge {
@@ -539,13 +531,6 @@ mod tests {
             assert_eq!(forgotten(2, &holds, &others).is_some(), expected, "{why}");
             assert_eq!(forgotten(3, &holds, &others), None, "another member's");
         }
-    }
-
-    #[test]
-    fn members_of_the_release_before_are_understood() {
-        let reported =
-            serde_json::from_str::<MemberKnowledge>(r#"{"term":3,"last_log":7,"remembers":true}"#);
-        assert_eq!(reported.expect("understood"), known(3, Some(7), true));
     }
 
     #[tokio::test]

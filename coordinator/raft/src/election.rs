@@ -14,6 +14,7 @@ use openraft::Vote;
 
 use crate::health::{DiskWait, MIN_SLOW_MS, millis};
 use crate::member::Member;
+use crate::outdated::can_read;
 use crate::peers;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -165,7 +166,11 @@ impl Member {
             };
 
             let Ok(Ok(facts)) = answer else { continue };
-            let health = facts.and_then(|facts| facts.health).unwrap_or_default();
+            if !can_read(facts.level, self.reached_level()) {
+                continue;
+            }
+
+            let health = facts.health.unwrap_or_default();
             if may_defer && health.disk_wait.is_some_and(|wait| self.is_excused(wait)) {
                 return PreVote::Deferred;
             }

@@ -48,9 +48,7 @@ pub struct HealthReport {
     pub has_leader: bool,
     /// Time for a durable write to the log.
     pub flush_ms: u64,
-    /// Older releases do not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub flushes: Option<FlushHistory>,
+    pub flushes: FlushHistory,
     /// Set while its disk keeps a leader or a candidate from sending.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_wait: Option<DiskWait>,
@@ -86,15 +84,6 @@ pub struct DiskWait {
     pub term: u64,
     /// The age of the running flush.
     pub flush_ms: u64,
-}
-
-impl HealthReport {
-    fn history(&self) -> FlushHistory {
-        let flush_ms = self.flush_ms;
-        let even =
-            FlushHistory { steady_ms: flush_ms, slowest_ms: flush_ms, recurring_ms: flush_ms };
-        self.flushes.unwrap_or(even)
-    }
 }
 
 impl FlushHistory {
@@ -135,7 +124,7 @@ impl Member {
         HealthReport {
             has_leader: hears_leader || health.last_leadership_check.is_some_and(is_recent),
             flush_ms: millis(flushes.latency(now)),
-            flushes: Some(FlushHistory::of(&flushes, now)),
+            flushes: FlushHistory::of(&flushes, now),
             disk_wait,
             lag_ms: millis(health.pauses.latency(now).saturating_sub(CHECK_INTERVAL)),
             storage_path: health.storage_path.map(|(works, since)| (works, millis(now - since))),

@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use outrider_process::identity::Identity;
 use outrider_process::runtime::blocking;
-use outrider_proto::rpc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{AdmissionVerdict, MemberKnowledge, Participation, forgotten, judge};
 use crate::member::{Member, StartError};
 use crate::network;
-use crate::network::VERSION;
 use crate::store::decode;
 
 /// Interval between two rounds of questions, and between two checks of what was applied.
@@ -217,7 +215,7 @@ impl Inquiry<'_> {
 
 async fn ask(identity: &Identity, address: &str) -> Option<MemberKnowledge> {
     let mut client = network::client(identity, address).ok()?;
-    let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
+    let mut question = network::request(Vec::new());
     question.set_timeout(RESPONSE_TIMEOUT);
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.standing(question)).await {
         Ok(Ok(answer)) => decode(&answer.into_inner().body).ok(),

@@ -76,14 +76,13 @@ enum DiscoveryResult {
     Outside,
 }
 
-/// Draws the conclusion from the answers. `listed`: the coordinators in the file. `answers`: `None`
-/// for a release without the question. Pure.
+/// Draws the conclusion from the answers. `listed`: the coordinators in the file. Pure.
 fn find(
     id: u64,
     listed: &BTreeMap<u64, String>,
-    answers: &BTreeMap<u64, Option<MemberFacts>>,
+    answers: &BTreeMap<u64, MemberFacts>,
 ) -> DiscoveryResult {
-    let rolls = answers.values().flatten().map(|facts| &facts.membership);
+    let rolls = answers.values().map(|facts| &facts.membership);
     let latest = rolls.filter(|roll| !roll.members.is_empty()).max_by_key(|roll| roll.at);
     let Some(roll) = latest else {
         let others = listed.keys().filter(|other| **other != id);
@@ -160,7 +159,7 @@ impl Member {
             let asked = others.map(async |(id, address)| {
                 Some((*id, peers::ask(self.network(), address).await.ok()?))
             });
-            let answers: BTreeMap<u64, Option<MemberFacts>> = tokio::select! {
+            let answers: BTreeMap<u64, MemberFacts> = tokio::select! {
                 () = stop.cancelled() => return Ok(known),
                 answers = futures::future::join_all(asked) => answers.into_iter().flatten().collect(),
             };
@@ -191,7 +190,7 @@ impl Member {
                 }
                 DiscoveryResult::NotYet => {}
             }
-            for facts in answers.into_values().flatten() {
+            for facts in answers.into_values() {
                 known.extend(facts.membership.members);
             }
             tokio::select! {
@@ -266,12 +265,12 @@ mod tests {
         ids.iter().map(|id| (*id, format!("a:{id}"))).collect()
     }
 
-    fn says(voters: &[u64], listens: &[u64], index: u64) -> Option<MemberFacts> {
+    fn says(voters: &[u64], listens: &[u64], index: u64) -> MemberFacts {
         let leader = openraft::CommittedLeaderId::new(1, 1);
         let members: Vec<u64> = voters.iter().chain(listens).copied().collect();
         let at = (!members.is_empty()).then(|| openraft::LogId::new(leader, index));
         let roll = MembershipView { at, voters: voters.to_vec(), members: listed(&members) };
-        Some(MemberFacts { membership: roll, ..MemberFacts::default() })
+        MemberFacts { membership: roll, ..MemberFacts::default() }
     }
 
     #[test]
@@ -281,12 +280,6 @@ mod tests {
         assert_eq!(find(1, &file, &answers), DiscoveryResult::NotYet);
         answers.insert(3, says(&[], &[], 0));
         assert_eq!(find(1, &file, &answers), DiscoveryResult::New);
-        answers.insert(3, None);
-        assert_eq!(
-            find(1, &file, &answers),
-            DiscoveryResult::New,
-            "an older release is asked in the older way"
-        );
         assert_eq!(find(1, &listed(&[1]), &BTreeMap::new()), DiscoveryResult::New);
     }
 

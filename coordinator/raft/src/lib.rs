@@ -24,6 +24,7 @@ mod member;
 mod membership;
 mod memory;
 mod network;
+mod outdated;
 pub mod peers;
 mod readiness;
 mod replica;
@@ -47,11 +48,13 @@ pub use joining::settle;
 pub use log::replay::LogCorruption;
 pub use member::{Member, MemberSetup, ProposeError, RaftTimes, StartError};
 pub use membership::MembershipError;
+pub use outdated::Outdated;
 use outrider_state::{Command, Outcome};
 pub use peers::PeerView;
 pub use replica::{AppliedState, Replica, assert_not_reading};
 pub use service::RaftService;
 pub use store::{RaftStore, RaftStoreError};
+pub use upgrade::raise_to_floor;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

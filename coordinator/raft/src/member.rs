@@ -224,7 +224,7 @@ impl Member {
         };
         let own_address =
             listed.get(&id).map(|address| OwnAddress { id, address: address.clone() });
-        let network = RaftNetworkPool::new(identity, own_address);
+        let network = RaftNetworkPool::new(identity, own_address, store.replica.clone());
         let snapshots = store.machine.snapshots();
         let raft = Raft::new(id, config, network.clone(), store.log.clone(), store.machine)
             .await
@@ -445,11 +445,14 @@ impl Member {
     /// The proposal continues when the future is dropped.
     pub async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
         self.may_lead()?;
-        let required = levels::level_of(&change);
-        if required > 0 {
-            let reached = self.replica.read(|state| state.members.level);
-            upgrade::check(required, reached, &self.views())?;
+        self.require_floor()?;
+        if !self.replica.read(|state| state.members.knows(&change)) {
+            upgrade::check(levels::level_of(&change), &self.views())?;
         }
+        self.write(change).await
+    }
+
+    pub(super) async fn write(&self, change: Change) -> Result<Outcome, ProposeError> {
         let command = Command { at_ms: self.clock.unix_millis(), change };
         let written = self.within(QUORUM_TIMEOUT, self.raft.client_write(command)).await;
         match written.ok_or(ProposeError::NoMajority)? {
@@ -466,8 +469,8 @@ impl Member {
         }
     }
 
-    /// Confirms with a round to a quorum that this member leads and that its state is current.
-    /// Returns the term.
+    /// Confirms with a round to a quorum that this member leads and that its state is current and
+    /// at least at level [`levels::FLOOR`]. Returns the term.
     ///
     /// Callers within `LEADERSHIP_CHECK_TTL` of a check's start share it, and so do callers that asked
     /// before it started. So even with distant members, no caller waits for more than two rounds.
@@ -511,6 +514,7 @@ impl Member {
                             wait.applied_index_at_least(Some(last), "all before the start");
                         applied.await.map_err(|_| ProposeError::NotLeader { leader: None })?;
                     }
+                    self.reach_floor().await?;
                     *check = Some(LeadershipCheck { at, term });
                     self.health().last_leadership_check = Some(Instant::now());
                     return Ok(term);

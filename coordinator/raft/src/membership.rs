@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
-use outrider_proto::rpc;
 use outrider_state::Change;
 use tokio::sync::MutexGuard;
 
 use crate::member::{Member, ProposeError};
-use crate::network::VERSION;
+use crate::network;
+use crate::outdated::can_read;
 use crate::peers;
 use crate::peers::{MemberFacts, MembershipView};
 
@@ -50,9 +50,10 @@ pub enum MembershipError {
     )]
     Unreachable { address: String, why: String },
     #[error(
-        "the coordinator at {address} runs an older release than the fabric; install this release there first"
+        "the coordinator at {address} runs Outrider {release}, which is too old for this fabric; \
+         install this release there first"
     )]
-    Old { address: String },
+    Old { address: String, release: String },
     #[error(
         "the coordinator at {address} is {name} with id {found}, not {id}; add it as {found}, or correct `id` in its configuration"
     )]
@@ -148,13 +149,12 @@ impl Member {
         let _changing = self.begin_change().await?;
         self.end_change().await?;
         let roll = self.membership();
-        let (level, used) =
-            self.replica().read(|state| (state.members.level, state.members.known.clone()));
+        let used = self.replica().read(|state| state.members.known.clone());
         check_new(&roll, &used, id, address)?;
         if roll.voters.contains(&id) {
             return Ok(Vec::new());
         }
-        let facts = self.ask_new(id, address, level).await?;
+        let facts = self.ask_new(id, address).await?;
         if !roll.members.contains_key(&id) {
             if facts.last_log.is_some() {
                 return Err(MembershipError::NotEmpty { address: address.to_owned(), id });
@@ -179,27 +179,21 @@ impl Member {
         }
     }
 
-    async fn ask_new(
-        &self,
-        id: u64,
-        address: &str,
-        level: u32,
-    ) -> Result<MemberFacts, MembershipError> {
+    async fn ask_new(&self, id: u64, address: &str) -> Result<MemberFacts, MembershipError> {
         let address = address.to_owned();
         let facts = match peers::ask(self.network(), &address).await {
-            Ok(Some(facts)) => facts,
-            Ok(None) => return Err(MembershipError::Old { address }),
+            Ok(facts) => facts,
             Err(status) => {
                 let why = status.message().to_owned();
                 return Err(MembershipError::Unreachable { address, why });
             }
         };
+        if !can_read(facts.level, self.reached_level()) {
+            return Err(MembershipError::Old { address, release: facts.release });
+        }
         if facts.id != id {
             let MemberFacts { name, id: found, .. } = facts;
             return Err(MembershipError::Another { address, name, id, found });
-        }
-        if facts.level < level {
-            return Err(MembershipError::Old { address });
         }
         Ok(facts)
     }
@@ -220,7 +214,7 @@ impl Member {
             ));
         }
         match peers::ask(self.network(), address).await {
-            Ok(Some(facts)) if facts.takes_part => None,
+            Ok(facts) if facts.takes_part => None,
             Ok(_) => Some(format!("coordinator {id} has to hear from the others before it votes")),
             Err(_) => Some(format!("coordinator {id} does not answer; start it")),
         }
@@ -253,16 +247,7 @@ impl Member {
             return Err(ProposeError::NotLeader { leader: self.leader_address() }.into());
         }
         let _changing = self.begin_change().await?;
-        match self.know(&roll).await {
-            // The member to remove may be the one that cannot be upgraded any more.
-            Err(MembershipError::Propose(ProposeError::Behind(behind))) => {
-                tracing::warn!(
-                    id,
-                    "the id of a removed coordinator is not kept from being used again: this {behind}"
-                );
-            }
-            known => known?,
-        }
+        self.know(&roll).await?;
         let one = BTreeSet::from([id]);
         if roll.voters.contains(&id) {
             self.change(ChangeMembers::RemoveVoters(one)).await?;
@@ -299,16 +284,13 @@ impl Member {
         }
         let takes_part = |facts: &MemberFacts| facts.takes_part;
         let can = |view: &&peers::PeerView| {
-            view.votes
-                && view.reachable
-                && view.facts.as_ref().is_some_and(takes_part)
-                && !self.is_outdated(view.id)
+            view.votes && view.reachable && view.facts.as_ref().is_some_and(takes_part)
         };
         let Some(target) = fit.iter().find(can) else {
             return Err(match to {
                 Some(id) => MembershipError::Unfit {
                     id,
-                    why: "it does not answer, does not vote, or runs an older release; see `outrider coordinator list`",
+                    why: "it does not answer, does not vote, or is outdated; see `outrider coordinator list`",
                 },
                 None => MembershipError::NobodyElse,
             });
@@ -329,7 +311,7 @@ impl Member {
         // The last request may still be on its way to a distant member.
         tokio::time::sleep(self.handover_pause()).await;
         let mut client = self.network().client(address).ok()?;
-        let question = rpc::RaftMessage { version: VERSION, body: Vec::new() };
+        let question = network::request(Vec::new());
         let asked = tokio::time::timeout(CHANGE_TIMEOUT, client.take_over(question));
         if let Err(status) = asked.await.ok()? {
             tracing::warn!(id, %status, "the other coordinator does not take over");
@@ -412,6 +394,7 @@ impl Member {
         &self,
         change: ChangeMembers<u64, BasicNode>,
     ) -> Result<(), MembershipError> {
+        self.require_floor()?;
         let changed = self.raft().change_membership(change, false);
         let Some(changed) = self.within(CHANGE_TIMEOUT * 2, changed).await else {
             return Err(ProposeError::NoMajority.into());

@@ -3,6 +3,10 @@
 //! Each member has one connection, which all callers share. So a check whether it still leads costs
 //! one round trip and no handshake. Snapshots use a separate connection, so that heartbeats never
 //! wait behind them.
+//!
+//! An outdated member would store entries without the fields that it does not know. So a request is
+//! sent only to a process that has reported its release, and a connection that fails forgets that
+//! report. To Raft, an outdated member is cut off.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,20 +25,26 @@ use outrider_process::identity::Identity;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::raft_client::RaftClient;
 use outrider_proto::rpc::{self};
+use outrider_state::levels::LEVEL;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
 use crate::Types;
 use crate::addresses::{AddressBook, OwnAddress};
 use crate::health::MAX_ALLOWANCE;
+use crate::outdated::Outdated;
+use crate::peers::{self, MemberFacts};
+use crate::replica::Replica;
 use crate::round_trip::RoundTrip;
 use crate::store::{decode, encode};
 
 /// Version of the JSON encoding.
 pub(super) const VERSION: u32 = 1;
+/// The gRPC header in which a request states the level that its sender understands.
+pub(super) const LEVEL_HEADER: &str = "outrider-level";
 /// Largest message, bytes. A snapshot part is 512 KiB, and JSON makes it up to four times as large.
 /// Entries are small.
 pub(super) const MAX_MESSAGE_LEN: usize = 64 << 20;
@@ -54,6 +64,7 @@ pub(crate) struct RaftNetworkPool {
     lines: Arc<Mutex<BTreeMap<String, PeerChannels>>>,
     addresses: AddressBook,
     own_address: Option<OwnAddress>,
+    replica: Replica,
 }
 
 /// The connections to one member. They are established on use, and again after a loss.
@@ -64,11 +75,18 @@ struct PeerChannels {
     round_trip: Arc<Mutex<RoundTrip>>,
     /// Expiry of the certificate used for the connections. A renewed certificate needs new ones.
     certificate: i64,
+    /// The last answer of the process at the other end. `None` if another one may run there now.
+    facts: Option<Arc<MemberFacts>>,
 }
 
 impl RaftNetworkPool {
-    pub(super) fn new(identity: Arc<Identity>, own_address: Option<OwnAddress>) -> Self {
-        Self { identity, lines: Arc::default(), addresses: AddressBook::default(), own_address }
+    pub(super) fn new(
+        identity: Arc<Identity>,
+        own_address: Option<OwnAddress>,
+        replica: Replica,
+    ) -> Self {
+        let addresses = AddressBook::default();
+        Self { identity, lines: Arc::default(), addresses, own_address, replica }
     }
 
     pub(super) fn addresses(&self) -> &AddressBook {
@@ -107,9 +125,53 @@ impl RaftNetworkPool {
                 .max_encoding_message_size(MAX_MESSAGE_LEN)
         };
         let (client, snapshots) = (client(), client());
-        let line = PeerChannels { client, snapshots, round_trip: Arc::default(), certificate };
+        let line = PeerChannels {
+            client,
+            snapshots,
+            round_trip: Arc::default(),
+            certificate,
+            facts: None,
+        };
         lines.insert(address.to_owned(), line.clone());
         Ok(line)
+    }
+
+    /// Records what the process at this address has reported about itself, or its failure to do so.
+    pub(super) fn record_answer(&self, address: &str, answer: &Result<MemberFacts, Status>) {
+        match answer {
+            Ok(facts) => self.set_facts(address, Some(Arc::new(facts.clone()))),
+            Err(status) if is_timeout(status) => {}
+            Err(_) => self.set_facts(address, None),
+        }
+    }
+
+    fn set_facts(&self, address: &str, facts: Option<Arc<MemberFacts>>) {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(line) = lines.get_mut(address) {
+            line.facts = facts;
+        }
+    }
+
+    /// The last answer of the coordinator that has this name in its certificate.
+    pub(super) fn facts_of(&self, name: &str) -> Option<Arc<MemberFacts>> {
+        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = lines.values().filter_map(|line| line.facts.as_ref());
+        answers.filter(|facts| facts.name == name).min_by_key(|facts| facts.level).cloned()
+    }
+
+    /// The connections to member `id`, once it is known that its release can take part.
+    async fn checked_line(&self, id: u64, address: &str) -> Result<PeerChannels, Unreachable> {
+        let line = self.line(address).map_err(|error| Unreachable::new(&error))?;
+        let facts = match &line.facts {
+            Some(facts) => Arc::clone(facts),
+            None => Arc::new(peers::ask(self, address).await.map_err(|e| Unreachable::new(&e))?),
+        };
+
+        let reached = self.replica.read(|state| state.members.level);
+        match Outdated::of_coordinator(id, &facts, reached) {
+            Some(outdated) => Err(Unreachable::new(&outdated)),
+            None => Ok(line),
+        }
     }
 
     /// Records that no answer came over this connection. A connection that seems lost is not used
@@ -122,6 +184,18 @@ impl RaftNetworkPool {
             lines.remove(address);
         }
     }
+}
+
+/// A request to another member, with a body of JSON.
+pub(super) fn request(body: Vec<u8>) -> tonic::Request<rpc::RaftMessage> {
+    let mut request = tonic::Request::new(rpc::RaftMessage { version: VERSION, body });
+    request.metadata_mut().insert(LEVEL_HEADER, LEVEL.into());
+    request
+}
+
+/// The time limit is sent with a request, so either side may notice first that it is over.
+fn is_timeout(status: &Status) -> bool {
+    matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
 }
 
 /// A client for single questions to the member at this address. It connects on use.
@@ -184,10 +258,7 @@ impl PeerConnection {
     {
         let address = self.network.addresses.resolve(self.target, &self.address);
         let PeerChannels { mut client, mut snapshots, round_trip, .. } =
-            match self.network.line(&address) {
-                Ok(line) => line,
-                Err(error) => return Err(Unreachable::new(&error).into()),
-            };
+            self.network.checked_line(self.target, &address).await?;
         let trip = || round_trip.lock().unwrap_or_else(PoisonError::into_inner);
         let wait = match call {
             RaftCall::Append => trip().wait(option.hard_ttl()),
@@ -195,8 +266,7 @@ impl PeerConnection {
             // The parts of a snapshot take longer on a slow line.
             RaftCall::Snapshot => option.hard_ttl(),
         };
-        let message = rpc::RaftMessage { version: VERSION, body: encode(request) };
-        let mut message = tonic::Request::new(message);
+        let mut message = self::request(encode(request));
         message.set_timeout(wait);
         let asked = Instant::now();
         let answer = tokio::time::timeout(wait, async {
@@ -208,17 +278,16 @@ impl PeerConnection {
         });
         let body = match answer.await {
             Ok(Ok(answer)) => answer.into_inner().body,
-            // The time limit is sent with the request, so either side may notice first that it is
-            // over.
-            Ok(Err(status))
-                if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) =>
-            {
+            Ok(Err(status)) if is_timeout(&status) => {
                 self.network.missed(&address, &round_trip);
                 return Err(NetworkError::new(&status).into());
             }
             // openraft backs off when a member is unreachable, so that it does not retry in a tight
             // loop.
-            Ok(Err(status)) => return Err(Unreachable::new(&status).into()),
+            Ok(Err(status)) => {
+                self.network.set_facts(&address, None);
+                return Err(Unreachable::new(&status).into());
+            }
             Err(elapsed) => {
                 self.network.missed(&address, &round_trip);
                 return Err(NetworkError::new(&elapsed).into());

@@ -1,8 +1,7 @@
 //! What this member knows of the others. It asks each one about once a second.
 //!
 //! Raft's safety does not rest on it. It is shown to operators, alarms are derived from it, and
-//! [`outrider_state::levels`] depends on it. A member of a release without this question counts as
-//! reachable, and nothing else is known about it.
+//! [`outrider_state::levels`] depends on it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -20,7 +19,8 @@ use tonic::Code;
 use crate::LogId;
 use crate::health::{HealthReport, Impairment};
 use crate::member::Member;
-use crate::network::{RaftNetworkPool, VERSION};
+use crate::network::{RaftNetworkPool, request};
+use crate::outdated::Outdated;
 use crate::store::{decode, encode};
 
 /// Interval between two rounds of questions.
@@ -28,8 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that does not answer within this time counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a member reports about itself. Fields are added, never renamed or retyped. Fields that an
-/// older release omits have their defaults.
+/// What a member reports about itself. Fields are added, never renamed or retyped.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberFacts {
@@ -63,7 +62,7 @@ pub struct MemberFacts {
     pub free_bytes: Option<u64>,
     /// Whether the member votes and acknowledges without bounds.
     pub takes_part: bool,
-    /// A random number of the process. 0 in releases that do not report it.
+    /// A random number of the process.
     pub process: u64,
     /// Ids of the keys in the member's key file, oldest first.
     pub key_ids: Vec<String>,
@@ -86,10 +85,7 @@ pub struct MemberFacts {
 impl MemberFacts {
     /// Whether another process reports itself as the same member.
     fn is_clone(&self, other: &Self) -> bool {
-        self.id == other.id
-            && other.process != 0
-            && self.process != other.process
-            && other.role != "stopped"
+        self.id == other.id && self.process != other.process && other.role != "stopped"
     }
 }
 
@@ -116,16 +112,17 @@ pub struct PeerView {
     pub member: bool,
     /// Whether the member votes.
     pub votes: bool,
-    /// Whether the member answered the last question.
+    /// Whether the member answered the last question, and is not outdated.
     pub reachable: bool,
+    /// Set while it answers with a release that cannot take part.
+    pub outdated: Option<Outdated>,
     /// Time since the last answer. `None` if it never answered.
     pub heard: Option<Duration>,
     /// Round trip of the last answer.
     pub round_trip: Duration,
     /// The member's wall clock minus this one's, milliseconds; accurate to half a round trip.
     pub clock_offset_ms: i64,
-    /// The last answer. `None` if the member never answered, or its release does not support the
-    /// question.
+    /// The last answer. `None` if the member never answered.
     pub facts: Option<MemberFacts>,
     /// A fault that has lasted for a while.
     pub impairment: Option<Impairment>,
@@ -157,7 +154,7 @@ struct PeerObservation {
     reachable: bool,
     round_trip: Duration,
     clock_offset_ms: i64,
-    facts: Option<MemberFacts>,
+    facts: MemberFacts,
 }
 
 impl MembershipView {
@@ -184,23 +181,26 @@ impl Peers {
     /// The latest membership that any other member reported.
     pub(super) fn latest_membership(&self) -> MembershipView {
         let seen = self.lock();
-        let rolls =
-            seen.values().filter_map(|seen| seen.facts.as_ref()).map(|facts| &facts.membership);
+        let rolls = seen.values().map(|seen| &seen.facts.membership);
         rolls.max_by_key(|roll| roll.at).cloned().unwrap_or_default()
     }
 
-    fn view(&self, id: u64, address: &str, now: Duration) -> PeerView {
+    fn view(&self, id: u64, address: &str, now: Duration, reached: u32) -> PeerView {
         let view = PeerView { id, address: address.to_owned(), ..PeerView::default() };
         let Some(seen) = self.lock().get(&id).filter(|seen| seen.address == address).cloned()
         else {
             return view;
         };
+
+        let outdated =
+            Outdated::of_coordinator(id, &seen.facts, reached).filter(|_| seen.reachable);
         PeerView {
-            reachable: seen.reachable,
+            reachable: seen.reachable && outdated.is_none(),
+            outdated,
             heard: Some(now.saturating_sub(seen.at)),
             round_trip: seen.round_trip,
             clock_offset_ms: seen.clock_offset_ms,
-            facts: seen.facts,
+            facts: Some(seen.facts),
             ..view
         }
     }
@@ -230,7 +230,7 @@ impl Member {
             applied: metrics.last_applied.map(|id| id.index),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             level: levels::LEVEL,
-            reached: self.replica().read(|state| state.members.level),
+            reached: self.reached_level(),
             clock_ms: self.clock().unix_millis(),
             certificate_ends_ms: ends.saturating_mul(1000),
             certificate_ends_soon: identity.validity().expires_soon(unix_now()),
@@ -251,13 +251,6 @@ impl Member {
         self.peers().own_settings.get_or_init(|| settings);
     }
 
-    /// Whether a member's release cannot read all that the log may hold.
-    pub(super) fn is_outdated(&self, id: u64) -> bool {
-        let reached = self.replica().read(|state| state.members.level);
-        let seen = self.peers().lock();
-        seen.get(&id).is_some_and(|seen| seen.facts.as_ref().map_or(0, |it| it.level) < reached)
-    }
-
     /// Sets the zone that this member reports.
     pub fn report_zone(&self, zone: &str) {
         self.peers().own_zone.get_or_init(|| zone.to_owned());
@@ -272,7 +265,7 @@ impl Member {
         if id == self.id() {
             return self.peers().own_address.get().cloned();
         }
-        self.peers().lock().get(&id)?.facts.as_ref().filter(|it| it.id == id)?.advertised.clone()
+        self.peers().lock().get(&id).filter(|seen| seen.facts.id == id)?.facts.advertised.clone()
     }
 
     /// Sets the key ids that this member reports.
@@ -284,7 +277,7 @@ impl Member {
     /// The two would vote and acknowledge for each other. False if nothing answers there.
     pub(super) async fn has_clone(&self, address: &str) -> bool {
         let found = ask(self.network(), address).await;
-        matches!(found, Ok(Some(found)) if self.facts().is_clone(&found))
+        matches!(found, Ok(found) if self.facts().is_clone(&found))
     }
 
     /// All members of the fabric and all coordinators in the configuration file, including this
@@ -301,12 +294,13 @@ impl Member {
                         id: *id,
                         address: address.clone(),
                         reachable: true,
+                        outdated: Outdated::of_coordinator(*id, &own, own.reached),
                         heard: Some(Duration::ZERO),
                         facts: Some(own.clone()),
                         ..PeerView::default()
                     }
                 } else {
-                    self.peers().view(*id, address, now)
+                    self.peers().view(*id, address, now, own.reached)
                 };
                 let member = roll.members.contains_key(id);
                 let impairment = self.impairment(*id);
@@ -361,17 +355,15 @@ impl Member {
         let answer = ask(self.network(), &address).await;
         let at = self.clock().monotonic();
         let round_trip = at.saturating_sub(asked);
-        let has_answered =
-            answer.as_ref().is_ok_and(|facts| facts.as_ref().is_none_or(|facts| facts.id == id));
+        let has_answered = answer.as_ref().is_ok_and(|facts| facts.id == id);
         let mut seen = self.peers().lock();
         match answer {
             Ok(facts) => {
                 let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
-                let offset = facts.as_ref().map_or(0, |facts| {
-                    facts.clock_ms.cast_signed().saturating_sub((asked_ms + half).cast_signed())
-                });
+                let offset =
+                    facts.clock_ms.cast_signed().saturating_sub((asked_ms + half).cast_signed());
                 // A process whose Raft has stopped may still answer while it shuts down.
-                let stopped = facts.as_ref().is_some_and(|facts| facts.role == "stopped");
+                let stopped = facts.role == "stopped";
                 let now = PeerObservation {
                     at,
                     address,
@@ -394,25 +386,31 @@ impl Member {
     }
 }
 
-/// Asks the coordinator at this address for its [`MemberFacts`]. `None` if its release does not support
-/// the question.
+/// Asks the coordinator at this address for its [`MemberFacts`].
 pub(super) async fn ask(
     network: &RaftNetworkPool,
     address: &str,
-) -> Result<Option<MemberFacts>, tonic::Status> {
+) -> Result<MemberFacts, tonic::Status> {
     let unusable = |e: tonic::transport::Error| {
         tonic::Status::invalid_argument(format!("{address:?} cannot be an address: {e}"))
     };
     let mut client = network.client(address).map_err(unusable)?;
-    let body = encode(&network.own_address());
-    let mut question = tonic::Request::new(padded(rpc::RaftMessage { version: VERSION, body }));
+    let mut question = request(encode(&network.own_address())).map(padded);
     question.set_timeout(RESPONSE_TIMEOUT);
-    match tokio::time::timeout(RESPONSE_TIMEOUT, client.observe(question)).await {
-        Ok(Ok(answer)) => Ok(decode(&answer.into_inner().body).ok()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+
+    let facts = match tokio::time::timeout(RESPONSE_TIMEOUT, client.observe(question)).await {
+        Ok(Ok(answer)) => decode(&answer.into_inner().body).map_err(|error| {
+            tonic::Status::internal(format!("its answer cannot be read: {error}"))
+        }),
+        // Only the first builds of 0.1.0 lack the question. Their level 0 has them refused by name.
+        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+            Ok(MemberFacts { release: "0.1.0".to_owned(), ..MemberFacts::default() })
+        }
         Ok(Err(status)) => Err(status),
         Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),
-    }
+    };
+    network.record_answer(address, &facts);
+    facts
 }
 
 /// Makes a message of JSON larger than an Ethernet frame. A link with a wrong MTU carries heartbeats
@@ -433,7 +431,6 @@ mod tests {
         assert!(own.is_clone(&other(2, 8)));
         assert!(!own.is_clone(&other(2, 7)), "itself");
         assert!(!own.is_clone(&other(3, 8)));
-        assert!(!own.is_clone(&other(2, 0)), "an older release");
         let ending = MemberFacts { role: "stopped".into(), ..other(2, 8) };
         assert!(!own.is_clone(&ending), "the process before this one");
     }

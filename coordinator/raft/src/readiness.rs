@@ -47,7 +47,12 @@ impl Member {
                 (raft.current_leader.is_some() && in_contact, raft.running_state.is_ok())
             };
             let takes_part_now = *takes_part.borrow_and_update();
-            let now = judge(works, *place.borrow_and_update(), takes_part_now, led);
+            let mut now = judge(works, *place.borrow_and_update(), takes_part_now, led);
+            if let Readiness::NotReady(why) = &mut now
+                && let Some(outdated) = self.views().into_iter().find_map(|view| view.outdated)
+            {
+                *why = format!("{why}; {outdated}");
+            }
             readiness.send_if_modified(|before| {
                 let differs = *before != now;
                 *before = now;

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::admission::AdmissionRefusal;
 use crate::generation::FormerGeneration;
 use crate::network::VERSION;
+use crate::outdated::{Outdated, can_read};
 use crate::store::{decode, encode};
 use crate::{Member, Types, caller, network};
 
@@ -23,6 +24,12 @@ const MAX_DISK_WAIT: Duration = Duration::from_secs(10);
 /// Serves requests of other members.
 pub struct RaftService {
     member: Member,
+}
+
+enum SenderRelease {
+    Current,
+    Outdated(Outdated),
+    Unknown,
 }
 
 impl RaftService {
@@ -38,12 +45,47 @@ impl RaftService {
         }
         Ok(self.member.raft())
     }
+
+    /// The body of a request that can change this member's vote or log.
+    fn open_order(&self, request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
+        let sender = caller::require(&request, Role::Coordinator)?.name;
+        match self.judge_sender(&sender, &request) {
+            SenderRelease::Current => body(request),
+            SenderRelease::Outdated(why) => Err(outdated(&why)),
+            SenderRelease::Unknown => Err(outdated(&Outdated::of_unknown_coordinator(&sender))),
+        }
+    }
+
+    /// The body of a question. Members ask each other before they know each other's release.
+    fn open_question(&self, request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
+        let sender = caller::require(&request, Role::Coordinator)?.name;
+        match self.judge_sender(&sender, &request) {
+            SenderRelease::Current | SenderRelease::Unknown => body(request),
+            SenderRelease::Outdated(why) => Err(outdated(&why)),
+        }
+    }
+
+    /// Judges by the level that the request states, or else by the sender's last answer.
+    fn judge_sender(&self, name: &str, request: &Request<RaftMessage>) -> SenderRelease {
+        let reached = self.member.reached_level();
+        let header = request.metadata().get(network::LEVEL_HEADER);
+        let stated_level = header.and_then(|value| value.to_str().ok()?.parse().ok());
+        if stated_level.is_some_and(|level| can_read(level, reached)) {
+            return SenderRelease::Current;
+        }
+
+        let Some(facts) = self.member.network().facts_of(name) else {
+            return SenderRelease::Unknown;
+        };
+        Outdated::of_coordinator(facts.id, &facts, reached)
+            .map_or(SenderRelease::Current, SenderRelease::Outdated)
+    }
 }
 
 #[tonic::async_trait]
 impl RaftRpc for RaftService {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let body = open(request)?;
+        let body = self.open_order(request)?;
         let request: AppendEntriesRequest<Types> = parse(&body)?;
         self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
         let admission = self.member.admission();
@@ -62,13 +104,10 @@ impl RaftRpc for RaftService {
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let body = open(request)?;
+        let body = self.open_order(request)?;
         let request: VoteRequest<u64> = parse(&body)?;
         self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
         self.member.admission().votes().map_err(refused)?;
-        if self.member.is_outdated(request.vote.leader_id.node_id) {
-            return Err(Status::failed_precondition("the candidate runs an outdated release"));
-        }
         answer(&self.raft()?.vote(request).await)
     }
 
@@ -76,7 +115,7 @@ impl RaftRpc for RaftService {
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        let body = open(request)?;
+        let body = self.open_order(request)?;
         let request: InstallSnapshotRequest<Types> = parse(&body)?;
         self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
         let admission = self.member.admission();
@@ -90,7 +129,7 @@ impl RaftRpc for RaftService {
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        open(request)?;
+        self.open_question(request)?;
         let metrics = self.member.raft().metrics();
         let known = self.member.admission().known(&metrics.borrow());
         answer(&known)
@@ -100,7 +139,7 @@ impl RaftRpc for RaftService {
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        open(request)?;
+        self.open_order(request)?;
         self.member.take_over().await.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         answer(&())
     }
@@ -109,7 +148,7 @@ impl RaftRpc for RaftService {
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        if let Ok(sender) = decode(&open(request)?) {
+        if let Ok(sender) = decode(&self.open_question(request)?) {
             self.member.network().addresses().note(sender);
         }
         Ok(answer(&self.member.facts())?.map(crate::peers::padded))
@@ -124,8 +163,11 @@ fn refused(why: AdmissionRefusal) -> Status {
     Status::unavailable(why.to_string())
 }
 
-fn open(request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
-    caller::require(&request, Role::Coordinator)?;
+fn outdated(why: &Outdated) -> Status {
+    Status::failed_precondition(why.to_string())
+}
+
+fn body(request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
     let message = request.into_inner();
     if message.version != VERSION {
         return Err(Status::unimplemented(format!(

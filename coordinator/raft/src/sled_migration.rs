@@ -1,22 +1,96 @@
-//! The database of releases that kept Raft in sled (`data_dir/db`). It is read once, when the
-//! folder is migrated to the current log. Afterwards it stays behind as a guard: an older program
-//! finds a format that it refuses instead of an empty folder.
+//! Reads format 1, a sled database in `data_dir/db`, and migrates it to the current log. The emptied
+//! database stays behind as a guard, with a format number that its former program refuses.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use openraft::{BasicNode, SnapshotMeta, Vote};
+use outrider_process::io::disk::Disk;
 use outrider_process::io::fs::{self, FsError};
 use outrider_state::parsing::parse_state;
 use serde::de::DeserializeOwned;
 
-use crate::admission::ReturnBounds;
+use crate::admission::{ReturnBounds, StoredParticipation};
+use crate::log::HardState;
+use crate::log::replay::LogCorruption;
 use crate::replica::AppliedState;
-use crate::store::{FORMAT, decode, encode};
+use crate::store::{
+    FORMAT, FolderState, InitialContent, MARKER, RaftStoreError, create, decode, encode,
+};
 use crate::{Entry, LogId};
 
-/// Folder of the old database in the data folder.
-pub(super) const DIR: &str = "db";
+/// Creates the member's folder from the sled database. Returns the database for [`finish`], or `None`
+/// if it is only a guard.
+pub(super) fn migrate(
+    disk: &Arc<dyn Disk>,
+    data_dir: &Path,
+) -> Result<Option<SledDatabase>, RaftStoreError> {
+    let failed = |error| store_error(data_dir, error);
+    let Some((database, contents)) = read(data_dir).map_err(failed)? else { return Ok(None) };
+    // From here on, the former program would continue with a state that was left behind.
+    database.refuse().map_err(failed)?;
+
+    let SledContents { snapshot, vote, purged, committed, returning } = contents;
+    let content = InitialContent {
+        heard: HardState { vote, purged, highest: purged },
+        committed,
+        snapshot,
+        entries: Some(Box::new(database.entries(purged).map(|entry| entry.map_err(failed)))),
+        kept: returning.map(StoredParticipation::Returning),
+    };
+    create(disk, data_dir, content)?;
+
+    tracing::info!(from = %database.path.display(), "migrated the sled database");
+    Ok(Some(database))
+}
+
+/// Empties the sled database once the member's folder exists. sled releases its lock only some time
+/// after it was closed, so a database that is still open is passed in.
+pub(super) fn finish(data_dir: &Path, opened: Option<SledDatabase>) -> Result<(), RaftStoreError> {
+    let failed = |error| store_error(data_dir, error);
+    let database = match opened {
+        Some(database) => database,
+        None => SledDatabase::open(&data_dir.join(MARKER)).map_err(failed)?,
+    };
+
+    database.refuse().map_err(failed)?;
+    database.clear().map_err(failed)
+}
+
+/// The state in the sled database, with all entries applied. `None` if it is only a guard.
+pub(super) fn inspect(data_dir: &Path) -> Result<Option<FolderState>, RaftStoreError> {
+    let failed = |error| store_error(data_dir, error);
+    let Some((database, contents)) = read(data_dir).map_err(failed)? else { return Ok(None) };
+
+    let mut applied = contents.snapshot.map(|(_, applied)| applied).unwrap_or_default();
+    for entry in database.entries(contents.purged) {
+        let entry = entry.map_err(failed)?;
+        if Some(entry.log_id) > applied.last {
+            applied.apply(entry);
+        }
+    }
+    Ok(Some(FolderState { applied, vote: contents.vote, damage: None }))
+}
+
+fn read(data_dir: &Path) -> Result<Option<(SledDatabase, SledContents)>, SledError> {
+    let database = SledDatabase::open(&data_dir.join(MARKER))?;
+    if database.is_guard()? {
+        return Ok(None);
+    }
+    let contents = database.contents()?;
+    Ok(Some((database, contents)))
+}
+
+fn store_error(data_dir: &Path, error: SledError) -> RaftStoreError {
+    let path = data_dir.join(MARKER);
+    match error {
+        SledError::Fs(error) => error.into(),
+        SledError::Sled(source) => RaftStoreError::Sled { path, source },
+        SledError::Damaged(what) => LogCorruption { path, offset: 0, what }.into(),
+        SledError::Newer(found) => RaftStoreError::Newer { path, found },
+    }
+}
 
 /// Why the old database cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +115,7 @@ impl From<sled::Error> for SledError {
     }
 }
 
-/// An open database of an older release.
+/// An open database of format 1, or a guard.
 pub(super) struct SledDatabase {
     path: PathBuf,
     db: sled::Db,
@@ -51,12 +125,12 @@ pub(super) struct SledDatabase {
 }
 
 /// The contents besides entries.
-pub(super) struct SledContents {
-    pub(super) snapshot: Option<(SnapshotMeta<u64, BasicNode>, AppliedState)>,
-    pub(super) vote: Option<Vote<u64>>,
-    pub(super) purged: Option<LogId>,
-    pub(super) committed: Option<LogId>,
-    pub(super) returning: Option<ReturnBounds>,
+struct SledContents {
+    snapshot: Option<(SnapshotMeta<u64, BasicNode>, AppliedState)>,
+    vote: Option<Vote<u64>>,
+    purged: Option<LogId>,
+    committed: Option<LogId>,
+    returning: Option<ReturnBounds>,
 }
 
 impl SledDatabase {
@@ -86,7 +160,7 @@ impl SledDatabase {
         Ok(format == Some(FORMAT) && empty)
     }
 
-    /// Makes older programs refuse the database. Durable when it returns.
+    /// Makes the program of format 1 refuse the database. Durable when it returns.
     ///
     /// # Errors
     /// [`SledError`].
@@ -99,7 +173,7 @@ impl SledDatabase {
     ///
     /// # Errors
     /// [`SledError`].
-    pub(super) fn contents(&self) -> Result<SledContents, SledError> {
+    fn contents(&self) -> Result<SledContents, SledError> {
         let meta = self.get(&self.snapshot, "meta")?;
         let content = self.snapshot.get("content")?;
         let content = content.map(|json| parse_state(&mut &json[..])).transpose();
@@ -117,10 +191,7 @@ impl SledDatabase {
     }
 
     /// The entries in order, without purged ones.
-    pub(super) fn entries(
-        &self,
-        purged: Option<LogId>,
-    ) -> impl Iterator<Item = Result<Entry, SledError>> {
+    fn entries(&self, purged: Option<LogId>) -> impl Iterator<Item = Result<Entry, SledError>> {
         // Purging marks entries before it removes them, so some may still be there.
         let from = purged.map_or(0, |id| id.index + 1).to_be_bytes();
         self.log.range(from..).values().map(|entry| parse(&entry?))
@@ -130,7 +201,7 @@ impl SledDatabase {
     ///
     /// # Errors
     /// [`SledError`].
-    pub(super) fn clear(&self) -> Result<(), SledError> {
+    fn clear(&self) -> Result<(), SledError> {
         self.log.clear()?;
         self.snapshot.clear()?;
         for key in self.meta.iter().keys() {

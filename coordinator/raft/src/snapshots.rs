@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::{BasicNode, SnapshotMeta};
@@ -65,6 +66,7 @@ pub(super) struct Snapshots {
     dir: PathBuf,
     now: Arc<Mutex<SnapshotState>>,
     coverage: watch::Sender<LogCoverage>,
+    is_closed: Arc<AtomicBool>,
 }
 
 /// How much of the log the durable snapshot replaces.
@@ -81,6 +83,8 @@ pub(super) struct LogCoverage {
 #[derive(Debug)]
 struct SnapshotState {
     current: Option<SnapshotPointer>,
+    /// The level of the state in it; 0 without one.
+    level: u32,
     /// Number of the next file.
     next: u64,
 }
@@ -104,8 +108,10 @@ impl Snapshots {
         let next = numbers(dir)?.into_iter().max().unwrap_or(0) + 1;
         let through = current.as_ref().and_then(|current| Some(current.meta.last_log_id?.index));
         let coverage = watch::Sender::new(LogCoverage { through, ..LogCoverage::default() });
-        let now = Arc::new(Mutex::new(SnapshotState { current, next }));
-        Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now, coverage }, state))
+        let level = state.as_ref().map_or(0, |applied| applied.state.members.level);
+        let now = Arc::new(Mutex::new(SnapshotState { current, level, next }));
+        let is_closed = Arc::default();
+        Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now, coverage, is_closed }, state))
     }
 
     /// Notifies when a snapshot has become durable.
@@ -121,6 +127,18 @@ impl Snapshots {
     /// Bytes of the current snapshot; 0 without one.
     pub(super) fn len(&self) -> u64 {
         self.lock().current.as_ref().map_or(0, |current| current.len)
+    }
+
+    /// The level of the state in the current snapshot; 0 without one.
+    pub(super) fn level(&self) -> u32 {
+        self.lock().level
+    }
+
+    /// Ends the snapshots that are being written. None becomes current after this has returned, so
+    /// the folder may get a new owner.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        drop(self.lock());
     }
 
     /// Removes unfinished files of an earlier process.
@@ -165,7 +183,10 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError`].
     pub(super) fn write(&self, meta: &Meta, applied: &AppliedState) -> Result<File, SnapshotError> {
-        self.store(meta, |content| Ok(write_stored(applied, content).map_err(io::Error::from)?))
+        self.store(meta, |content| {
+            write_stored(applied, content).map_err(io::Error::from)?;
+            Ok(applied.state.members.level)
+        })
     }
 
     /// Stores a snapshot that a leader sent, like [`Self::write`], and returns the state in it.
@@ -193,32 +214,35 @@ impl Snapshots {
                 StoredParticipation::Contradicted.save(&self.dir)?;
                 return Err(SnapshotError::Contradicts);
             }
-            received = Some(state);
-            Ok(())
+            Ok(received.insert(state).state.members.level)
         })?;
         received.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof).into())
     }
 
+    /// `fill` writes the content, and returns the level of the state in it.
     fn store(
         &self,
         meta: &Meta,
-        fill: impl FnOnce(&mut BufWriter<HashingStream<SequentialFile>>) -> Result<(), SnapshotError>,
+        fill: impl FnOnce(&mut BufWriter<HashingStream<SequentialFile>>) -> Result<u32, SnapshotError>,
     ) -> Result<File, SnapshotError> {
+        check_open(&self.is_closed)?;
         let number = {
             let mut now = self.lock();
             now.next += 1;
             now.next - 1
         };
         let new = path(&self.dir, number);
-        let file = HashingStream::new(SequentialFile { file: self.disk.open(&new)?, at: 0 });
+        let is_closed = Arc::clone(&self.is_closed);
+        let file =
+            HashingStream::new(SequentialFile { file: self.disk.open(&new)?, at: 0, is_closed });
         let mut content = BufWriter::with_capacity(BUFFER_LEN, file);
-        let written = fill(&mut content).and_then(|()| {
+        let written = fill(&mut content).and_then(|level| {
             let mut content = content.into_inner().map_err(io::IntoInnerError::into_error)?;
             content.inner.file.sync()?;
-            Ok(content)
+            Ok((content, level))
         });
-        let content = match written {
-            Ok(content) => content,
+        let (content, level) = match written {
+            Ok(written) => written,
             Err(error) => {
                 // Any remains are removed at the next start.
                 let _ = std::fs::remove_file(&new);
@@ -230,6 +254,7 @@ impl Snapshots {
         let hash = content.hasher.finalize().to_hex().to_string();
         let current = SnapshotPointer { number, len: content.len, hash, meta: meta.clone() };
         let mut now = self.lock();
+        check_open(&self.is_closed)?;
         let old = match &now.current {
             Some(newer) if newer.meta.last_log_id > meta.last_log_id => Some(number),
             old => {
@@ -237,6 +262,7 @@ impl Snapshots {
                 self.disk.sync_dir(&self.dir)?;
                 frame::save_on(&*self.disk, &self.dir.join(POINTER_FILE), &current)?;
                 now.current = Some(current);
+                now.level = level;
                 let through = meta.last_log_id.map(|id| id.index);
                 self.coverage.send_modify(|coverage| coverage.through = through);
                 old
@@ -251,6 +277,13 @@ impl Snapshots {
     fn lock(&self) -> MutexGuard<'_, SnapshotState> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn check_open(is_closed: &AtomicBool) -> io::Result<()> {
+    if is_closed.load(Ordering::SeqCst) {
+        return Err(io::Error::other("the coordinator has stopped"));
+    }
+    Ok(())
 }
 
 fn read(dir: &Path, current: &SnapshotPointer) -> Result<AppliedState, SnapshotError> {
@@ -288,10 +321,12 @@ fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
 struct SequentialFile {
     file: Box<dyn DiskFile>,
     at: u64,
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Write for SequentialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        check_open(&self.is_closed)?;
         self.file.write_at(self.at, &[bytes])?;
         self.at += bytes.len() as u64;
         Ok(bytes.len())

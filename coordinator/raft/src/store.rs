@@ -17,21 +17,24 @@ use crate::log::writer::LogWriter;
 use crate::log::{HardState, Record};
 use crate::log_store::LogStore;
 use crate::replica::{AppliedState, Replica};
-use crate::sled_migration::{SledDatabase, SledError};
+use crate::sled_migration::SledDatabase;
 use crate::snapshots::{SnapshotError, Snapshots};
 use crate::state_machine::StateMachine;
 use crate::{Entry, LogId, sled_migration};
 
-/// Format version of what this release stores. Commit 50ea187 wrote format 1.
+/// Format version of what this release stores. Format 1 is a sled database.
 pub(super) const FORMAT: u32 = 2;
 
 /// The member's folder in the data folder.
 const DIR: &str = "raft";
 /// Name of the member's folder until it is complete.
 const STAGING_DIR: &str = "raft.new";
-/// File in the member's folder. It exists once older programs refuse the data folder and the
-/// migrated data is removed from [`sled_migration::DIR`].
-const GUARD_FILE: &str = "guarded";
+/// File in the data folder. It shows that there has been a member's folder, so that the loss of that
+/// one is noticed. Folders from before 0.7 have a sled database of this name instead.
+pub(super) const MARKER: &str = "db";
+const MARKER_TEXT: &str = "The database of this coordinator is in the folder raft.\n";
+/// File in the member's folder. It exists once [`MARKER`] holds nothing that has to be migrated.
+const MIGRATED_FILE: &str = "guarded";
 /// Number of entries that are migrated in one write.
 const MIGRATION_BATCH: usize = 64;
 
@@ -42,10 +45,8 @@ pub enum RaftStoreError {
     #[error("the coordinator's database cannot be used")]
     Fs(#[from] FsError),
     /// sled cannot open the database.
-    #[error(
-        "cannot open {path}, the database of an older release; check the disk and the permissions"
-    )]
-    Old {
+    #[error("cannot open {path}, a database of format 1; check the disk and the permissions")]
+    Sled {
         /// Path of the data directory.
         path: PathBuf,
         /// The underlying error.
@@ -97,8 +98,7 @@ pub struct FolderState {
 }
 
 impl RaftStore {
-    /// Opens or creates the database of a data folder. The database of an older release is migrated
-    /// first.
+    /// Opens or creates the database of a data folder. A sled database is migrated first.
     ///
     /// `members` is the number of members in the configuration. If there are others, a damaged
     /// database is set aside and this member gets the data from them. It votes only afterwards.
@@ -129,11 +129,12 @@ impl RaftStore {
             );
             create(disk, data_dir, InitialContent::default())
         };
-        let mut old = None;
+        let mut migrated = None;
         if !exists(&dir)? {
-            match migrate_from_sled(disk, data_dir)? {
-                Ok(opened) => old = opened,
-                Err(damage) => begin_anew(damage, sled_migration::DIR)?,
+            match create_missing(disk, data_dir) {
+                Ok(database) => migrated = database,
+                Err(RaftStoreError::Damaged(damage)) => begin_anew(damage, MARKER)?,
+                Err(error) => return Err(error),
             }
         }
         let opened = match OpenedFolder::read(disk, &dir)? {
@@ -156,7 +157,7 @@ impl RaftStore {
         } else {
             opened
         };
-        guard(data_dir, &dir, old)?;
+        mark(data_dir, migrated)?;
         opened.resume(disk, &dir).map_err(|error| FsError::io("write", &dir)(error).into())
     }
 
@@ -174,7 +175,7 @@ impl RaftStore {
     /// # Errors
     /// [`RaftStoreError::Exists`] unless the folder has no database; [`RaftStoreError::Fs`].
     pub fn create(data_dir: &Path, applied: AppliedState) -> Result<(), RaftStoreError> {
-        for name in [DIR, sled_migration::DIR] {
+        for name in [DIR, MARKER] {
             let path = data_dir.join(name);
             if exists(&path)? {
                 return Err(RaftStoreError::Exists { path });
@@ -202,7 +203,11 @@ impl RaftStore {
     pub fn look(data_dir: &Path) -> Result<FolderState, RaftStoreError> {
         let dir = data_dir.join(DIR);
         if !exists(&dir)? {
-            return inspect_sled(data_dir);
+            let marker = data_dir.join(MARKER);
+            let found = if marker.is_dir() { sled_migration::inspect(data_dir)? } else { None };
+            let what = "there is no database of a coordinator";
+            return found
+                .ok_or(LogCorruption { path: data_dir.to_owned(), offset: 0, what }.into());
         }
         let replay = read_log(&dir)?;
         let (_, applied) = match Snapshots::open(&system_disk(), &dir) {
@@ -236,7 +241,7 @@ impl RaftStore {
     /// [`RaftStoreError::Fs`].
     pub fn set_aside(data_dir: &Path, why: &str) -> Result<Vec<PathBuf>, RaftStoreError> {
         let mut kept = Vec::new();
-        for name in [DIR, sled_migration::DIR] {
+        for name in [DIR, MARKER] {
             if exists(&data_dir.join(name))? {
                 kept.push(set_aside(data_dir, name, why)?);
             }
@@ -328,16 +333,16 @@ impl From<LogCorruption> for RaftStoreError {
 
 /// The initial content of a new folder.
 #[derive(Default)]
-struct InitialContent<'a> {
-    heard: HardState,
-    committed: Option<LogId>,
-    snapshot: Option<(SnapshotMeta<u64, openraft::BasicNode>, AppliedState)>,
-    entries: Option<Box<dyn Iterator<Item = Result<Entry, SledError>> + 'a>>,
-    kept: Option<StoredParticipation>,
+pub(super) struct InitialContent<'a> {
+    pub(super) heard: HardState,
+    pub(super) committed: Option<LogId>,
+    pub(super) snapshot: Option<(SnapshotMeta<u64, openraft::BasicNode>, AppliedState)>,
+    pub(super) entries: Option<Box<dyn Iterator<Item = Result<Entry, RaftStoreError>> + 'a>>,
+    pub(super) kept: Option<StoredParticipation>,
 }
 
 /// Creates a member's folder. A crash leaves all of it or nothing.
-fn create(
+pub(super) fn create(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     content: InitialContent<'_>,
@@ -350,7 +355,7 @@ fn create(
     let mut last = content.heard.purged;
     while entries.peek().is_some() {
         let batch = entries.by_ref().take(MIGRATION_BATCH).map(|entry| entry.map(Record::Entry));
-        let batch = batch.collect::<Result<Vec<_>, _>>().map_err(|e| sled_error(data_dir, e))?;
+        let batch = batch.collect::<Result<Vec<_>, _>>()?;
         if let Some(Record::Entry(entry)) = batch.last() {
             last = Some(*entry.get_log_id());
         }
@@ -383,110 +388,41 @@ fn create(
     Ok(disk.rename(&dir, &name).map_err(FsError::io("name", &name))?)
 }
 
-/// Creates the folder of a member that has none, migrating the database of an older release if
-/// there is one.
-fn migrate_from_sled(
+/// Creates the folder of a member that has none. Returns the sled database that it was made from.
+fn create_missing(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-) -> Result<Result<Option<SledDatabase>, LogCorruption>, RaftStoreError> {
-    let path = data_dir.join(sled_migration::DIR);
-    if !exists(&path)? {
-        return create(disk, data_dir, InitialContent::default()).map(|()| Ok(None));
+) -> Result<Option<SledDatabase>, RaftStoreError> {
+    let marker = data_dir.join(MARKER);
+    if !exists(&marker)? {
+        create(disk, data_dir, InitialContent::default())?;
+        return Ok(None);
     }
-    let read = || {
-        let old = SledDatabase::open(&path)?;
-        if old.is_guard()? {
-            return Ok(None);
-        }
-        let contents = old.contents()?;
-        Ok(Some((old, contents)))
-    };
-    let (old, contents) = match read() {
-        Ok(Some(read)) => read,
-        Ok(None) => {
-            let what = "the folder is missing, and this data folder had one";
-            return Ok(Err(LogCorruption { path: data_dir.join(DIR), offset: 0, what }));
-        }
-        Err(SledError::Damaged(what)) => return Ok(Err(LogCorruption { path, offset: 0, what })),
-        Err(error) => return Err(sled_error(data_dir, error)),
-    };
-    // Refuse older programs from here on. They would continue with a state that this release has
-    // left behind.
-    old.refuse().map_err(|e| sled_error(data_dir, e))?;
-    let applied = contents.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-    let heard =
-        HardState { vote: contents.vote, purged: contents.purged, highest: contents.purged };
-    let moved = create(
-        disk,
-        data_dir,
-        InitialContent {
-            heard,
-            committed: contents.committed,
-            snapshot: contents.snapshot,
-            entries: Some(Box::new(old.entries(contents.purged))),
-            kept: contents.returning.map(StoredParticipation::Returning),
-        },
-    );
-    match moved {
-        Err(RaftStoreError::Damaged(damage)) => return Ok(Err(damage)),
-        moved => moved?,
+    if marker.is_dir()
+        && let Some(migrated) = sled_migration::migrate(disk, data_dir)?
+    {
+        return Ok(Some(migrated));
     }
-    tracing::info!(from = %path.display(), snapshot = ?applied, "moved the database of an older release over");
-    Ok(Ok(Some(old)))
+
+    let what = "the folder is missing, and this data folder had one";
+    Err(LogCorruption { path: data_dir.join(DIR), offset: 0, what }.into())
 }
 
-/// Ensures that older programs refuse the data folder, and that the migrated data no longer takes
-/// space.
-fn guard(data_dir: &Path, dir: &Path, old: Option<SledDatabase>) -> Result<(), RaftStoreError> {
-    let guarded = dir.join(GUARD_FILE);
-    if exists(&guarded)? {
-        return Ok(());
-    }
-    let made = || {
-        let old =
-            old.map_or_else(|| SledDatabase::open(&data_dir.join(sled_migration::DIR)), Ok)?;
-        old.refuse()?;
-        old.clear()
-    };
-    made().map_err(|error| sled_error(data_dir, error))?;
-    Ok(fs::write_atomic(&guarded, b"")?)
-}
-
-fn inspect_sled(data_dir: &Path) -> Result<FolderState, RaftStoreError> {
-    let path = data_dir.join(sled_migration::DIR);
-    let missing = || {
-        let what = "there is no database of a coordinator";
-        RaftStoreError::Damaged(LogCorruption { path: data_dir.to_owned(), offset: 0, what })
-    };
-    if !exists(&path)? {
-        return Err(missing());
-    }
-    let read = || {
-        let old = SledDatabase::open(&path)?;
-        if old.is_guard()? {
-            return Ok(None);
+/// Completes a migration, and records that the data folder has a member's folder.
+fn mark(data_dir: &Path, migrated: Option<SledDatabase>) -> Result<(), RaftStoreError> {
+    let marker = data_dir.join(MARKER);
+    let migrated_file = data_dir.join(DIR).join(MIGRATED_FILE);
+    if !exists(&migrated_file)? {
+        if marker.is_dir() {
+            sled_migration::finish(data_dir, migrated)?;
         }
-        let contents = old.contents()?;
-        let mut applied = contents.snapshot.map(|(_, applied)| applied).unwrap_or_default();
-        for entry in old.entries(contents.purged) {
-            let entry = entry?;
-            if Some(entry.log_id) > applied.last {
-                applied.apply(entry);
-            }
-        }
-        Ok(Some(FolderState { applied, vote: contents.vote, damage: None }))
-    };
-    read().map_err(|error| sled_error(data_dir, error))?.ok_or_else(missing)
-}
-
-fn sled_error(data_dir: &Path, error: SledError) -> RaftStoreError {
-    let path = data_dir.join(sled_migration::DIR);
-    match error {
-        SledError::Fs(error) => error.into(),
-        SledError::Sled(source) => RaftStoreError::Old { path, source },
-        SledError::Damaged(what) => LogCorruption { path, offset: 0, what }.into(),
-        SledError::Newer(found) => RaftStoreError::Newer { path, found },
+        fs::write_atomic(&migrated_file, b"")?;
     }
+
+    if !exists(&marker)? {
+        fs::write_atomic(&marker, MARKER_TEXT.as_bytes())?;
+    }
+    Ok(())
 }
 
 fn system_disk() -> Arc<dyn Disk> {

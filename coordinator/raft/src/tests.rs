@@ -7,6 +7,7 @@ mod installing;
 mod lossy;
 mod moving;
 mod starting;
+mod upgrading;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};

@@ -103,12 +103,12 @@ pub(super) fn outlier(views: &[PeerView], id: u64) -> Option<Impairment> {
 
     // On a shared array, each member has the slowest flush now and then. So a disk is worse than the
     // others only if it hangs, if all its flushes are slow, or if it alone stalls again and again.
-    let history = own.history();
+    let history = own.flushes;
     let is_hung = own.flush_ms >= millis(QuorumDisks::of(views).stall_limit());
     let lasting_ms = if is_hung { own.flush_ms } else { history.steady_ms };
     let recurring_ms = own.flush_ms.min(history.recurring_ms);
     if is_slow(lasting_ms, |other| other.flush_ms)
-        || is_slow(recurring_ms, |other| other.history().slowest_ms)
+        || is_slow(recurring_ms, |other| other.flushes.slowest_ms)
     {
         return Some(Impairment::Disk { flush_ms: own.flush_ms });
     }
@@ -178,6 +178,7 @@ pub(super) fn better_connected(
 mod tests {
     use super::*;
     use crate::health::CutOffClients;
+    use crate::health::FlushHistory;
     use crate::peers::MemberFacts;
 
     fn members(count: usize, report: impl Fn(u64, &mut HealthReport)) -> Vec<PeerView> {
@@ -203,7 +204,15 @@ mod tests {
     #[test]
     fn a_disk_is_slow_only_beside_a_faster_quorum() {
         let check = |times: &[u64], expected: [&[u64]; 2], shared| {
-            let views = members(times.len(), |id, it| it.flush_ms = times[id as usize]);
+            let views = members(times.len(), |id, it| {
+                let flush_ms = times[id as usize];
+                it.flush_ms = flush_ms;
+                it.flushes = FlushHistory {
+                    steady_ms: flush_ms,
+                    slowest_ms: flush_ms,
+                    recurring_ms: flush_ms,
+                };
+            });
             assert_eq!(verdicts(&views), expected, "{times:?}");
             assert_eq!(quorum_flush(&views).as_millis(), shared, "{times:?}");
         };

@@ -30,8 +30,7 @@ impl QuorumDisks {
     pub(super) fn of(views: &[PeerView]) -> Self {
         let answers = |id| views.iter().any(|view| view.id == id && view.reachable);
         let reports = voters(views).filter(|(id, _)| answers(*id));
-        let mut peaks_ms: Vec<u64> =
-            reports.map(|(_, report)| report.history().slowest_ms).collect();
+        let mut peaks_ms: Vec<u64> = reports.map(|(_, report)| report.flushes.slowest_ms).collect();
         peaks_ms.sort_unstable();
 
         let slowest = peaks_ms.get(quorum(views) - 1).copied().map(Duration::from_millis);

@@ -68,7 +68,7 @@ fn released<T>(mut open: impl FnMut() -> Result<T, RaftStoreError>) -> Result<T,
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match open() {
-            Err(RaftStoreError::Old { .. }) if Instant::now() < deadline => {
+            Err(RaftStoreError::Sled { .. }) if Instant::now() < deadline => {
                 std::thread::yield_now();
             }
             opened => return opened,
@@ -91,12 +91,12 @@ async fn assert_moved(dir: &Path, when: &str) {
     assert_eq!(store.admission.participation(), Participation::Returning(bounds), "{when}");
     drop(store);
     let guard = released(|| SledDatabase::open(&dir.join("db")).map_err(|_| locked(dir)));
-    assert!(guard.expect("opens").is_guard().expect("read"), "{when}: older programs refuse it");
+    assert!(guard.expect("opens").is_guard().expect("read"), "{when}: only the guard is left");
 }
 
 fn locked(dir: &Path) -> RaftStoreError {
     let source = sled::Error::Unsupported("locked".to_owned());
-    RaftStoreError::Old { path: dir.to_owned(), source }
+    RaftStoreError::Sled { path: dir.to_owned(), source }
 }
 
 #[tokio::test]
@@ -164,14 +164,25 @@ fn sizes(dir: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn a_new_folder_is_refused_by_the_release_before_and_missed_when_it_is_gone() {
-    let dir = tempfile::tempdir().expect("a directory");
-    drop(RaftStore::open(dir.path(), 1).expect("a new one"));
-    std::fs::remove_dir_all(dir.path().join("raft")).expect("removed");
-    let error = released(|| RaftStore::open(dir.path(), 1)).map(drop).expect_err("it had one");
-    assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
-    let store = released(|| RaftStore::open(dir.path(), 3)).expect("the others rebuild it");
-    assert_eq!(store.admission.participation(), Participation::Empty);
+async fn a_lost_folder_is_missed_beside_the_plain_file_and_beside_a_sled_guard() {
+    for was_migrated in [false, true] {
+        let dir = tempfile::tempdir().expect("a directory");
+        if was_migrated {
+            write_old(dir.path());
+        }
+        drop(released(|| RaftStore::open(dir.path(), 1)).expect("opens"));
+        assert_eq!(dir.path().join("db").is_file(), !was_migrated);
+
+        std::fs::remove_dir_all(dir.path().join("raft")).expect("removed");
+        let error = released(|| RaftStore::open(dir.path(), 1)).map(drop).expect_err("it had one");
+        assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
+        let error = released(|| RaftStore::look(dir.path())).expect_err("nothing to read");
+        assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
+
+        let store = released(|| RaftStore::open(dir.path(), 3)).expect("the others rebuild it");
+        assert_eq!(store.admission.participation(), Participation::Empty);
+        assert!(dir.path().join("db").is_file());
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ const RARE_STALLS: Disk =
 fn view(id: u64, meter: &LatencyMeter, now: Instant) -> PeerView {
     let health = HealthReport {
         flush_ms: millis(meter.latency(now)),
-        flushes: Some(FlushHistory::of(meter, now)),
+        flushes: FlushHistory::of(meter, now),
         ..HealthReport::default()
     };
     PeerView {
