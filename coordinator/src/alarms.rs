@@ -23,6 +23,7 @@ pub fn active(leader: &Leader) -> Vec<Alarm> {
     let of_vms =
         leader.member().replica().read(|state| alarm_rules::of_vms(state, &overview, now_ms));
     alarms.extend(leader.ask(|controllers, cx| controllers.alarms(of_vms, cx)));
+    leader.outdated.add_alarms(&mut alarms, leader.now());
     alarms
 }
 
@@ -47,10 +48,9 @@ pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
 
 fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {
     let member = leader.member();
-    let level = member.replica().read(|state| state.members.level);
     let is_low = |free| member.space().is_some_and(|space| space.is_low(free));
     let views = member.views();
-    let mut alarms = rules::members::alarms(&views, leader.settings().id, level, settled, is_low);
+    let mut alarms = rules::members::alarms(&views, leader.settings().id, settled, is_low);
     alarms.extend(member.replica().read(|state| rules::members::key_files(&views, state)));
     alarms
 }

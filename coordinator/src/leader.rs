@@ -8,6 +8,7 @@ mod batches;
 mod board;
 mod ids;
 mod introduction;
+pub(crate) mod outdated;
 pub(crate) mod primaries;
 mod protection;
 mod queries;
@@ -28,7 +29,7 @@ use outrider_control::time::Now;
 use outrider_control::{Context, Controllers, FabricKeys};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_raft::{Consensus, ProposeError, assert_not_reading};
-use outrider_state::{Change, Command, Outcome, Refusal, State, levels};
+use outrider_state::{Change, Command, Outcome, Refusal, State};
 use outrider_storage_client::transport::ChunkTransport;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
@@ -66,6 +67,7 @@ pub struct Leader {
     pub(crate) signals: Signals,
     pub(crate) file_comparisons: FileComparisons,
     pub(crate) relays: Relays,
+    pub(crate) outdated: outdated::OutdatedMachines,
     pub(crate) primaries: primaries::RunningPrimaries,
     /// Held while the spelling of a new realm is recorded.
     pub(crate) attaching: tokio::sync::Mutex<()>,
@@ -127,6 +129,7 @@ impl Leader {
             signals: Signals::default(),
             file_comparisons: FileComparisons::default(),
             relays: Relays::default(),
+            outdated: outdated::OutdatedMachines::default(),
             primaries: primaries::RunningPrimaries::default(),
             memory: Mutex::new(Memory { backups, term: None }),
             attaching: tokio::sync::Mutex::default(),
@@ -177,9 +180,7 @@ impl Leader {
         if let Some(refusal) = replica.read(|state| out_of_scope(state, &change)) {
             return Ok(Refusal::Users(refusal).into());
         }
-        let level = replica.read(|state| state.members.level);
-        let entry = replica.read(|state| entry_for(state, &change));
-        let Some(mut entry) = entry.filter(|_| level >= levels::AUDITED) else {
+        let Some(mut entry) = replica.read(|state| entry_for(state, &change)) else {
             return self.member.propose(change).await;
         };
         let _turn;
@@ -187,12 +188,7 @@ impl Leader {
             _turn = self.changing_settings.lock().await;
             let command = Command { at_ms: self.now().unix_ms, change: change.clone() };
             let lines = values::changed_by(command, &replica.read(State::clone), &self.kek());
-            if level >= levels::AUDIT_VALUES {
-                entry.values = lines.join("\n");
-            } else if !lines.is_empty() {
-                // Older members would drop the field.
-                entry.object = format!("{} ({})", entry.object, lines.join("; "));
-            }
+            entry.values = lines.join("\n");
         }
         entry.change = Some(Box::new(change));
         self.member.propose(Change::Audited(Box::new(entry))).await

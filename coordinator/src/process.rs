@@ -49,6 +49,8 @@ use crate::identity::keys::KeyRing;
 pub(crate) const RENEWED_CERTIFICATE_DIR: &str = "certificate";
 /// How long tasks may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stop waits for the snapshot. Service managers kill a process that takes much longer.
+const LAST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a coordinator until the token is cancelled. Sends the bound addresses (`api`, `metrics`)
 /// through `ready` as soon as it serves. Without a `frontend` it serves gRPC only.
@@ -261,6 +263,9 @@ async fn run_once(
         () = group_stopped.cancelled() => Err(CoordinatorError::Stopped),
     };
     stop(group, &member).await;
+    if result.is_ok() {
+        member.write_last_snapshot(LAST_SNAPSHOT_TIMEOUT).await;
+    }
     if result.is_err() && member.is_contradicted() {
         return Err(StartError::Contradicted.into());
     }

@@ -15,7 +15,8 @@ use outrider_proto::ids::{
 use outrider_proto::time::DAY_MS;
 use outrider_settings::retention::RetentionRule;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
-use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::groups::change::GroupChange;
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::inventory::vms::{Vm, VmTraits};
 use outrider_state::points::Point;
 use outrider_state::points::ancestry::{Ancestry, LinePosition};
@@ -50,6 +51,7 @@ impl MadeUp {
     #[must_use]
     pub fn new(vms: u32, hosts: u32, points: u32) -> Self {
         let mut state = State::default();
+        outrider_raft::raise_to_floor(&mut state);
         for n in 0..vms {
             let key =
                 VmKey { realm: "cluster".into(), guid: VmGuid::random(), role: VmRole::Primary };
@@ -89,15 +91,19 @@ impl MadeUp {
             state.vms.insert(key, vm);
         }
         for n in 0..vms.div_ceil(1000) {
-            let group = NewGroup {
-                id: GroupId::random(),
-                name: format!("group-{n}"),
-                vms: std::collections::BTreeSet::new(),
+            let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
+            let group = Group {
                 patterns: vec![format!("vm-{n:03}*")],
-                policy: BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() },
-                created_ms: 0,
+                next_run_ms: Some(DAY_MS),
+                ..Group::new(format!("group-{n}"), policy, 0)
             };
-            state.apply(Command { at_ms: 0, change: Change::CreateGroup(Box::new(group)) });
+            let create = GroupChange::Create {
+                id: GroupId::random(),
+                group: Box::new(group),
+                take: false,
+                keys: None,
+            };
+            state.apply(Command { at_ms: 0, change: Change::Group(Box::new(create)) });
         }
         Self(state)
     }

@@ -17,6 +17,8 @@ mod long_job;
 mod membership;
 #[path = "cluster/newcomer.rs"]
 mod newcomer;
+#[path = "cluster/outdated.rs"]
+mod outdated;
 #[path = "cluster/revocation.rs"]
 mod revocation;
 #[path = "cluster/set_back.rs"]

@@ -70,6 +70,9 @@ codes! {
     HOST_NOT_RETIRED = "OUT-C-0021", Retry, "The host is not clean yet, so it cannot be forgotten.", "Wait until `outrider host retire` reports that it is clean; --force forgets a host whose machine is gone.";
     MIXED_RELEASES = "OUT-C-0022", Retry, "Some coordinators run an older release that does not know this command.", "Upgrade and start the coordinators named, and ask again.";
     MEMBERSHIP = "OUT-C-0023", Refused, "The coordinators cannot be changed in this way.", "Check the members with `outrider coordinator list`, start those that are down, and add or remove one at a time, so that a quorum remains.";
+    MEMBER_OUTDATED = "OUT-C-0024", Refused,
+        "The agent or storage node runs a release that is too old to take part.",
+        "Upgrade Outrider on that machine; its data stays.";
     IDENTITY_SHARED = "OUT-C-0031", Refused, "Another process runs with this identity.", "Stop the one that is not wanted, or give it an identity and a data folder of its own.";
     POINT_RETAINED = "OUT-C-0041", Refused, "The recovery point is held, locked, being restored, or the last good one of its VM.", "See `outrider point why` for what retains it. Release the hold, wait for the lock or the restore to end, or confirm the last good point with --last.";
     LAST_CLEAN_POINT = "OUT-C-0042", Refused,

@@ -97,8 +97,6 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
     let job = |id| state.jobs.get(id).map_or_else(String::new, |job| job.vm_name.clone());
     let vm = |key| state.vms.get(key).map_or_else(|| format!("{key}"), |vm| vm.name.clone());
     let (action, object) = match change {
-        Change::CreateGroup(new) => ("create group", new.name.clone()),
-        Change::EditGroup { group: id, .. } => ("change group", group(id)),
         Change::Group(change) => match &**change {
             GroupChange::Create { group, .. } => ("create group", group.name.clone()),
             GroupChange::Edit { id, .. } => ("change group", group(id)),

@@ -98,7 +98,6 @@ mod tests {
     use outrider_state::facts::BackupKind;
     use outrider_state::groups::change::PauseChange;
     use outrider_state::jobs::NewJob;
-    use outrider_state::levels;
     use outrider_state::offsite::OffsiteCopy;
     use outrider_state::testing::{World, backed_up};
 
@@ -107,7 +106,6 @@ mod tests {
     #[test]
     fn an_excerpt_judges_its_vms_like_the_whole_and_has_no_trace_of_others() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         let ((own, _), (other, _)) = (backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1"));
         let mine = w.group_with("mine", &own);
         w.group_with("theirs", &other);

@@ -34,6 +34,7 @@ use tracing::Instrument;
 
 use super::departures;
 use crate::leader::Leader;
+use crate::leader::outdated::Machine;
 use crate::points::{commit, relay};
 
 /// How long the end of a job waits for the hypervisor's event about its VM, which may be lost.
@@ -51,6 +52,25 @@ impl AgentService {
 
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.leader.member().replica().read(look)
+    }
+
+    /// The host that makes a call. An outdated agent gets no session, but may still have a job from
+    /// before the coordinators were upgraded, or ask for a stream.
+    fn agent<T>(&self, request: &Request<T>) -> Result<PeerName, Status> {
+        let peer = caller::require(request, Role::Node)?;
+        if self.leader.member().leads().is_none() || self.leader.has_agent(&peer.name) {
+            return Ok(peer);
+        }
+
+        let host = Machine::Host(&peer.name);
+        if let Some(outdated) = self.leader.outdated.refusal_of(host, self.leader.now()) {
+            return Err(status(&error_code::MEMBER_OUTDATED, outdated.to_string()));
+        }
+        // If it was upgraded since it last attached, its next attempt succeeds.
+        match self.read(|state| host.judge(&state.hosts.get(&peer.name)?.version)) {
+            Some(outdated) => Err(Status::unavailable(outdated.to_string())),
+            None => Ok(peer),
+        }
     }
 
     /// Refuses hosts that never held the job. The state decides whether the lease is current.
@@ -126,7 +146,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RecordDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "record cleanup task", async |r: rpc::RecordDutyRequest| {
             let (job, epoch) = wire::held("RecordDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -152,7 +172,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::UpdateDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "update cleanup task", async |r: rpc::UpdateDutyRequest| {
             let (job, epoch) = wire::held("UpdateDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -177,7 +197,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::FoldClaimsRequest>,
     ) -> Result<Response<rpc::FoldClaimsReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "fold claims", async |r: rpc::FoldClaimsRequest| {
             let (job, epoch) = wire::held("FoldClaimsRequest", &r.job_id, r.lease_epoch)?;
             // A member that lags would treat receipts of a newer layout as void.
@@ -195,7 +215,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::CommitRequest>,
     ) -> Result<Response<rpc::CommitReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "commit", async |mut r: rpc::CommitRequest| {
             let (job, epoch) = wire::held("CommitRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -215,7 +235,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::BindRequest>,
     ) -> Result<Response<rpc::BindReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "bind", async |r: rpc::BindRequest| {
             let (job, epoch) = wire::held("BindRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -238,7 +258,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::AskRequest>,
     ) -> Result<Response<rpc::AskReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "ask", async |r: rpc::AskRequest| {
             self.prove().await?;
             let job: Option<JobId> = model::parse_optional("AskRequest", "job_id", &r.job_id)?;
@@ -262,7 +282,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RaiseIncarnationRequest>,
     ) -> Result<Response<rpc::RaiseIncarnationReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "raise incarnation", async |r: rpc::RaiseIncarnationRequest| {
             let (job, epoch) = wire::held("RaiseIncarnationRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -296,7 +316,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::OfferRestoreRequest>,
     ) -> Result<Response<rpc::OfferRestoreReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "offer restore", |offer| self.record_offer(&peer, offer)).await
     }
 
@@ -304,7 +324,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::StoreWayBackRequest>,
     ) -> Result<Response<rpc::StoreWayBackReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "store way back", |message| self.advance_way_back(&peer, message)).await
     }
 
@@ -312,6 +332,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RetireRequest>,
     ) -> Result<Response<rpc::RetireReply>, Status> {
+        // An outdated host may leave the fabric.
         let peer = caller::require(&request, Role::Node)?;
         let host = peer.name.clone();
         let by = peer.to_string();
@@ -343,7 +364,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::ProbeOriginalRequest>,
     ) -> Result<Response<rpc::ProbeOriginalReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         let vm = parse("ProbeOriginalRequest", "vm", &request.get_ref().vm)?;
         self.prove().await?;
         let obstacle = self.leader.probe_original(&vm, &peer.name).await.unwrap_or_default();
@@ -354,7 +375,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RelayRequest>,
     ) -> Result<Response<rpc::RelayReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         self.prove().await?;
         let read = relay::read(&self.leader, &self.tasks, &peer.name, request.into_inner());
         read.await.map(Response::new)
@@ -373,7 +394,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::FinishRequest>,
     ) -> Result<Response<rpc::FinishReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         traced(request, "finish", async |r: rpc::FinishRequest| {
             let (job, epoch) = wire::held("FinishRequest", &r.job_id, r.lease_epoch)?;
             self.attempt_holder(&peer, job, epoch.0)?;

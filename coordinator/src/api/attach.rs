@@ -2,12 +2,13 @@
 
 use outrider_control::sessions::Claimant;
 use outrider_process::identity::{PeerName, Validity};
-use outrider_proto::error_code::IDENTITY_SHARED;
+use outrider_proto::error_code::{IDENTITY_SHARED, MEMBER_OUTDATED};
 use outrider_proto::status::status;
 use outrider_raft::ProposeError;
 use tonic::{Request, Status};
 
 use crate::leader::Leader;
+use crate::leader::outdated::Machine;
 
 /// Validity of the caller's certificate.
 pub(super) fn certificate_life<T>(request: &Request<T>) -> Option<Validity> {
@@ -19,6 +20,25 @@ pub(super) fn record_certificate(leader: &Leader, peer: &PeerName, life: Option<
     if let Some(life) = life {
         leader.tell(|controllers, cx| controllers.sessions.record_certificate(peer, life, cx.now));
     }
+}
+
+/// Refuses a member whose release is too old, before anything about it is recorded.
+pub(super) fn check_release(
+    leader: &Leader,
+    machine: Machine<'_>,
+    version: &str,
+) -> Result<(), Status> {
+    let Err(outdated) = leader.outdated.admit(machine, version, leader.now()) else {
+        return Ok(());
+    };
+    if leader.member().leads().is_some() {
+        return Err(status(&MEMBER_OUTDATED, outdated.to_string()));
+    }
+
+    // The leader has to hear of it for the alarm, and the member logs whichever answer it got last.
+    let redirect = not_leader(leader);
+    let details = redirect.details().to_vec().into();
+    Err(Status::with_details(redirect.code(), outdated.to_string(), details))
 }
 
 /// Refuses a process whose identity another one holds. Returns the Raft term in which this member

@@ -17,10 +17,9 @@ fn view(peer: PeerView) -> rpc::Coordinator {
     let facts = peer.facts.unwrap_or_default();
     let role = match (peer.member, peer.reachable) {
         (false, _) => "outside",
+        _ if peer.outdated.is_some() => "outdated",
         (true, false) => "unreachable",
         (true, true) if is_catching_up && facts.role != "leader" => "learner",
-        // A release that does not report its role is a follower, because the leader reports itself.
-        (true, true) if facts.role.is_empty() => "follower",
         (true, true) => &facts.role,
     };
     rpc::Coordinator {

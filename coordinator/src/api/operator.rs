@@ -39,7 +39,7 @@ use outrider_proto::{error_code, rpc};
 use outrider_raft::ProposeError;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::points::order;
-use outrider_state::{Change, Outcome, State, levels};
+use outrider_state::{Change, Outcome, State};
 use refusals::named;
 pub(crate) use settings::difference::is_blank;
 use tonic::Status;
@@ -131,11 +131,8 @@ impl OperatorService {
     /// Adds an action that does not change the state to the audit log.
     pub async fn note(&self, action: &str, object: &str) -> Result<(), Status> {
         match noted(action, object) {
-            // Older members would not understand the entry.
-            Some(entry) if self.read(|state| state.members.level) >= levels::AUDITED => {
-                self.propose(entry).await.map(drop)
-            }
-            _ => Ok(()),
+            Some(entry) => self.propose(entry).await.map(drop),
+            None => Ok(()),
         }
     }
 
@@ -271,7 +268,6 @@ impl OperatorService {
         self.change_vm(vm, change).await
     }
 
-    /// For older clients; newer ones call `change_group`.
     pub async fn create_plain_group(
         &self,
         r: rpc::CreateGroupRequest,
@@ -299,13 +295,18 @@ impl OperatorService {
 
     pub async fn edit_group(&self, r: rpc::EditGroupRequest) -> Result<rpc::Group, Status> {
         let id = self.read(|state| names::group(state, &r.group)).map_err(named)?;
-        let wanted = required("EditGroupRequest", "policy", r.policy)?;
+        let policy = required("EditGroupRequest", "policy", r.policy)?;
+        let changes = rpc::GroupChanges { policy: Some(policy), ..rpc::GroupChanges::default() };
+        let request = rpc::ChangeGroupRequest {
+            group: id.to_string(),
+            changes: Some(changes),
+            ..rpc::ChangeGroupRequest::default()
+        };
+
         let now_ms = self.leader.member().clock().unix_millis();
-        let policy = self.read(|state| {
-            let rule = state.groups.get(&id).and_then(|group| group.policy.test_restore.as_ref());
-            groups::changes::policy(state, wanted, rule, now_ms)
-        })?;
-        self.change_one_group(Change::EditGroup { group: id, policy: Box::new(policy) }).await
+        let by = &self.caller.name;
+        let change = self.read(|state| groups::changes::plan(state, request, None, by, now_ms))?;
+        self.change_one_group(change).await
     }
 
     pub async fn list_groups(

@@ -12,7 +12,6 @@ use outrider_proto::rpc::storage_registry_server::{StorageRegistry, StorageRegis
 use outrider_proto::rpc::storage_up::What;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_raft::ProposeError;
 use outrider_raft::caller;
 use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
 use outrider_state::{Change, Outcome, Refusal};
@@ -21,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{attach, proposal, refused};
 use crate::leader::Leader;
+use crate::leader::outdated::Machine;
 use crate::state_backups::admission::admit;
 use crate::state_backups::object;
 use crate::state_backups::seal::StateBackupSealer;
@@ -82,13 +82,7 @@ impl StorageService {
         if !awaits_disk() && replica.read(|state| state.expects_data_on(node)) {
             let change =
                 Change::StorageDisk { node: node.to_owned(), event: DiskEvent::FoundEmpty };
-            match leader.propose(change).await {
-                Ok(_) => {}
-                // While older coordinators are members, no operator's answer could be recorded.
-                Err(ProposeError::Behind(_))
-                    if leader.ask(outrider_control::Controllers::is_settled) => {}
-                Err(error) => return Err(proposal(leader, error)),
-            }
+            leader.propose(change).await.map_err(|error| proposal(leader, error))?;
         }
         if awaits_disk() {
             let message = format!("{}; {}", found_empty(node), mount_remedy(node));
@@ -116,6 +110,7 @@ impl StorageRegistry for StorageService {
         let node = StorageNode { online: false, ..StorageNode::try_from(node)? };
         caller::same_name(&peer, &node.name)?;
         let leader = &self.leader;
+        attach::check_release(leader, Machine::StorageNode(&node.name), &hello.version)?;
         let term = attach::check(leader, &peer, Claimant::Storage(&node)).await?;
         self.register(&node, &hello).await?;
         let (session, downlink) =

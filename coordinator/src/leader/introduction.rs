@@ -6,9 +6,11 @@ use outrider_state::{Change, levels};
 
 use super::Leader;
 
+const RAISE: Change = Change::RaiseLevel { level: levels::LEVEL };
+
 impl Leader {
     /// Records it once a term, before any operator is answered. Otherwise a new fabric would refuse
-    /// commands and audit nothing for its first second.
+    /// commands for its first second.
     pub(crate) async fn introduce(&self, term: u64) {
         let mut introduced = self.introduced.lock().await;
         if *introduced == Some(term) {
@@ -41,8 +43,7 @@ impl Leader {
     /// Records the addresses of the other `members`, and forgets those of former ones. A state
     /// backup follows, because `fabric recover` must know which coordinators may still run.
     pub(super) async fn record_addresses(&self, members: &[PeerView]) -> Result<(), ProposeError> {
-        let (level, recorded) =
-            self.member.replica().read(|state| (state.members.level, state.advertised.clone()));
+        let recorded = self.member.replica().read(|state| state.advertised.clone());
         let is_member = |id: u64| members.iter().any(|view| view.id == id);
 
         let mut changes = Vec::new();
@@ -55,7 +56,7 @@ impl Leader {
                 changes.push(Change::Advertise { member: view.id, address: address.clone() });
             }
         }
-        if level >= levels::FORGOTTEN_ADDRESSES && is_member(self.settings.own.id) {
+        if is_member(self.settings.own.id) {
             let former = recorded.into_keys().filter(|id| !is_member(*id));
             changes
                 .extend(former.map(|member| Change::Advertise { member, address: String::new() }));
@@ -68,27 +69,18 @@ impl Leader {
         Ok(())
     }
 
-    /// Raises the level, unless a member runs an older release or does not answer.
+    /// Raises the level to that of this release, once all members understand it.
     async fn raise_level(&self) -> Result<(), ProposeError> {
         if self.has_reached_level() {
             return Ok(());
         }
-        match self.member.propose(Change::RaiseLevel { level: levels::LEVEL }).await {
-            Ok(_) => {
-                // Agents attach again and report what the state did not take in below this level.
-                self.with_term(|term, _| {
-                    for host in term.agents.keys().cloned().collect::<Vec<_>>() {
-                        term.close_agent(&host);
-                    }
-                });
-                Ok(())
-            }
-            Err(ProposeError::Behind(_)) => Ok(()),
+        match self.member.propose(RAISE).await {
+            Ok(_) | Err(ProposeError::Behind(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     fn has_reached_level(&self) -> bool {
-        self.member.replica().read(|state| state.members.level) >= levels::LEVEL
+        self.member.replica().read(|state| state.members.knows(&RAISE))
     }
 }

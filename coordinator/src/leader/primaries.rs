@@ -48,7 +48,7 @@ pub(crate) enum PrimaryConflict {
     SplitBrain(String, String),
     #[error(
         "{0} may still run a primary, and its agent does not report, so no base backup is \
-         accepted; start or upgrade that agent, or run `outrider host remove {0} --force` if the \
+         accepted; start that agent, or run `outrider host remove {0} --force` if the \
          machine is lost"
     )]
     Unreported(String),

@@ -11,7 +11,7 @@ use outrider_process::runtime::blocking;
 use outrider_proto::ids::JobId;
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc;
-use outrider_state::{State, levels};
+use outrider_state::State;
 use tokio::sync::watch;
 
 use super::Leader;
@@ -112,9 +112,9 @@ impl Leader {
 
     /// The progress of garbage collection, and on request the space of each protection group.
     pub(crate) async fn gc_status(&self, with_groups: bool) -> rpc::CollectionReply {
-        let (state, now_ms) = (self.member.replica().read(State::clone), self.now().unix_ms);
+        let state = self.member.replica().read(State::clone);
         let status = self.ask(|controllers, cx| Some(controllers.gc_status(cx)));
-        let mut status = status.unwrap_or_else(|| gc::point_counts(&state, now_ms));
+        let mut status = status.unwrap_or_else(|| gc::point_counts(&state));
         if with_groups {
             let own_bytes = self.ask(|controllers, _| controllers.own_bytes_by_group());
             let groups = blocking::spawn(move || gc::group_space(&state, &own_bytes, now_ms));
@@ -137,10 +137,7 @@ impl Leader {
 
     /// Waits until a new leader has read the locks back, for a few seconds at most.
     pub(crate) async fn wait_for_locks(&self) {
-        let is_about_to_begin = || {
-            self.member.leads().is_some()
-                && self.member.replica().read(|state| state.members.level >= levels::RETENTION)
-        };
+        let is_about_to_begin = || self.member.leads().is_some();
         let is_reading =
             || self.ask(|c, cx| Some(c.is_reading_locks(cx))).unwrap_or_else(is_about_to_begin);
         self.wait_until(LOCK_READ_BACK_TIMEOUT, || !is_reading()).await;

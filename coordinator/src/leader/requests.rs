@@ -23,14 +23,12 @@ pub(crate) enum SurveyError {
     Disconnected,
     #[error(
         "its agent has not answered yet, after {}: ask again later. Its hypervisor may be slow or \
-         hang, or its release is older than this command",
+         hang",
         humantime::format_duration(SURVEY_TIMEOUT)
     )]
     Timeout,
     #[error("its hypervisor refused: {0}")]
     Refused(String),
-    #[error("its agent is of a release that cannot start VMs: upgrade it")]
-    Unsupported,
 }
 
 impl SurveyError {
@@ -41,7 +39,7 @@ impl SurveyError {
                 "it is unknown whether VM {vm:?} has started on host {host}: {self}. `outrider vm \
                  list` shows its state"
             ),
-            Self::NotConnected | Self::Refused(_) | Self::Unsupported => {
+            Self::NotConnected | Self::Refused(_) => {
                 format!("VM {vm:?} was not started on host {host}: {self}")
             }
         }
@@ -155,7 +153,10 @@ impl Leader {
     /// [`SurveyError`].
     pub(crate) async fn start_vm(&self, host: &str, vm: VmGuid) -> Result<(), SurveyError> {
         let answer = self.request_survey(host, Some(vm)).await?;
-        if answer.started { Ok(()) } else { Err(SurveyError::Unsupported) }
+        if !answer.started {
+            return Err(SurveyError::Refused("the agent has not confirmed the start".to_owned()));
+        }
+        Ok(())
     }
 
     /// Surveys a host now, after it has started the VM in `start`.

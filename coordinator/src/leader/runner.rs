@@ -241,7 +241,6 @@ impl Leader {
             Action::Count(Counter::Migrations(vms)) => _ = self.metrics.migrations.inc_by(vms),
             Action::Report(_)
             | Action::Propose(..)
-            | Action::ProposeIfSupported(_)
             | Action::CheckLeadership(_)
             | Action::Scan(_)
             | Action::ReadRuns(_)
@@ -285,10 +284,6 @@ impl Leader {
             Action::Propose(change, follow_up) => match self.propose(*change).await {
                 Ok(outcome) => follow_up.map(|follow_up| Feedback::Succeeded(follow_up, outcome)),
                 Err(error) => return (follow_up.map(Feedback::Failed), Err(error)),
-            },
-            Action::ProposeIfSupported(change) => match self.propose(*change).await {
-                Ok(_) | Err(ProposeError::Behind(_)) => None,
-                Err(error) => return (None, Err(error)),
             },
             Action::CheckLeadership(follow_up) => match self.member.confirm_leadership().await {
                 Ok(term) => {

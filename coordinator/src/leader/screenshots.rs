@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 
 use super::Leader;
 
-/// Agents of older releases do not answer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first bytes of a file, its media type and its extension.
 const FORMATS: [(&[u8], &str, &str); 2] =

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use outrider_control::settings::Settings;
 use outrider_raft::{PeerView, ProposeError};
+use outrider_state::Change;
 use outrider_state::coordinators::settings::{SharedSettings, StatedSettings};
-use outrider_state::{Change, levels};
 use parking_lot::Mutex;
 
 use super::Leader;
@@ -70,10 +70,7 @@ impl Leader {
 
     /// Applies what the state and the members' files say, and records it if the state lacks it.
     async fn share_settings(&self, views: &[PeerView]) -> Result<(), ProposeError> {
-        let (level, recorded) = self
-            .member
-            .replica()
-            .read(|state| (state.members.level, state.members.settings.clone()));
+        let recorded = self.member.replica().read(|state| state.members.settings.clone());
         let mut current = recorded.clone();
         let mut members = BTreeSet::from([self.settings.own.id]);
         for view in views {
@@ -87,7 +84,7 @@ impl Leader {
         current.retain_members(&members);
 
         self.apply_settings(&current);
-        if current != recorded && level >= levels::SHARED_SETTINGS {
+        if current != recorded {
             self.member.propose(Change::RecordSettings(Box::new(current))).await?;
             self.request_state_backup();
         }

@@ -33,7 +33,7 @@ impl Leader {
             Ok(Ok(bundle)) if bundle.error.is_empty() => Ok(bundle.archive),
             Ok(Ok(bundle)) => Err(bundle.error),
             Ok(Err(_)) => Err("its agent is not connected".to_owned()),
-            Err(_) => Err("its agent does not answer, or is older than 0.6.0".to_owned()),
+            Err(_) => Err("its agent does not answer".to_owned()),
         }
     }
 }

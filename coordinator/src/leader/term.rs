@@ -128,6 +128,11 @@ impl Leader {
         holder.flatten()
     }
 
+    /// Whether the agent of this host has a session.
+    pub(crate) fn has_agent(&self, host: &str) -> bool {
+        self.lock().term.as_ref().is_some_and(|term| term.agents.contains_key(host))
+    }
+
     /// Starts a session, and closes an earlier one of the host. `None` unless the controllers of this
     /// Raft term are running.
     pub(crate) fn attach_agent(

@@ -3,7 +3,6 @@
 //! keep any of its data.
 
 use std::sync::Arc;
-use std::task::Poll;
 
 use outrider_control::receipts::{
     CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
@@ -19,10 +18,10 @@ use outrider_state::inventory::guardians::GuardianReport;
 use outrider_state::inventory::guests::BlockDevice;
 use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
-use outrider_state::{Change, Outcome, Refusal, State, levels};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tokio::sync::Semaphore;
 
-use super::file_changes::assessment;
+use super::file_changes::assess;
 use crate::leader::Leader;
 use crate::metrics::OutcomeLabel;
 
@@ -85,18 +84,7 @@ async fn decide(
         return Ok(reply);
     }
     let mut proposal = proposal(job, epoch, &request)?;
-    if replica.read(|state| state.members.level < levels::COMPARISONS) {
-        // Members of older releases would ignore it. The job's warning still reports a mismatch.
-        proposal.comparison = None;
-    }
-    if replica.read(|state| state.members.level < levels::GUARDIANS) {
-        proposal.guardians = None;
-    }
-    proposal.log.take_if(|_| !replica.read(State::keeps_logs));
-    let Poll::Ready(change) = assessment(leader, &proposal, request.awaits_comparison).await else {
-        let outcome = rpc::CommitOutcome::ComparingFiles.into();
-        return Ok(rpc::CommitReply { outcome, ..Default::default() });
-    };
+    let change = replica.read(|state| assess(leader, state, &proposal));
     let is_unusual =
         change.as_ref().is_some_and(|c| c.passed_limit_bytes.is_some() || c.compare_with.is_some());
     proposal.change = change;

@@ -6,7 +6,6 @@ mod queue;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::task::Poll;
 use std::time::Duration;
 
 use outrider_control::alarm_rules::unusual_change::MAX_FAILING_CHECK_MS;
@@ -16,7 +15,7 @@ use outrider_proto::answer::Answer;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_state::points::unusual_change::ChangeAssessment;
 use outrider_state::points::{CommitProposal, Point};
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -46,67 +45,30 @@ impl FileComparisons {
     }
 }
 
-/// The assessment for a commit; `None` while members of older releases would ignore it, or would
-/// drop a pending one for it.
-///
-/// An agent waits only while the members are being upgraded, and never for a comparison that fails.
-pub(super) async fn assessment(
-    leader: &Leader,
-    proposal: &CommitProposal,
-    can_wait: bool,
-) -> Poll<Option<ChangeAssessment>> {
-    let result = leader.member().replica().read(|state| assess(leader, state, proposal, can_wait));
-    if result.is_pending() {
-        sleep(POLL_INTERVAL).await;
-    }
-    result
-}
-
-fn assess(
+/// The assessment for a commit; `None` if its point is not assessed.
+pub(super) fn assess(
     leader: &Leader,
     state: &State,
     proposal: &CommitProposal,
-    can_wait: bool,
-) -> Poll<Option<ChangeAssessment>> {
-    let level = state.members.level;
-    let job = state.jobs.get(proposal.job).filter(|job| job.way_back().is_none());
-    let job = job.filter(|job| level >= levels::UNUSUAL_CHANGE && job.vm.profile().has_disks);
-    let Some(job) = job else { return Poll::Ready(None) };
-    let CommitProposal { stats, taken_ms, parent, point, manifest, .. } = *proposal;
-    let assess_with = |files| {
-        let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files };
-        unusual_change::assess(state, &job.vm, &backup, job.domain)
-    };
-    let comparisons = &leader.file_comparisons;
-    let mut change = assess_with(None);
+) -> Option<ChangeAssessment> {
+    let job = state.jobs.get(proposal.job)?;
+    if job.way_back().is_some() || !job.vm.profile().has_disks {
+        return None;
+    }
+
+    let CommitProposal { stats, taken_ms, parent, .. } = *proposal;
+    let backup = BackupFigures { stats, taken_ms, is_full: parent.is_none(), files: None };
+    let change = unusual_change::assess(state, &job.vm, &backup, job.domain);
 
     if let Some((_, pending)) = state.changes.pending.get(&job.vm) {
-        if level >= levels::OPEN_ASSESSMENTS {
-            // It stays open even if the earlier one ends before this commit, which changes the history.
-            let compare_with = pending.compare_with;
-            let history = change.history;
-            let open = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
-            return Poll::Ready(Some(open));
-        }
-        let result = needed_comparison(state, &job.vm).and_then(|key| comparisons.ask(key, true));
-        let has_failed = matches!(result, Some(Answer::Unknown { .. }));
-        return if can_wait && !has_failed { Poll::Pending } else { Poll::Ready(None) };
+        // It stays open even if the earlier one ends before this commit, which changes the history.
+        let compare_with = pending.compare_with;
+        let history = change.history;
+        return Some(ChangeAssessment { history, passed_limit_bytes: None, compare_with });
     }
 
-    if comparisons.comparer.get().is_some() {
-        if level >= levels::LATE_ASSESSMENTS {
-            return Poll::Ready(Some(change));
-        }
-        // Members of these releases cannot keep a result open.
-        if let Some(earlier) = change.compare_with.filter(|_| can_wait) {
-            match comparisons.ask(ComparisonKey { earlier, point, manifest }, true) {
-                None => return Poll::Pending,
-                Some(Answer::Yes(files)) => change = assess_with(Some(files)),
-                Some(Answer::No | Answer::Unknown { .. }) => {}
-            }
-        }
-    }
-    Poll::Ready(Some(ChangeAssessment { compare_with: None, ..change }))
+    let can_compare = leader.file_comparisons.comparer.get().is_some();
+    Some(ChangeAssessment { compare_with: change.compare_with.filter(|_| can_compare), ..change })
 }
 
 /// Ends the pending assessments, also those that another leader has left.
@@ -198,11 +160,7 @@ fn next_change(leader: &Leader, state: &State, vm: &VmKey) -> Option<Change> {
     }
 
     let is_new = state.assessment_failure(vm) != Some(reason.as_str());
-    (is_new && state.members.level >= levels::OPEN_ASSESSMENTS).then(|| Change::AssessmentFailed {
-        vm: vm.clone(),
-        point,
-        reason,
-    })
+    is_new.then(|| Change::AssessmentFailed { vm: vm.clone(), point, reason })
 }
 
 fn needed_comparison(state: &State, vm: &VmKey) -> Option<ComparisonKey> {

@@ -58,8 +58,8 @@ pub enum FolderError {
     Fs(#[from] FsError),
 }
 
-/// Records this member as the owner of the folder, unless it belongs to another one. Folders of
-/// older releases have no owner yet.
+/// Records this member as the owner of the folder, unless it belongs to another one. Folders of the
+/// first builds of 0.1 have no owner.
 ///
 /// # Errors
 /// [`FolderError`].

@@ -6,6 +6,7 @@
 use outrider_control::settings::StorageConfig;
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_proto::layout::StorageNode;
+use outrider_raft::raise_to_floor;
 use outrider_state::State;
 use outrider_state::storage::StoredLayout;
 
@@ -19,6 +20,7 @@ pub(super) fn state(nodes: &StorageConnections, holdings: &Holdings) -> Option<S
         holdings.keys.values().filter(|(keys, _)| keys.domains.contains_key(&keys.default_domain));
     let (keys, _) = first.max_by_key(|(_, holders)| holders.len())?;
     let mut state = State { keys: Some(keys.clone()), ..State::default() };
+    raise_to_floor(&mut state);
     // Each node registers with its real zone, capacity and key when it attaches.
     let described = |node: StorageNode| StorageNode {
         zone: node.name.clone(),

@@ -14,7 +14,7 @@ use outrider_process::secret::kek::{KekError, load_kek};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
-use outrider_raft::{AppliedState, LogId, RaftStore, RaftStoreError};
+use outrider_raft::{AppliedState, LogId, RaftStore, RaftStoreError, raise_to_floor};
 use outrider_state::State;
 use outrider_state::access::keys::KeyRotation;
 use tonic::transport::Endpoint;
@@ -284,6 +284,7 @@ pub fn forced_state(
 ) -> AppliedState {
     let AppliedState { last, mut state, .. } = applied;
     let generation = (now_ms / 1000).max(state.generation + 1).max(voted + 1);
+    raise_to_floor(&mut state);
     state.recover(generation, now_ms, now_ms);
     alone(config, state, last.map_or(0, |id| id.index))
 }

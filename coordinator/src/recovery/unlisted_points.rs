@@ -17,10 +17,10 @@ use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
 use outrider_raft::ProposeError;
+use outrider_state::Change;
 use outrider_state::access::keys::WrappedKeys;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::retention::{RetentionChange, moment};
-use outrider_state::{Change, levels};
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -114,9 +114,6 @@ impl UnlistedPointFinder {
         holders: &BTreeMap<PointId, BTreeSet<String>>,
     ) -> Result<(), ProposeError> {
         let replica = self.leader.member().replica();
-        if replica.read(|state| state.members.level) < levels::LOST_POINTS {
-            return Ok(());
-        }
         let layout = self.leader.layout();
         let is_left = |id| holders[id].iter().any(|node| layout.node(node).is_some());
         let roots = roots.iter().filter(|(id, _)| is_left(id)).filter_map(|(id, record)| {

@@ -276,6 +276,7 @@ mod tests {
     use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
     use outrider_state::conditions::ConditionUpdate;
+    use outrider_state::groups::change::{GroupChange, GroupEdit, GroupTiming};
     use outrider_state::groups::{BackupPolicy, Group};
     use outrider_state::testing::World;
 
@@ -294,7 +295,6 @@ mod tests {
 
         fn without_backup() -> Self {
             let mut world = World::new();
-            world.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
             world.now = 100 * DAY_MS;
             let vm = world.vm(1, "hv1");
             let mut site = Self(world, vm);
@@ -302,7 +302,13 @@ mod tests {
 
             let group = site.0.group_with("daily", &site.1);
             let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
-            site.0.apply(Change::EditGroup { group, policy: Box::new(policy) });
+            let timing = GroupTiming { schedule: None, next_run_ms: Some(site.0.now + 1 + DAY_MS) };
+            let edit =
+                GroupEdit { policy: Some(policy), timing: Some(timing), ..GroupEdit::default() };
+            site.0.apply(Change::Group(Box::new(GroupChange::Edit {
+                id: group,
+                edit: Box::new(edit),
+            })));
             site.observe();
             site
         }

@@ -11,7 +11,7 @@ use outrider_control::Controllers;
 use outrider_process::runtime::blocking;
 use outrider_state::jobs::statistics::month_of;
 use outrider_state::reports::MonthlyReport;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use crate::leader::Leader;
 
@@ -62,7 +62,7 @@ fn pack(report: &ProtectionReport) -> MonthlyReport {
 
 /// The oldest month that lacks its report, or whose report was made early by a clock that was ahead.
 fn due(state: &State, now_ms: u64) -> Option<u32> {
-    let current = (state.members.level >= levels::REPORTS).then(|| month_of(now_ms))?;
+    let current = month_of(now_ms);
     let known_ms = state
         .vms
         .values()
@@ -97,7 +97,6 @@ mod tests {
             (name(december), start_ms(december + 1)),
             ("2026-12".to_owned(), 1_798_761_600_000)
         );
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
         world.now = start_ms(december) + 1;
         world.vm(1, "hv1");
         let end_ms = start_ms(december + 1);

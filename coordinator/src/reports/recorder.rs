@@ -9,7 +9,7 @@ use outrider_proto::ids::VmKey;
 use outrider_state::conditions::{
     ConditionHistory, ConditionUpdate, Obligation, ProtectionClass, ProtectionVerdict,
 };
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 
 use super::history::is_reported;
 use crate::leader::Leader;
@@ -35,7 +35,7 @@ impl ConditionRecorder {
         };
         let (mut state, now) = (leader.member().replica().read(State::clone), leader.now());
         let last_ms = state.conditions.last_ms;
-        if state.members.level < levels::CONDITIONS || state.vms.is_empty() && last_ms == 0 {
+        if state.vms.is_empty() && last_ms == 0 {
             return;
         }
         let has_run = |(own, at, _): &(u64, _, State)| {
@@ -146,7 +146,7 @@ fn pending(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Conditi
 fn changes(state: &State, overview: &ProtectionOverview, now_ms: u64) -> ConditionUpdate {
     let (history, unlisted) = (&state.conditions, ProtectionVerdict::default());
     let listed = state.vms.iter().filter_map(|(key, vm)| match overview.vms.get(key) {
-        Some(found) if is_reported(vm, found) => Some((key, verdict(state, found))),
+        Some(found) if is_reported(vm, found) => Some((key, verdict(found))),
         // The overview may be older than the state.
         None if state.listed_instance(key) == key => None,
         _ => Some((key, unlisted.clone())),
@@ -169,10 +169,6 @@ fn changed_obligations(
     state: &State,
     overview: &ProtectionOverview,
 ) -> Vec<(VmKey, Option<Obligation>)> {
-    if state.members.level < levels::OBLIGATIONS {
-        return Vec::new();
-    }
-
     let recorded = &state.conditions.obligations;
     let mut changed = Vec::new();
     for (key, found) in &overview.vms {
@@ -208,10 +204,8 @@ fn missed_in_outage(state: &State, now_ms: u64) -> Vec<(VmKey, u64, ProtectionVe
     missed
 }
 
-fn verdict(state: &State, found: &Protection) -> ProtectionVerdict {
-    let is_excused = found.is_up_to_date
-        && found.condition != Condition::Protected
-        && state.members.level >= levels::OBLIGATIONS;
+fn verdict(found: &Protection) -> ProtectionVerdict {
+    let is_excused = found.is_up_to_date && found.condition != Condition::Protected;
     let class = match found.condition {
         Condition::Protected => ProtectionClass::Protected,
         _ if found.obligation.schedule.is_none() => ProtectionClass::Unscheduled,

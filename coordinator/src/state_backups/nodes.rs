@@ -15,6 +15,7 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::state_backup::{HEAD_PREFIX, KEY_RECORDS, StateBackupName, StateBackupPiece};
+use outrider_raft::raise_to_floor;
 use outrider_state::State;
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
@@ -267,7 +268,7 @@ impl StorageConnections {
     }
 
     /// The highest generation that these nodes have followed, with or without a state backup of it.
-    /// Nodes of older releases report none. A node that fails is added to the failures.
+    /// A node that fails is added to the failures.
     pub(crate) async fn highest_generation(&mut self) -> u64 {
         let lists = self.sessions.iter().map(|s| s.list_names(Space::State, Vec::new()));
         let mut highest = 0;
@@ -331,7 +332,8 @@ impl StorageConnections {
         }
     }
 
-    /// Reads a state backup. Each part may come from any node with an intact one.
+    /// Reads a state backup, and raises it to the level that live code needs. Each part may come from
+    /// any node with an intact one.
     pub(crate) async fn read(
         &self,
         sealer: &StateBackupSealer,
@@ -359,7 +361,10 @@ impl StorageConnections {
             }
             text.extend_from_slice(&part?);
         }
-        State::read_json(&mut text.as_slice()).map_err(ReadError::Content)
+
+        let mut state = State::read_json(&mut text.as_slice()).map_err(ReadError::Content)?;
+        raise_to_floor(&mut state);
+        Ok(state)
     }
 
     /// Root records of points that `known` does not contain, and known points that were removed,

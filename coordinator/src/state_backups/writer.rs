@@ -11,7 +11,7 @@ use outrider_process::causes::with_causes;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::blocking;
 use outrider_process::secret::Secret;
-use outrider_proto::frame::{Refusal, Space};
+use outrider_proto::frame::Space;
 use outrider_proto::layout::StorageNode;
 use outrider_raft::ProposeError;
 use outrider_state::access::keys::WrappedKeys;
@@ -25,8 +25,6 @@ use super::reconcile::{notice_unreadable_heads, reconcile};
 use super::seal::StateBackupSealer;
 use crate::leader::Leader;
 
-/// The first protocol version whose nodes prune old backups.
-const MIN_PRUNING_VERSION: u16 = 3;
 /// Number of sealed parts that wait for the storage nodes.
 const MAX_QUEUED_PARTS: usize = 2;
 /// Shortest and longest pause between two checks for changes.
@@ -153,14 +151,11 @@ impl StateBackupWriter {
         leader.state_backups(|backups, _| backups.keys_written(everywhere, now));
         read.and_then(|()| check_enough(nodes, &required))?;
 
-        let is_unpruned = nodes.sessions().iter().any(|s| s.opened().version < MIN_PRUNING_VERSION);
         let request = leader.state_backups(|backups, state| {
-            backups.plan_backup(&required, &holdings, (&reached, is_unpruned), state, now)
+            backups.plan_backup(&required, &holdings, &reached, state, now)
         });
         let Some(request) = request else { return Ok(()) };
-        if required.digest.is_numbered {
-            leader.member().propose(Change::BeginStateBackup { writer: round.writer }).await?;
-        }
+        leader.member().propose(Change::BeginStateBackup { writer: round.writer }).await?;
         let backup = self.write_backup(required, nodes, &holdings).await?;
         leader.state_backups(|backups, _| backups.written(backup, request));
         leader.signals.state_backup_served.send_replace(request);
@@ -183,12 +178,7 @@ impl StateBackupWriter {
                     if is_there {
                         return Ok(());
                     }
-                    match session.put_named(Space::State, name, 0, record).await {
-                        // A node of an older release has the keys in its state backups only. It
-                        // gets the record when it attaches after its upgrade.
-                        Err(error) if error.refusal() == Some(Refusal::Protocol) => Ok(()),
-                        answer => answer.map(drop),
-                    }
+                    session.put_named(Space::State, name, 0, record).await.map(drop)
                 });
             }
             let answers = nodes.answers(puts).await;

@@ -111,7 +111,6 @@ impl Fabric {
             Some(())
         })
         .await;
-        // The leader disconnects agents once when the fabric reaches its level.
         eventually("the fabric reaches its level", async || {
             for id in 1..=count {
                 let facts = fabric.observed(id).await;
@@ -350,7 +349,7 @@ impl Fabric {
         entries.map(|e| e.expect("an entry").file_name().into_string().expect("text")).collect()
     }
 
-    fn data_dir(&self, id: u64) -> PathBuf {
+    pub(crate) fn data_dir(&self, id: u64) -> PathBuf {
         self.dir.path().join(format!("data-{id}"))
     }
 

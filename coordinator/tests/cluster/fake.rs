@@ -79,7 +79,7 @@ impl Agent {
         let hello = agent_up::What::Hello(rpc::Hello {
             host: host.to_owned(),
             realm: "cluster".into(),
-            version: "test".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             hypervisor: "hyperv".into(),
             boot_id,
             host_started_unix_ms: 0,
@@ -386,7 +386,7 @@ pub(crate) async fn register(
     let (up, messages) = mpsc::channel(8);
     let hello = storage_up::What::Hello(rpc::StorageHello {
         node: Some(node),
-        version: "t".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         ..Default::default()
     });
     up.send(rpc::StorageUp { what: Some(hello) }).await.expect("the stream is open");

@@ -44,7 +44,7 @@ view! {
     CoordinatorStatus from |member: rpc::Member| {
         id: u64,
         address: String,
-        /// `leader`, `follower`, `learner` or `unreachable`.
+        /// `leader`, `follower`, `learner`, `unreachable` or `outdated`.
         role: String,
         release: String,
         /// Log entries that its state lacks.

@@ -78,6 +78,7 @@ async fn a_guest_reads_only_its_own_points_and_deletes_none() {
     assert!(agent.ask(ask).await.expect_err("denied").message().contains("was ever given"));
     let hello = rpc::Hello {
         host: GUEST.into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         realm: foreign.vm.expect("a VM").realm,
         capabilities: Some(rpc::Capabilities::default()),
         ..Default::default()

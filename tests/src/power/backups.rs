@@ -28,6 +28,7 @@ use super::site::Site;
 const REALM: &str = "power";
 const HOST: &str = "hv1";
 const NODE: &str = "s1";
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Name of the VM that is backed up repeatedly.
 pub(super) const VM: &str = "ledger";
 const INCARNATION: u64 = 1;
@@ -109,7 +110,11 @@ impl SiteClients {
         };
         loop {
             let (up, messages) = mpsc::channel(8);
-            let hello = rpc::StorageHello { node: Some(node.clone()), ..Default::default() };
+            let hello = rpc::StorageHello {
+                node: Some(node.clone()),
+                version: env!("CARGO_PKG_VERSION").into(),
+                ..Default::default()
+            };
             let hello = rpc::StorageUp { what: Some(storage_up::What::Hello(hello)) };
             up.send(hello).await.expect("there is room");
             let attached = async {
@@ -133,7 +138,7 @@ impl SiteClients {
         say(agent_up::What::Hello(rpc::Hello {
             host: HOST.to_owned(),
             realm: REALM.to_owned(),
-            version: "test".to_owned(),
+            version: env!("CARGO_PKG_VERSION").into(),
             hypervisor: "hyperv".to_owned(),
             boot_id: rand::random(),
             host_started_unix_ms: 0,
@@ -150,7 +155,21 @@ impl SiteClients {
         let mut client = AgentClient::new(self.as_host.channel().await?);
         let mut down: Streaming<rpc::AgentDown> =
             client.attach(ReceiverStream::new(messages)).await?.into_inner();
-        while let Some(message) = down.message().await? {
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+        let mut heartbeat = rpc::Heartbeat::default();
+        loop {
+            let message = tokio::select! {
+                message = down.message() => message?,
+                _ = heartbeats.tick() => {
+                    heartbeat.beat += 1;
+                    let what = Some(agent_up::What::Heartbeat(heartbeat.clone()));
+                    // The answers show whether the stream has ended.
+                    let _ = up.try_send(rpc::AgentUp { what });
+                    continue;
+                }
+            };
+            let Some(message) = message else { return Ok(()) };
+
             if let Some(What::Lease(lease)) = message.what
                 && let Err(status) = self.carry_out(&lease, points).await
             {
@@ -159,7 +178,6 @@ impl SiteClients {
                 return Err(status);
             }
         }
-        Ok(())
     }
 
     /// Makes each call of a backup to the coordinators.

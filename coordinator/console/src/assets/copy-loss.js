@@ -28,9 +28,7 @@ export function lossWarnings(/** @type {Api.CopyLoss} */ loss, { continued = "",
 
 /** The warnings for a change, such as `{ delete_group: name }`. */
 export function previewLoss(/** @type {Api.CopyLossRequest} */ change) {
-  // A leader of an older release lacks the call.
-  const unknown = (error) => (error.status === 404 ? [] : Promise.reject(error));
-  return ask("POST", "/copy-loss/preview", change).then(lossWarnings, unknown);
+  return ask("POST", "/copy-loss/preview", change).then(lossWarnings);
 }
 
 /** The warnings for these settings of a group; `group` is empty for a new one. */

@@ -40,7 +40,7 @@ export function choice(query, name, any, values, { text = (value) => value, labe
   );
 }
 
-/** The form with a page's own filters, and those by group and host. A leader of an older release sends no names. */
+/** The form with a page's own filters, and those by group and host. */
 export function filterForm(query, { groups = [], hosts = [] } = {}, ...own) {
   return h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, own, choice(query, "group", t("anyGroup"), groups), choice(query, "host", t("anyHost"), hosts));
 }

@@ -31,9 +31,9 @@ export function updateJob(/** @type {Api.Job[]} */ jobs, /** @type {Api.Job} */ 
   return known >= 0;
 }
 
-/** "Backup", "Instant recovery". A leader of an older release sends no type. */
+/** "Backup", "Instant recovery". */
 export function jobType(/** @type {Api.Job} */ job) {
-  const type = word("type", job.type || job.kind);
+  const type = word("type", job.type);
   return job.type === "standby" && job.why ? `${type}: ${job.why.split(" ")[0]}` : type;
 }
 

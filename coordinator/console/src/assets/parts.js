@@ -27,9 +27,9 @@ export function may(role) {
 const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" };
 const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "↻", plain: "·" };
 
-/** The colour of a virtual machine, or of all. The coordinator decides; one of an older release does not say. */
-export function severity({ condition = undefined, condition_severity: level = undefined }) {
-  return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
+/** The colour of a virtual machine, or of all. The coordinator decides. */
+export function severity({ condition_severity: level = undefined }) {
+  return SEVERITY[level] ?? "warn";
 }
 
 /** A command between backquotes, or an id with the word that says what it names. */

@@ -9,7 +9,7 @@ import { table } from "./table.js";
 import { t } from "./texts.js";
 import "./texts/statistics.js";
 
-/** A leader of an older release has none. */
+/** A page is shown also if its statistics cannot be loaded. */
 export function loadStatistics(of) {
   return ask("GET", `/statistics${toQuery(of)}`).catch(() => ({}));
 }

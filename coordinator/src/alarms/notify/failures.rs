@@ -192,8 +192,10 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("a coordinator has lost its database", MemberEmpty, |s| s.member().takes_part = false),
     ("a coordinator's disk hangs", MemberDiskSlow, |s| s.members[1].impairment = Some(outrider_raft::health::Impairment::Disk { flush_ms: 40_000 })),
     ("a coordinator falls behind", MemberBehind, |s| s.member().applied = Some(1)),
-    ("a coordinator is downgraded", MemberOutdated, |s| s.member().level = 1),
-    ("a coordinator runs the first release", MemberOutdated, |s| s.members[1].facts = None),
+    ("a coordinator is downgraded", MemberOutdated, |s| {
+        s.member().level = 1;
+        s.members[1].outdated = outrider_raft::Outdated::of_coordinator(2, s.member(), 0);
+    }),
     ("a coordinator's disk fills", DiskSpace, |s| s.member().free_bytes = Some(0)),
     ("a certificate is not renewed", CertificateEnds, |s| s.member().certificate_ends_soon = true),
     ("a coordinator's clock is behind", ClockOff, |s| s.members[1].clock_offset_ms = -9_000),

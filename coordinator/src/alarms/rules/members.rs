@@ -13,11 +13,10 @@ const MAX_LAG: u64 = 5_000;
 
 /// The alarms that follow from `views`, which include this member. A new leader (`settled` is
 /// false) has not heard from all members yet. `own`: this member's id; it reports its certificate
-/// and its disk itself. `level`: the highest level of commands in the log.
+/// and its disk itself.
 pub(crate) fn alarms(
     views: &[PeerView],
     own: u64,
-    level: u32,
     settled: bool,
     is_low: impl Fn(u64) -> bool,
 ) -> Vec<Alarm> {
@@ -39,6 +38,13 @@ pub(crate) fn alarms(
                 "if it is new, run `outrider coordinator add`; if it was removed, take it out of \
                  `members` in each coordinator.toml",
             );
+            continue;
+        }
+        if let Some(outdated) = &view.outdated {
+            // A single coordinator has the only copy of the state.
+            let own_step = "start the newest release that it has run, and keep its data folder";
+            let next = if views.len() == 1 { own_step } else { outdated.next };
+            alarm(AlarmCode::MemberOutdated, outdated.what.clone(), next);
             continue;
         }
         if !view.reachable && view.heard.is_none() && !settled {
@@ -63,21 +69,6 @@ pub(crate) fn alarms(
                     "start it, and check the network path to it from coordinator {own}; if it is \
                      lost for good, replace it: `outrider coordinator --help`"
                 ),
-            );
-            continue;
-        }
-        // The first release does not report facts about itself.
-        if view.facts.as_ref().map_or(0, |facts| facts.level) < level {
-            alarm(
-                AlarmCode::MemberOutdated,
-                format!(
-                    "coordinator {id} runs a release that cannot read what the others have written"
-                ),
-                if views.len() == 1 {
-                    "start the newest release that it has run, and keep its data folder"
-                } else {
-                    "start the release that the others run, with an empty data folder"
-                },
             );
             continue;
         }
@@ -191,6 +182,7 @@ pub(crate) fn key_files(views: &[PeerView], state: &State) -> Vec<Alarm> {
 mod tests {
     use std::time::Duration;
 
+    use outrider_raft::Outdated;
     use outrider_raft::peers::MemberFacts;
 
     use super::*;
@@ -232,31 +224,21 @@ mod tests {
             (|v| facts(v).free_bytes = Some(99), Some(AlarmCode::DiskSpace)),
             (|v| facts(v).certificate_ends_soon = true, Some(AlarmCode::CertificateEnds)),
             (|v| v.clock_offset_ms = -9_000, Some(AlarmCode::ClockOff)),
-            // A member of an older release that does not report facts about itself.
-            (|v| v.facts = None, None),
+            (
+                |v| {
+                    v.outdated = Outdated::of_coordinator(2, facts(v), 0);
+                    v.reachable = false;
+                },
+                Some(AlarmCode::MemberOutdated),
+            ),
         ];
         for (place, (harm, expected)) in cases.into_iter().enumerate() {
             let mut views = [view(1), view(2), view(3)];
             harm(&mut views[1]);
-            let alarms = alarms(&views, 1, 0, true, |free| free < 100);
+            let alarms = alarms(&views, 1, true, |free| free < 100);
             let found: Vec<_> = alarms.iter().map(|a| (a.code, a.object.as_str())).collect();
             let expected: Vec<_> = expected.iter().map(|code| (*code, "coordinator/2")).collect();
             assert_eq!(found, expected, "case {place}");
         }
-    }
-
-    #[test]
-    fn a_member_that_cannot_read_the_log_is_named_once_the_others_use_what_is_new() {
-        let mut views = [view(1), view(2), view(3)];
-        for view in &mut views[..2] {
-            view.facts.as_mut().expect("it answered").level = 3;
-        }
-        views[2].facts = None;
-        let found = |level| {
-            let alarms = alarms(&views, 1, level, true, |_| false);
-            alarms.iter().map(|a| (a.code, a.object.clone())).collect::<Vec<_>>()
-        };
-        assert_eq!(found(0), []);
-        assert_eq!(found(3), [(AlarmCode::MemberOutdated, "coordinator/3".to_owned())]);
     }
 }

@@ -13,7 +13,7 @@ use outrider_proto::model::parse_optional;
 use outrider_proto::rpc;
 use outrider_state::jobs::takeover::TakeoverOffer;
 use outrider_state::jobs::{Job, JobEnd, Restore, RestoreKind, RestorePurpose, Work};
-use outrider_state::{Change, Outcome, State, levels};
+use outrider_state::{Change, Outcome, State};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -32,20 +32,13 @@ impl AgentService {
         let (job, epoch) = wire::held(MESSAGE, &request.job_id, request.lease_epoch)?;
         self.lease_holder(peer, job, epoch.0)?;
 
-        let level = self.read(|state| state.members.level);
-        if level < levels::TAKEOVERS {
-            return Err(Status::unimplemented("not all coordinators run this release"));
-        }
-
         let replaces = parse_optional(MESSAGE, "replaces", &request.replaces)?;
         let registered_guid = parse_optional(MESSAGE, "registered_vm", &request.registered_vm)?;
         let realm = self.read(|state| state.hosts.get(&peer.name).map(|host| host.realm.clone()));
 
         let change = if request.hand_over {
             Change::HandOverRestore { job, epoch }
-        } else if let Some((realm, guid)) = realm.zip(registered_guid)
-            && level >= levels::RESTORE_PLANS
-        {
+        } else if let Some((realm, guid)) = realm.zip(registered_guid) {
             let vm = VmKey { realm, guid, role: VmRole::Primary };
             Change::InstantVmRegistered { job, epoch, vm }
         } else {

@@ -10,13 +10,14 @@ use outrider_proto::source::is_guest;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
+use outrider_state::Change;
 use outrider_state::inventory::hosts::HostAttachment;
-use outrider_state::{Change, levels};
 use tonic::{Request, Status, Streaming};
 
 use super::AgentService;
 use crate::api::{attach, guests, proposal};
 use crate::leader::Downlink;
+use crate::leader::outdated::Machine;
 
 impl AgentService {
     /// Starts a session, and a task that reads its stream. An earlier stream of the host is closed.
@@ -35,6 +36,7 @@ impl AgentService {
             return Err(Status::invalid_argument("the first message must be Hello"));
         };
         caller::same_name(&peer, &hello.host)?;
+        attach::check_release(&self.leader, Machine::Host(&hello.host), &hello.version)?;
         guests::check(&hello)?;
         if hello.realm.is_empty() || hello.realm.contains('/') {
             return Err(Status::invalid_argument(format!(
@@ -42,7 +44,7 @@ impl AgentService {
                 hello.realm
             )));
         }
-        let (leader, boot_id, renews_tickets) = (&self.leader, hello.boot_id, hello.renews_tickets);
+        let (leader, boot_id) = (&self.leader, hello.boot_id);
         let (host, spelling) = (hello.host.clone(), hello.realm);
         let claimant = Claimant::Agent { host: &host, boot_id, address: &address };
         let term = attach::check(leader, &peer, claimant).await?;
@@ -55,7 +57,6 @@ impl AgentService {
         if is_guest(&host) {
             guests::record(leader, &host).await?;
         }
-        let level = self.read(|state| state.members.level);
         let one_at_a_time = leader.attaching.lock().await;
         let realm = match hello.hypervisor.as_str() {
             "hyperv" => self.read(|state| state.known_realm(&spelling).to_owned()),
@@ -70,10 +71,7 @@ impl AgentService {
             realm: realm.clone(),
             version: hello.version,
             hypervisor: hello.hypervisor,
-            capabilities: hello
-                .capabilities
-                .filter(|_| level >= levels::CAPABILITIES)
-                .map(Into::into),
+            capabilities: hello.capabilities.map(Into::into),
             boot_id,
             started_ms: hello.host_started_unix_ms,
             key,
@@ -83,7 +81,7 @@ impl AgentService {
         for change in self.read(|state| end_for_earlier_process(state, &host, boot_id)) {
             leader.propose(change).await.map_err(|e| proposal(leader, e))?;
         }
-        let hello = AgentHello { realm: realm.clone(), boot_id, renews_tickets, address };
+        let hello = AgentHello { realm: realm.clone(), boot_id, address };
         let (session, downlink) =
             leader.attach_agent(term, &host, hello).ok_or_else(|| attach::not_leader(leader))?;
         attach::record_certificate(leader, &peer, life);

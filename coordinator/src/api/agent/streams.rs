@@ -5,12 +5,10 @@ use std::sync::Arc;
 use outrider_postgres::{Admission, BaseBackup, LogEntry, WalFile};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
-use outrider_proto::role::Role;
 use outrider_proto::rpc::streams_server::{Streams, StreamsServer};
 use outrider_proto::source::{GUEST_PREFIX, WAL_SUFFIX, check_stream_name, guest_name, is_guest};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_raft::caller;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::VmReport;
 use outrider_state::{Change, Refusal, State};
@@ -224,7 +222,7 @@ impl AgentService {
 /// The database that this node of a guest cluster had before it joined. An operator gave the node
 /// the name of that guest, and the WAL file is of the same PostgreSQL cluster.
 fn former_database(state: &State, host: &str, request: &rpc::OpenStreamRequest) -> Option<VmKey> {
-    let guest = name_outside_cluster(host).filter(|_| state.tracks_workloads())?;
+    let guest = name_outside_cluster(host)?;
     let system = LogEntry::from_json(&request.log)?.system()?;
     let (key, _) =
         state.listed().find(|(key, vm)| key.realm == guest && vm.name == request.name)?;
@@ -265,10 +263,10 @@ fn admit(
     log: &VmKey,
     r: &rpc::OpenStreamRequest,
 ) -> Result<rpc::OpenStreamReply, Status> {
-    let mut reply = rpc::OpenStreamReply { keeps_log: state.keeps_logs(), ..Default::default() };
-    let entry = LogEntry::from_json(&r.log).filter(|_| reply.keeps_log);
+    let mut reply = rpc::OpenStreamReply { keeps_log: true, ..Default::default() };
+    let entry = LogEntry::from_json(&r.log);
     let Some(run) = entry.as_ref().and_then(LogEntry::run) else {
-        let known = state.wal_file(log, &r.wal_file).filter(|_| !r.may_fork || !reply.keeps_log);
+        let known = state.wal_file(log, &r.wal_file).filter(|_| !r.may_fork);
         reply.archived_hash.extend(known.and_then(|it| it.disks.first()).map(|it| &*it.id));
         return Ok(reply);
     };
@@ -326,7 +324,7 @@ impl Streams for AgentService {
         &self,
         request: Request<rpc::OpenStreamRequest>,
     ) -> Result<Response<rpc::OpenStreamReply>, Status> {
-        let host = caller::require(&request, Role::Node)?.name;
+        let host = self.agent(&request)?.name;
         let request = request.into_inner();
         let rpc::OpenStreamRequest { name, has_command, start_job, wal_file, stalled, .. } =
             request.clone();
@@ -395,7 +393,7 @@ impl Streams for AgentService {
         &self,
         request: Request<rpc::ReadAccessRequest>,
     ) -> Result<Response<rpc::ReadAccessReply>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
+        let peer = self.agent(&request)?;
         let from = request.remote_addr().map(|it| it.ip().to_canonical().to_string());
         let actor =
             Actor { name: peer.to_string(), from: from.unwrap_or_default(), ..Actor::default() };
@@ -425,7 +423,6 @@ impl Streams for AgentService {
         let access = read_access::grant(&self.leader, &request, answer, &host).await?;
         // A recovery reads one base backup, and thousands of WAL files.
         if let Some(point) = point.filter(|it| !it.vm.is_log())
-            && self.read(|state| state.members.level) >= outrider_state::levels::AUDITED
             && let Some(entry) =
                 acting(actor, async { noted("read recovery point", &point.vm_name) }).await
         {

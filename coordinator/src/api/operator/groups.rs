@@ -56,10 +56,6 @@ impl OperatorService {
         let peer = self.caller.clone();
         let (preview, days) = (request.preview, request.days);
         let now_ms = self.leader.member().clock().unix_millis();
-        let locks = request.changes.as_ref().and_then(|changes| changes.lock_for_ms);
-        if locks.is_some_and(|time| time > 0) {
-            self.can_lock()?;
-        }
         let own_keys = request.changes.as_ref().and_then(|changes| changes.own_keys);
         let keys = own_keys.map(|own| self.keys_of_group(own)).transpose()?;
         let before = self.read(State::clone);

@@ -110,8 +110,7 @@ impl OperatorService {
 /// Only the leader knows whether the host of a VM that is still listed answers.
 fn command(state: &State, vm: VmKey, from: VmKey, live: &LeaderFacts) -> Change {
     let present = state.vms.get(&from).filter(|old| old.gone_since_ms.is_none());
-    let may_supersede = state.requires_evidence() && from.profile().is_inventoried;
-    let Some(old) = present.filter(|_| may_supersede) else {
+    let Some(old) = present.filter(|_| from.profile().is_inventoried) else {
         return Change::InheritVm { vm, from };
     };
 
@@ -121,7 +120,6 @@ fn command(state: &State, vm: VmKey, from: VmKey, live: &LeaderFacts) -> Change 
 
 #[cfg(test)]
 mod tests {
-    use outrider_state::levels;
     use outrider_state::testing::World;
 
     use super::*;
@@ -136,16 +134,13 @@ mod tests {
             let live = LeaderFacts { attached, ..LeaderFacts::default() };
             command(&world.state, vm.clone(), from.clone(), &live)
         };
-        let inherit = Change::InheritVm { vm: vm.clone(), from: from.clone() };
-        assert_eq!(choose(&world, false), inherit, "older members lack the other command");
 
-        world.apply(Change::RaiseLevel { level: levels::SUCCESSION });
         for is_silent in [false, true] {
             let supersede = Change::SupersedeVm { vm: vm.clone(), from: from.clone(), is_silent };
             assert_eq!(choose(&world, !is_silent), supersede);
         }
 
         world.apply(Change::VmGone { vm: from.clone() });
-        assert_eq!(choose(&world, false), inherit);
+        assert_eq!(choose(&world, false), Change::InheritVm { vm: vm.clone(), from: from.clone() });
     }
 }

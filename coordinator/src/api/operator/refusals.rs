@@ -98,18 +98,13 @@ pub(super) fn named(error: NameError) -> Status {
 }
 
 /// Refuses a limit that is more likely a missing unit, and under which jobs would seem to hang.
-pub(super) fn check_bandwidth_limit(state: &State, bytes: u64) -> Result<(), Status> {
+pub(super) fn check_bandwidth_limit(bytes: u64) -> Result<(), Status> {
     const MIN_LIMIT: u64 = 64 << 10;
     match bytes {
         0 => Ok(()),
         1..MIN_LIMIT => Err(Status::invalid_argument(format!(
             "{bytes} bytes a second is too low for a job to end: give at least 64 KiB, or 0 for no limit"
         ))),
-        _ if state.members.level < outrider_state::levels::BANDWIDTH => {
-            Err(Status::failed_precondition(
-                "bandwidth limits can be set when all coordinators run this release",
-            ))
-        }
         _ => Ok(()),
     }
 }

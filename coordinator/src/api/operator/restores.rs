@@ -22,7 +22,7 @@ use outrider_proto::error_code::{self, NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_proto::status::{self, status};
-use outrider_state::{Change, levels};
+use outrider_state::Change;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -130,10 +130,6 @@ impl OperatorService {
     /// Finishes the command that has waited for these jobs, so that its repetition is a new restore.
     pub async fn confirm_restores(&self, job_ids: &[String]) -> Result<(), Status> {
         let jobs = job_ids.iter().map(|id| self.job_id(id)).collect::<Result<_, _>>()?;
-        if self.read(|state| state.members.level < levels::CONFIRMED_RESTORES) {
-            return Ok(());
-        }
-
         self.propose(Change::ConfirmRestores { jobs }).await.map(drop)
     }
 
@@ -177,7 +173,7 @@ impl OperatorService {
             return Err(refused(refusal));
         }
 
-        match self.read(|state| vm.job(state, run, &RandomIds)) {
+        match vm.job(run, &RandomIds) {
             Some(job) => {
                 // A script may have asked for no plan.
                 let mut job = self.create(job).await?;

@@ -14,8 +14,8 @@ use outrider_proto::letter_case;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_settings::retention::RetentionRule;
-use outrider_state::retention::{DeleteMode, RetentionChange, UNDELETED, moment};
-use outrider_state::{Change, State, levels};
+use outrider_state::retention::{DeleteMode, RetentionChange, moment};
+use outrider_state::{Change, State};
 use tonic::Status;
 use verdicts::RetentionContext;
 
@@ -34,21 +34,6 @@ const MAX_VERIFICATION_ID_BYTES: usize = 64;
 impl OperatorService {
     pub(super) fn now(&self) -> u64 {
         self.leader.member().clock().unix_millis()
-    }
-
-    /// Whether all storage nodes enforce locks.
-    pub(super) fn can_lock(&self) -> Result<(), Status> {
-        let old = self.leader.ask(outrider_control::Controllers::outdated_storage);
-        if old.is_empty() {
-            return Ok(());
-        }
-        Err(status(
-            &error_code::MIXED_RELEASES,
-            format!(
-                "storage nodes that run an older release do not enforce locks; upgrade {}",
-                old.join(", ")
-            ),
-        ))
     }
 
     pub(super) async fn keep(&self, change: RetentionChange) -> Result<(), Status> {
@@ -184,17 +169,7 @@ impl OperatorService {
         let peer = self.caller.clone();
         let points = self.read(|state| ids(state, &r))?;
         let by = peer.name.clone();
-        if self.read(|state| state.members.level) >= levels::RETENTION {
-            self.keep(RetentionChange::Undelete { points: points.clone(), hold_by: Some(by) })
-                .await?;
-        } else {
-            // Older coordinators need two commands for this.
-            let mut deleted = points.clone();
-            self.read(|state| deleted.retain(|id| state.retention.deleted.contains_key(id)));
-            self.keep(RetentionChange::Undelete { points: points.clone(), hold_by: None }).await?;
-            self.keep(RetentionChange::Hold { points: deleted, by, why: UNDELETED.to_owned() })
-                .await?;
-        }
+        self.keep(RetentionChange::Undelete { points: points.clone(), hold_by: Some(by) }).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points came back");
         Ok(self.shown_durably(&points, rpc::RetentionEffect::default()).await)
     }
@@ -246,7 +221,6 @@ impl OperatorService {
                  time; see `outrider status`, and try again",
             ));
         }
-        self.can_lock()?;
         self.keep(RetentionChange::Lock {
             points: points.clone(),
             by: self.caller.name.clone(),

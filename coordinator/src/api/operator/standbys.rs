@@ -16,7 +16,7 @@ use outrider_proto::model::{HostFeature, parse};
 use outrider_proto::rpc::{self, PlanItem, StandbyOperation as Kind};
 use outrider_proto::standby::DEFAULT_MAX_LAG_MS;
 use outrider_state::standby::{Operation, Standby, StandbyChange, StandbyPolicy};
-use outrider_state::{Change, Refusal, State, levels};
+use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
 use super::OperatorService;
@@ -130,7 +130,8 @@ impl OperatorService {
             return Err(Status::failed_precondition(reasons.join("; ")));
         }
         let keys: Vec<VmKey> = operations.iter().map(|(vm, _)| vm.clone()).collect();
-        self.propose(Change::Standby(Box::new(StandbyChange::Begin(operations)))).await?;
+        let begin = self.read(|state| StandbyChange::begin(operations, state));
+        self.propose(Change::Standby(Box::new(begin))).await?;
         let skipped = refusals
             .into_iter()
             .map(|(name, it)| rpc::SkippedStandby { name, reason: it.message().to_owned() });
@@ -220,7 +221,7 @@ pub(super) fn checked(
         *name = names::host(state, name).map_err(named)?;
         if !state.hosts.get(name.as_str()).is_some_and(|it| it.supports(HostFeature::Standbys)) {
             return Err(Status::failed_precondition(format!(
-                "host {name} cannot keep standbys: choose a Hyper-V or libvirt host with an agent of this release"
+                "host {name} cannot keep standbys: choose a Hyper-V or libvirt host"
             )));
         }
     }
@@ -326,7 +327,7 @@ fn operations(
             options: options.clone().into(),
             order: wanted.order.unwrap_or(order),
             delay_ms: wanted.delay_ms,
-            needs_all: needs_all(request) && state.members.level >= levels::SWITCH_PLANS,
+            needs_all: needs_all(request),
             ..Operation::new(id, kind, point)
         };
         let point = chosen_point(state, live, &key, &wanted.point_id, request);
@@ -338,8 +339,7 @@ fn operations(
     }
     if matches!(kind, Kind::PlannedFailover | Kind::UnplannedFailover)
         && let Ok(group) = names::group(state, &request.group)
-        && let Some((key, first)) = operations.first_mut()
-        && state.plans_switches(key, &state.standbys.vms[&*key])
+        && let Some((_, first)) = operations.first_mut()
     {
         let others = uncovered(state, group).into_iter();
         first
@@ -396,8 +396,7 @@ fn members(
         let has_failed = standby.last_operation.as_ref().is_some_and(|it| {
             let stopped_nothing = it.operation() == Kind::PlannedFailover
                 && it.stopped_unix_ms == 0
-                && standby.failover.is_none()
-                && state.plans_switches(key, standby);
+                && standby.failover.is_none();
             !it.failure.is_empty() && !stopped_nothing
         });
         let is_off = |vm| state.vms.get(vm).is_some_and(|it| it.state.is_off());
@@ -461,8 +460,6 @@ fn admitted(
     if let Some(risk) = risks::loss(state, key, operation.kind) {
         risk.unless(operation.options.accept_loss)?;
     }
-    if state.plans_switches(key, standby) {
-        operation.log.warnings = warnings(state, key, &operation);
-    }
+    operation.log.warnings = warnings(state, key, &operation);
     Ok(operation)
 }

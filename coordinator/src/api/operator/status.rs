@@ -130,6 +130,7 @@ fn members(leader: &Leader, leads: Option<u64>) -> Vec<rpc::Member> {
     members
         .map(|view| {
             let role = match (view.reachable, view.is_catching_up()) {
+                _ if view.outdated.is_some() => "outdated",
                 (false, _) => "unreachable",
                 (true, _) if leads == Some(view.id) => "leader",
                 (true, true) => "learner",

@@ -203,7 +203,7 @@ impl OperatorService {
         if !r.dry_run {
             self.change(id, change, what.as_deref()).await?;
         }
-        if let Some(change) = enrolment.filter(|_| state.carries_verdicts()) {
+        if let Some(change) = enrolment {
             let _ = state.apply(Command { at_ms: self.now(), change: change.clone() });
             if !r.dry_run {
                 self.propose(change).await?;

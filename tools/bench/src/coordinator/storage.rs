@@ -79,7 +79,7 @@ async fn register(leader: &LeaderClient, node: &rpc::StorageNode) -> Result<Stre
     let (up, messages) = mpsc::channel(8);
     let hello = rpc::StorageHello {
         node: Some(node.clone()),
-        version: "bench".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         ..rpc::StorageHello::default()
     };
     let hello = rpc::StorageUp { what: Some(storage_up::What::Hello(hello)) };

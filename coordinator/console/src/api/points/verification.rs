@@ -25,7 +25,7 @@ pub(super) async fn advance(
     if let Some(rpc::NodeVerify { node, state, .. }) = absent {
         let message = format!("the recovery point is not verified: storage node {node} is {state}");
         let error = ApiError::new(&STORAGE_UNREACHABLE, message);
-        return Err(error.hint("Start or upgrade it, or check its network, and verify again."));
+        return Err(error.hint("Start it, or check its network, and verify again."));
     }
     let ended = reply.nodes.iter().all(|node| node.state == "done");
     let mut failure = String::new();

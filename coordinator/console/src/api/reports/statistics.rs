@@ -72,16 +72,15 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupS
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
     use outrider_state::pruning::outdated;
     use outrider_state::testing::World;
-    use outrider_state::{Change, levels};
 
     use super::*;
 
     #[test]
     fn months_and_totals_outlast_the_jobs_and_a_restart() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::STATISTICS });
         let (vm, other) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
         // Every ten days from 11 January 1970 to 16 May 1971; every fifth backup fails.
         for run in 1..=50 {

@@ -41,8 +41,7 @@ function chosen(/** @type {Api.Group} */ group) {
     [t("exceptFor"), group.except_patterns],
     [t("exceptLabel"), group.except_label_patterns],
   ];
-  // A leader of an older release does not send all of them.
-  const shown = parts.filter(([, patterns]) => patterns?.length > 0);
+  const shown = parts.filter(([, patterns]) => patterns.length > 0);
   return shown.map(([what, patterns]) => `${what} ${patterns.join(", ")}`.trim()).join("; ") || t("byName");
 }
 
@@ -78,8 +77,7 @@ function lastResult(/** @type {Api.GroupRun} */ run) {
 export const groups = definePage({
   topics: ["groups", "vms", "jobs"],
   load: () => ask("GET", "/groups"),
-  // A leader of an older release sends only the groups.
-  render({ groups: listed, last_runs: lastRuns = [], at_risk: atRisk = [] }) {
+  render({ groups: listed, last_runs: lastRuns, at_risk: atRisk }) {
     const unprotected = new Map(atRisk.map((risk) => [risk.group_id, risk.unprotected_members]));
     const runsByGroup = new Map(lastRuns.map((run) => [run.group_id, run]));
     const lastRun = (/** @type {Api.Group} */ group) => runsByGroup.get(group.group_id);
@@ -125,8 +123,7 @@ export const group = definePage({
   topics: ["groups", "vms", "points", "jobs"],
   async load({ group: wanted }) {
     const members = toQuery({ group: wanted, limit: MEMBERS });
-    // A leader of an older release lists no runs.
-    const pastRuns = ask("GET", `/runs${toQuery({ group: wanted, limit: RUNS })}`).then(({ runs }) => ({ pastRuns: runs }), () => ({ pastRuns: [] }));
+    const pastRuns = ask("GET", `/runs${toQuery({ group: wanted, limit: RUNS })}`).then(({ runs }) => ({ pastRuns: runs }));
     const targets = me.scoped ? {} : ask("GET", "/targets");
     return Object.assign(...(await Promise.all([ask("GET", `/groups/${encodeURIComponent(wanted)}`), loadStatistics({ group: wanted }), ask("GET", `/vms${members}`), ask("GET", `/jobs${members}`), pastRuns, targets])));
   },

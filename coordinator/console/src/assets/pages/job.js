@@ -17,7 +17,7 @@ import "../texts/restore.js";
 
 const NO_TIMELINE = { steps: [], samples: [] };
 
-/** A leader of an older release has none. */
+/** The job is shown also if its timeline cannot be loaded. */
 function loadTimeline(job) {
   return ask("GET", `/jobs/${encodeURIComponent(job)}/timeline`).catch(() => NO_TIMELINE);
 }

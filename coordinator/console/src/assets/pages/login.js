@@ -16,7 +16,7 @@ export function codeInput(attributes = {}) {
   return h("input", { name: "code", inputmode: "numeric", autocomplete: "one-time-code", maxlength: 10, ...attributes });
 }
 
-/** The part of a request with the code. Without one it is left out: a leader of an older release knows none. */
+/** The part of a request with the code. Without one it is left out. */
 function codeOf(input) {
   return input.value ? { code: input.value } : {};
 }

@@ -24,7 +24,7 @@ const TRENDS_MAX_AGE_MS = 60000;
 
 let trends = { at: 0, found: null };
 
-/** A leader of an older release has none. */
+/** The overview is shown also if its trends or runs cannot be loaded. */
 async function loadTrends(total) {
   if (total <= LARGE_FABRIC_VMS || Date.now() - trends.at > TRENDS_MAX_AGE_MS) trends = { at: Date.now(), found: await ask("GET", "/trends").catch(() => null) };
   return trends.found;
@@ -33,7 +33,6 @@ async function loadTrends(total) {
 export const overview = definePage({
   topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets", "standbys"],
   async load() {
-    // A leader of an older release lists no runs.
     const [found, recentRuns] = await Promise.all([ask("GET", "/overview"), ask("GET", `/runs/summary${toQuery({ zone })}`).catch(() => null)]);
     return { ...found, recentRuns, trends: found.total > 0 && (await loadTrends(found.total)) };
   },

@@ -117,7 +117,7 @@ function coordinatorTable(/** @type {Api.CoordinatorStatus[]} */ coordinators) {
   /** @type {Column<Api.CoordinatorStatus>[]} */
   const columns = [
     { title: t("storage.address"), main: true, cell: (member) => h("span", { class: "name" }, member.address) },
-    { title: t("state"), cell: (member) => badge(member.role === "unreachable" ? "bad" : "plain", word("storage.member", member.role)) },
+    { title: t("state"), cell: (member) => badge(["unreachable", "outdated"].includes(member.role) ? "bad" : "plain", word("storage.member", member.role)) },
     { title: t("storage.version"), cell: (member) => member.release },
     { title: t("storage.behind"), number: true, cell: (member) => member.behind },
     { title: t("storage.free"), number: true, cell: (member) => (member.free_bytes ? bytes(member.free_bytes) : "") },

@@ -65,6 +65,7 @@ addTexts({
   "storage.member.leader": ["leader", "Leader", "领导者"],
   "storage.member.follower": ["follower", "Follower", "跟随者"],
   "storage.member.learner": ["catching up", "holt auf", "正在追赶"],
+  "storage.member.outdated": ["outdated", "veraltet", "版本过旧"],
   "storage.member.unreachable": ["unreachable", "nicht erreichbar", "无法访问"],
   "storage.placement": ["Zone and capacity", "Zone und Kapazität", "区域和容量"],
   "storage.placementText": ["Changes take effect with the next rebalance.", "Änderungen wirken mit der nächsten Neuverteilung.", "更改在下次重新均衡时生效。"],

@@ -16,7 +16,8 @@ use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
 use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_raft::peers::{MemberFacts, PeerView};
-use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::groups::change::GroupChange;
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::jobs::AttemptReport;
 use outrider_state::levels::LEVEL;
 use outrider_state::points::test_restores::TestRestorePolicy;
@@ -48,7 +49,6 @@ impl Scene {
     pub(super) fn healthy() -> Self {
         let mut w = World::new();
         w.now = 100 * DAY_MS;
-        w.apply(Change::RaiseLevel { level: LEVEL });
         let (host, folder) = Default::default();
         let proof = TestRestorePolicy {
             every_ms: 30 * DAY_MS,
@@ -58,18 +58,20 @@ impl Scene {
             boot: true,
             since_ms: w.now,
         };
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id: GroupId::random(),
-            name: "daily".into(),
-            vms: [].into(),
+        let policy =
+            BackupPolicy { every_ms: DAY_MS, test_restore: Some(proof), ..BackupPolicy::default() };
+        let group = Group {
             patterns: vec!["vm*".into()],
-            policy: BackupPolicy {
-                every_ms: DAY_MS,
-                test_restore: Some(proof),
-                ..BackupPolicy::default()
-            },
-            created_ms: w.now,
-        })));
+            next_run_ms: Some(w.now + DAY_MS),
+            ..Group::new("daily".into(), policy, w.now)
+        };
+        let create = GroupChange::Create {
+            id: GroupId::random(),
+            group: Box::new(group),
+            take: false,
+            keys: None,
+        };
+        w.apply(Change::Group(Box::new(create)));
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let attached = w.state.hosts.keys().map(|host| (host.clone(), 1)).collect();
         let storage = w.state.storage.nodes.keys().map(|node| (node.clone(), None)).collect();
@@ -131,7 +133,7 @@ impl Scene {
         let (state, now) = (&self.w.state, self.w.now);
         let overview = self.overview();
         [
-            alarms::rules::members::alarms(&self.members, 1, LEVEL, true, |free| free == 0),
+            alarms::rules::members::alarms(&self.members, 1, true, |free| free == 0),
             alarms::rules::members::key_files(&self.members, state),
             alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
             alarm_rules::of_vms(state, &overview, now),

@@ -9,9 +9,9 @@ use outrider_settings::policy::initial_policy;
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::facts::Consistency;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
-use outrider_state::groups::{BackupPolicy, Group, NewGroup};
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::points::test_restores::TestRestorePolicy;
-use outrider_state::{Change, State, levels};
+use outrider_state::{Change, State};
 use tonic::Status;
 
 use super::schedules::{self, ScheduleChanges};
@@ -92,28 +92,7 @@ pub(crate) fn create(
     }
     protects_something(&group)?;
     let id = GroupId::random();
-    let plain = group.only == MemberFilters::default()
-        && group.schedule.is_none()
-        && group.remarks.is_empty()
-        && group.rank == 0
-        && group.zone.is_empty()
-        && group.lock_for_ms == 0
-        && group.objectives.is_empty()
-        && keys.is_none()
-        && !take;
-    Ok(if plain {
-        // All releases understand this command.
-        Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: group.name,
-            vms: group.vms,
-            patterns: group.patterns,
-            policy: group.policy,
-            created_ms: now_ms,
-        }))
-    } else {
-        Change::Group(Box::new(GroupChange::Create { id, group: Box::new(group), take, keys }))
-    })
+    Ok(Change::Group(Box::new(GroupChange::Create { id, group: Box::new(group), take, keys })))
 }
 
 fn edit(
@@ -147,22 +126,6 @@ fn edit(
             Some(PauseChange::End { next_run_ms: timing::resumed(&after, now_ms) })
         }
     };
-    let scheduled = edit
-        .timing
-        .as_ref()
-        .is_some_and(|timing| timing.schedule.is_some() || group.schedule.is_some());
-    let policy_alone = GroupEdit {
-        policy: edit.policy.clone(),
-        timing: edit.timing.clone(),
-        ..GroupEdit::default()
-    };
-    if !scheduled
-        && edit == policy_alone
-        && let Some(policy) = edit.policy
-    {
-        // All releases understand this command.
-        return Ok(Change::EditGroup { group: id, policy: Box::new(policy) });
-    }
     Ok(Change::Group(Box::new(GroupChange::Edit { id, edit: Box::new(edit) })))
 }
 
@@ -233,8 +196,7 @@ fn validated_edit(
             "a lock cannot be lifted, so it lasts for ten years at most: choose a shorter --lock-for",
         ));
     }
-    // Older releases know no time zone of groups.
-    let zone = changes.zone.clone().filter(|_| state.members.level >= levels::GROUPS);
+    let zone = changes.zone.clone();
     let (policy, timing) = schedules::timing(
         group,
         policy,
@@ -286,7 +248,7 @@ fn texts(requested: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, S
 }
 
 /// The test restore policy. `now` is the group's rule, which stays if the request
-/// has none: older clients do not know it.
+/// has none.
 fn test_restore_rule(
     state: &State,
     requested: Option<rpc::ProofRule>,
@@ -321,7 +283,7 @@ fn test_restore_rule(
 
 /// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are verified
 /// as restorable now.
-pub(crate) fn policy(
+fn policy(
     state: &State,
     p: rpc::Policy,
     rule: Option<&TestRestorePolicy>,
@@ -345,12 +307,7 @@ pub(crate) fn policy(
         check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
         test_restore: test_restore_rule(state, p.proof, rule, now_ms)?,
     };
-    check_bandwidth_limit(state, policy.bandwidth_limit)?;
-    if policy.accept_incomplete && state.members.level < levels::PROTECTION {
-        return Err(Status::failed_precondition(
-            "--accept-incomplete can be set when all coordinators run this release",
-        ));
-    }
+    check_bandwidth_limit(policy.bandwidth_limit)?;
     for command in [&policy.options.before_command, &policy.options.after_command] {
         if !command.is_empty() {
             names::check_name("command", command).map_err(named)?;

@@ -35,7 +35,7 @@ impl ScheduleChanges {
 }
 
 /// The resulting policy and run times. `None` if they do not change. A plain interval is stored in
-/// the policy only, which older releases understand.
+/// the policy only.
 pub(crate) fn timing(
     group: &Group,
     policy: Option<BackupPolicy>,
@@ -44,7 +44,7 @@ pub(crate) fn timing(
 ) -> Result<(Option<BackupPolicy>, Option<GroupTiming>), Status> {
     let every = policy.as_ref().map_or(group.policy.every_ms, |policy| policy.every_ms);
     if wishes.are_none() {
-        // An interval that a client of an older release sets replaces the calendar.
+        // A new interval in the policy replaces the calendar.
         let timing = (every != group.policy.every_ms).then(|| GroupTiming {
             schedule: None,
             next_run_ms: (every > 0).then(|| now_ms.saturating_add(every)),

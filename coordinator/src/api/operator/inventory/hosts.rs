@@ -82,7 +82,7 @@ pub(in crate::api::operator) fn limit_changes(
 ) -> Result<Vec<Change>, Status> {
     let (backups, restores, jobs) = (r.backup_limit, r.restore_limit, r.job_limit);
     for limit in [backups, restores].into_iter().flatten() {
-        check_bandwidth_limit(state, limit)?;
+        check_bandwidth_limit(limit)?;
     }
     let link = r.vm.map(|vm| link_to(state, &vm)).transpose()?;
     let of_guest = Vec::from_iter(r.quota.map(GuestChange::SetQuota).into_iter().chain(link));

@@ -28,9 +28,7 @@ pub(crate) fn exclusion(
     let obstacle = if r.include {
         None
     } else if !host.is_some_and(|host| host.capabilities().stable_disk_ids) {
-        Some(
-            "its host does not report disk ids that are independent of slots; that needs Hyper-V and an agent of this release",
-        )
+        Some("its host does not report disk ids that are independent of slots; that needs Hyper-V")
     } else if !is_real(disk) {
         Some(
             "it has no id; if a checkpoint is being merged, try again afterwards; for pass-through and shared disks, use `outrider group edit --accept-incomplete`",

@@ -142,8 +142,10 @@ pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<rpc::
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::ids::GroupId;
     use outrider_state::Change;
-    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::groups::change::GroupChange;
+    use outrider_state::groups::{BackupPolicy, Group};
     use outrider_state::testing::World;
 
     use super::*;
@@ -153,14 +155,17 @@ mod tests {
         let mut w = World::new();
         let (off, on) = (w.vm(1, "hv1"), w.vm(2, "hv2"));
         w.state.hosts.get_mut("hv1").expect("a host").hypervisor = "qemu".into();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id: outrider_proto::ids::GroupId::random(),
-            name: "all".into(),
-            vms: [].into(),
+        let group = Group {
             patterns: vec!["*".into()],
-            policy: BackupPolicy::default(),
-            created_ms: 1,
-        })));
+            ..Group::new("all".into(), BackupPolicy::default(), 1)
+        };
+        let create = GroupChange::Create {
+            id: GroupId::random(),
+            group: Box::new(group),
+            take: false,
+            keys: None,
+        };
+        w.apply(Change::Group(Box::new(create)));
         w.apply(Change::VmGone { vm: off.clone() });
         let choose = |vm: &str, group: &str, failed_only| {
             let request = rpc::RunBackupRequest {

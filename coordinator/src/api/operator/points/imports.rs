@@ -1,7 +1,6 @@
 //! Lets an operator's machine import recovery points: hands out keys and a ticket, and commits on
 //! receipts.
 
-use outrider_control::leases::all_read_patches;
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
@@ -18,7 +17,7 @@ use outrider_state::offsite::{OffsiteCopy, PointVerdict};
 use outrider_state::points::Point;
 use outrider_state::points::imports::{FormerCopy, IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::workloads::Lineage;
-use outrider_state::{Change, Outcome, Refusal, State, levels};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
 use crate::api::operator::{OperatorService, no_keys, view};
@@ -33,9 +32,6 @@ impl OperatorService {
     /// Makes the workload of a point known, so that the point joins its history.
     async fn import_workload(&self, point: &rpc::Point, vm: &VmKey) -> Result<(), Status> {
         let state = self.read(State::clone);
-        if !state.tracks_workloads() {
-            return Ok(());
-        }
         // With its own keys, a guest that joins later can read its points.
         if is_guest(&vm.realm) {
             crate::api::guests::record(&self.leader, &vm.realm).await?;
@@ -111,15 +107,13 @@ impl OperatorService {
             Ok(witnesses) => witnesses.into_iter().collect(),
             Err(lacking) => return Ok(receipts_lacking(&lacking)),
         };
-        let verdict = self.read(State::carries_verdicts).then(|| source.verdict.clone());
-        let mut verdict = verdict.unwrap_or_default();
+        let mut verdict = source.verdict.clone();
         if source.follows_change && verdict.suspicion.is_empty() {
             COPIED_DURING_ALARM.clone_into(&mut verdict.suspicion);
             verdict.may_be_encrypted = true;
         }
         let (source, point) = (source.id, Box::new(point));
-        let is_recorded = self.read(|state| state.members.level >= levels::FORMER_COPIES);
-        let former_copy = r.source_lock_unix_ms.filter(|_| is_recorded).map(|until| match until {
+        let former_copy = r.source_lock_unix_ms.map(|until| match until {
             0 => FormerCopy::Mutable,
             _ => FormerCopy::Immutable,
         });
@@ -133,12 +127,12 @@ impl OperatorService {
             return Ok(());
         }
         let fabric: FabricId = parse("BeginImportRequest", "former_fabric", id).map_err(invalid)?;
+        let change = Change::Import(Box::new(ImportChange::ReplaceFabric { fabric }));
 
-        let is_news = self.read(|state| {
-            state.members.level >= levels::FORMER_FABRICS && !state.former_fabrics.contains(&fabric)
-        });
+        let is_news = self
+            .read(|state| state.members.knows(&change) && !state.former_fabrics.contains(&fabric));
         if is_news && fabric != self.leader.settings().fabric {
-            self.propose(Change::Import(Box::new(ImportChange::ReplaceFabric { fabric }))).await?;
+            self.propose(change).await?;
         }
         Ok(())
     }
@@ -159,7 +153,6 @@ impl OperatorService {
         let mut point =
             Point { kind: wire::to_backup_kind(source.kind), ..point.map_err(invalid)? };
         point.pass_to(&source.vm);
-        point.log.take_if(|_| !self.read(State::keeps_logs));
         Ok(point)
     }
 
@@ -192,7 +185,7 @@ impl OperatorService {
         let (domain, (point, epoch)) = match listed {
             Some(point) => {
                 self.note("repair recovery point from a folder", &point.vm_name).await?;
-                if !source.verdict.is_empty() && state.carries_verdicts() {
+                if !source.verdict.is_empty() {
                     let verdict = source.verdict.clone();
                     let mark =
                         ImportChange::Suspect { source: source.id, point: point.id, verdict };
@@ -222,7 +215,7 @@ impl OperatorService {
             source_keys: source_keys.map(|open| open.keys.as_ref().into()),
             layout: wire_layout(&self.leader.layout()),
             may_read: true,
-            patches: self.leader.ask(|c, cx| all_read_patches(cx.state, &c.sessions)),
+            patches: true,
             listed: listed.map(|point| view::point(&state, point)),
         })
     }

@@ -226,12 +226,11 @@ mod tests {
 
     #[test]
     fn restores_and_lists_pass_over_a_point_that_a_comparison_has_marked() {
+        use outrider_state::Outcome;
         use outrider_state::points::comparisons::{Mismatch, MismatchFinding};
         use outrider_state::testing::World;
-        use outrider_state::{Change, Outcome};
 
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
         let vm = w.vm(1, "hv1");
         let [sound, marked] = [(); 2].map(|()| {
             let (job, epoch) = w.leased(&vm, "hv1");

@@ -5,7 +5,6 @@ use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::layout::Layout;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
-use outrider_raft::ProposeError;
 use outrider_state::points::Point;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Outcome, Refusal, State};
@@ -139,8 +138,7 @@ async fn keep_for_reader(leader: &Leader, point: PointId) -> Result<(), Status> 
     let read = RetentionChange::Read { point, until_ms };
     match leader.propose(Change::Retention(Box::new(read))).await {
         Ok(Outcome::Refused(refusal)) => Err(refused(&refusal)),
-        // While some coordinators run a release without deletion, nothing is removed.
-        Ok(_) | Err(ProposeError::Behind(_)) => Ok(()),
+        Ok(_) => Ok(()),
         Err(error) => Err(proposal(leader, error)),
     }
 }

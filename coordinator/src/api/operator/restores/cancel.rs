@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use outrider_control::schedule;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
+use outrider_state::State;
 use outrider_state::jobs::{RestoreKind, Work};
-use outrider_state::{State, levels};
 use tonic::Status;
 
 use super::planning::halfway_to;
@@ -67,15 +67,7 @@ pub(in crate::api::operator) fn may_cancel(
     let id = job.id;
 
     let refusal = match &job.work {
-        Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {
-            if state.members.level >= levels::UNDONE_RESTORES {
-                return Ok(());
-            }
-            // Older members would end the job, and the VM would stay.
-            "a VM that runs from its recovery point can be discarded when all coordinators run \
-             this release"
-                .to_owned()
-        }
+        Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => return Ok(()),
         Work::Restore(restore)
             if restore.undo.is_none() && schedule::is_instant_recovery_active(state, job) =>
         {

@@ -37,7 +37,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let relayed = guest.is_some();
     let by_own_agent = relayed || into_vm && !is_vm;
     let cure = match state.guests_in(&point.vm).next() {
-        Some(guest) => format!("start or upgrade the agent of {guest}"),
+        Some(guest) => format!("start the agent of {guest}"),
         None => "install a guest agent in the VM, and link it (`outrider host link`)".into(),
     };
     if r.in_place && !by_own_agent {

@@ -96,7 +96,7 @@ impl OperatorService {
             let Some(question) = vm.question else { continue };
 
             by_host.entry(&vm.host).or_default().push(async move {
-                let job = self.read(|state| vm.job(state, None, &RandomIds))?;
+                let job = vm.job(None, &RandomIds)?;
                 let answer = self.leader.ask_about_point(&job, question, draft.number, deadline);
                 Some(((vm.intent.point.id, vm.intent.name.clone()), answer.await))
             });

@@ -20,7 +20,7 @@ use crate::leader::restore_previews::{PlanNumber, PreviewOptions};
 
 /// How long a plan waits for its hosts.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
-/// For gRPC clients that announce no deadline. The command line before 0.3.0 gives up soon after.
+/// For gRPC clients that announce no deadline.
 const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a dry run of many VMs gets in addition, for each VM of its busiest host.
 const TIME_PER_VM: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ const REPLY_TIME: Duration = Duration::from_secs(10);
 /// A trial that is cut short leaves its host to clean up, so none begins this close to the deadline.
 const MIN_TRIAL_TIME: Duration = Duration::from_secs(2);
 
-const NO_ANSWER: &str = "it has not answered in time, or its agent is older than 0.3.0";
+const NO_ANSWER: &str = "it has not answered in time";
 const NOT_VALIDATED: &str = "Hyper-V has not validated the VM in time";
 const ENDED_EARLY: &str = "its checks have ended before they reached the VM's files";
 
@@ -184,7 +184,7 @@ impl OperatorService {
         with_trial: bool,
         deadline: Instant,
     ) {
-        let Some(job) = self.read(|state| preview.vm.job(state, None, &RandomIds)) else { return };
+        let Some(job) = preview.vm.job(None, &RandomIds) else { return };
 
         let options = PreviewOptions {
             plan,

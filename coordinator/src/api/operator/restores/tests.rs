@@ -6,7 +6,8 @@ use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
 use outrider_proto::time::WEEK_MS;
 use outrider_state::facts::DiskInfo;
-use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::groups::change::GroupChange;
+use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::inventory::hosts::Host;
 use outrider_state::jobs::AttemptReport;
 use outrider_state::testing::{World, key, sighting};
@@ -60,7 +61,7 @@ fn plan(
 /// Creates the job of a row.
 fn start(w: &mut World, row: &Row) -> JobId {
     let planned = row.planned.as_ref().expect("it has an intent");
-    let job = planned.job(&w.state, None, &RandomIds).expect("it can start");
+    let job = planned.job(None, &RandomIds).expect("it can start");
 
     let id = job.id;
     w.apply(Change::CreateJob(Box::new(job)));
@@ -109,14 +110,17 @@ fn of_group() -> rpc::RestoresRequest {
 }
 
 fn group(w: &mut World) {
-    w.apply(Change::CreateGroup(Box::new(NewGroup {
-        id: GroupId::random(),
-        name: "all".into(),
-        vms: [].into(),
+    let group = Group {
         patterns: vec!["*".into()],
-        policy: BackupPolicy::default(),
-        created_ms: 1,
-    })));
+        ..Group::new("all".into(), BackupPolicy::default(), 1)
+    };
+    let create = GroupChange::Create {
+        id: GroupId::random(),
+        group: Box::new(group),
+        take: false,
+        keys: None,
+    };
+    w.apply(Change::Group(Box::new(create)));
 }
 
 fn steps(plan: &Plan) -> Vec<(&str, Step)> {
@@ -246,7 +250,9 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
     let planned = plan(&w.state, &live, &rooms, &request, w.now).expect("a plan");
     let first = &planned.vms[0];
     assert_eq!((first.shown.vm_name.as_str(), first.step), ("vm1", Step::Restore));
-    assert!(obstacle(&planned, "vm2").contains("needs 80.0 GiB"), "{planned:?}");
+    let large = planned.vms.iter().find(|row| row.shown.vm_name == "vm2").expect("planned");
+    assert_eq!(large.step, Step::Restore, "an estimate of its size stops no restore");
+    assert!(large.shown.remarks.concat().contains("needs 80.0 GiB"), "{large:?}");
     assert!(obstacle(&planned, "vm3").contains("restored as \"vm3\""), "vm5 comes first");
     assert!(obstacle(&planned, "vm4").contains("not empty"));
     assert!(obstacle(&planned, "web").contains("vm list"));
@@ -285,7 +291,6 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
 
 /// A VM called erp with a recovery point, a minute after all that came before.
 fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
-    w.apply(Change::RaiseLevel { level: levels::HOLDS });
     w.now += 60_000;
     let vm = w.vm(n, "hv1");
     w.apply(Change::VmSeen(Box::new(sighting(&vm, "erp"))));
@@ -449,7 +454,6 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
 fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     let mut w = World::new();
     let (former, point) = erp(&mut w, 1, 1);
-    w.apply(Change::RaiseLevel { level: levels::LEVEL });
     w.apply(Change::VmGone { vm: former.clone() });
 
     let manifest = w.state.points.get(&point).expect("committed").manifest;

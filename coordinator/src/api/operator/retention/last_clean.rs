@@ -123,17 +123,16 @@ fn objection(
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
     use outrider_state::offsite::TargetSettings;
     use outrider_state::points::unusual_change::{ChangeAssessment, ChangeHistory, ChangeRise};
     use outrider_state::testing::{World, add_target, back_up_compared, store_copy};
-    use outrider_state::{Change, levels};
 
     use super::*;
 
     /// Four points of a VM. The first two have copies, and the last is being compared with the third.
     fn open_check() -> (World, VmKey, TargetId, [PointId; 4]) {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
         let vm = world.vm(1, "hv1");
         let target = add_target(&mut world, TargetSettings::default());
         let points = [10, 20, 30, 40]

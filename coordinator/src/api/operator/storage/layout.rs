@@ -14,7 +14,7 @@ use outrider_proto::{error_code, rpc};
 use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
-use outrider_state::{Change, Refusal, levels};
+use outrider_state::{Change, Refusal};
 use tonic::Status;
 
 use crate::api::operator::refusals::named;
@@ -28,8 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl OperatorService {
     fn layout_now(&self) -> rpc::LayoutReply {
         let statuses = self.leader.storage_statuses();
-        let (storage, old) =
-            self.read(|state| (state.storage.clone(), state.members.level < levels::LAYOUT));
+        let storage = self.read(|state| state.storage.clone());
         let mut reply = LayoutView { storage: &storage, statuses: &statuses, begun: true }.all();
         let danger = spread::alarm(&storage, &self.leader.settings().storage);
         reply.warnings.extend(danger.map(|danger| danger.to_string()));
@@ -37,9 +36,6 @@ impl OperatorService {
             self.leader.ask(|controllers, _| controllers.sessions.storage_releases());
         for node in &mut reply.nodes {
             node.version = releases.remove(&node.name).unwrap_or_default();
-        }
-        if old {
-            reply.waits.push("some coordinators run an older release: upgrade them".to_owned());
         }
         reply
     }
@@ -347,9 +343,6 @@ impl LayoutView<'_> {
             match status {
                 None if takes && self.storage.awaits_disk(name) => waits.push(found_empty(name)),
                 None if takes => waits.push(format!("storage node {name} is not connected: start it")),
-                Some(Some(status)) if takes && status.layout.is_none() => waits.push(format!(
-                    "storage node {name} runs an older release that cannot take over replicas: upgrade it"
-                )),
                 Some(Some(status)) if takes && status.state == "full" => waits.push(format!(
                     "storage node {name} is full: give its data folder more space, or set its capacity lower with `outrider storage set-capacity`"
                 )),

@@ -14,11 +14,11 @@ use outrider_proto::rpc::pulls_server::{Pulls, PullsServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
+use outrider_state::State;
 use outrider_state::offsite::{
     CopyPolicy, CopyUpdate, NotedVerdict, OffsiteCopy, Repository, Target, TargetChange,
 };
 use outrider_state::points::order;
-use outrider_state::{State, levels};
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::{OperatorService, no_keys};
@@ -69,9 +69,7 @@ impl Pulls for OperatorService {
         }
         // What the reader has lost is offered again in this answer.
         let mut copies = target.repositories.values().flat_map(|it| it.copies.keys());
-        if state.carries_verdicts()
-            && copies.any(|id| !held.contains_key(id) && !damaged.contains(id))
-        {
+        if copies.any(|id| !held.contains_key(id) && !damaged.contains(id)) {
             let unqueued = self.read(State::clone).unqueued_points();
             for lacking in unqueued.iter().filter(|it| it.target == *id) {
                 for batch in lacking.points.chunks(MAX_BATCH) {
@@ -170,15 +168,14 @@ fn record(
         updates("", &notes::differences(known, noted), CopyUpdate::Noted),
         Vec::from_iter(known.is_outdated.then_some(listed)),
     ];
-    let given_up =
-        expired.chunks(MAX_BATCH).filter(|_| state.members.level >= levels::RECONCILED_COPIES);
+    let given_up = expired.chunks(MAX_BATCH);
     [
         updates("", &stored, CopyUpdate::Stored),
         updates("", &locks, CopyUpdate::Locked),
         given_up.map(|points| TargetChange::GiveUp { points: points.to_vec() }).collect(),
         updates("", &removed, CopyUpdate::Removed),
         updates("", &Vec::from_iter(newly_damaged.copied()), CopyUpdate::Damaged),
-        if state.carries_verdicts() { verdicts.concat() } else { Vec::new() },
+        verdicts.concat(),
     ]
     .concat()
 }

@@ -10,7 +10,6 @@ use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl};
 use outrider_proto::time_zone::iana_name;
 use outrider_settings::target::TargetCredentials;
-use outrider_state::levels::CLOUD_IDENTITIES;
 use outrider_state::offsite::bandwidth::BandwidthRule;
 use outrider_state::offsite::{READER_SCHEME, Target, TargetSettings, credentials_purpose};
 use tonic::Status;
@@ -80,13 +79,6 @@ pub(super) fn changed(
     changes: &rpc::TargetChanges,
 ) -> Result<TargetSettings, Status> {
     let given = changes.clone();
-    if given.credentials.as_ref().is_some_and(|it| !it.identity.is_empty())
-        && leader.member().replica().read(|state| state.members.level) < CLOUD_IDENTITIES
-    {
-        return Err(Status::failed_precondition(
-            "not all coordinators support cloud identities yet; upgrade them, or give a key",
-        ));
-    }
     let seal = |rpc::TargetCredentials { key_id, secret, session_token, identity }| {
         let session_token = Some(session_token).filter(|token: &String| !token.is_empty());
         let plain =
@@ -128,10 +120,7 @@ pub(super) fn changed(
     for text in &settings.bandwidth {
         let rule = BandwidthRule::parse(text)
             .map_err(|why| invalid(format!("{text:?} is not a bandwidth limit: {why}")))?;
-        leader
-            .member()
-            .replica()
-            .read(|state| check_bandwidth_limit(state, rule.bytes_per_second))?;
+        check_bandwidth_limit(rule.bytes_per_second)?;
     }
     if !settings.zone.is_empty() && TimeZone::get(&settings.zone).is_err() {
         let zone = &settings.zone;

@@ -69,7 +69,7 @@ impl SimulatedAgent {
         let hello = agent_up::What::Hello(rpc::Hello {
             host: self.name.clone(),
             realm: REALM.into(),
-            version: "bench".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             hypervisor: "hyperv".into(),
             boot_id: 1,
             host_started_unix_ms: 0,
