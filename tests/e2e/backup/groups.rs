@@ -162,7 +162,7 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_calendar_is_planned_ahead_kept_by_old_clients_and_runs_at_its_minute() {
+async fn a_calendar_is_planned_ahead_kept_by_a_change_of_policy_and_runs_at_its_minute() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     let never = fabric.operator.cli(&[
