@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::time::DAY_MS;
-
+const DAY_MS: u64 = 86_400_000;
 const ALWAYS_KEPT: usize = 3;
 
 /// The options of `group retention set` that stories use. Days begin at midnight UTC.

@@ -1,9 +1,10 @@
 //! Demands that the shortest command is the safe one (promise 21).
 
-use outrider_proto::time::{HOUR_MS, WEEK_MS};
-
 use super::{Instance, Oracle, Point, RestoreResult, VmNumber, Wish, is_encrypted};
 
+const HOUR_MS: u64 = 3_600_000;
+/// A group's restore leaves out VMs that have been gone for longer.
+const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 /// So close to the end of that week, either result is right.
 const TOLERANCE_MS: u64 = 12 * HOUR_MS;
 
