@@ -5,8 +5,8 @@
 //! written for snapshots at a small multiple of those written for the log, and a restart replays a
 //! log that is small compared to the snapshot that it reads.
 //!
-//! A member also writes one after each raise of the level, and when it stops in order. So the entries
-//! of a lower level, and of the release before an upgrade, are replayed only once.
+//! A member also writes one after each raise of the level, and when it stops in order. So the
+//! entries of a lower level, and of the release before an upgrade, are replayed only once.
 
 use std::time::Duration;
 
@@ -46,8 +46,8 @@ impl Member {
         }
     }
 
-    /// Writes a snapshot after [`Self::shutdown`], and gives up after `limit`. The log keeps all its
-    /// entries, so nothing is lost if this fails or is interrupted.
+    /// Writes a snapshot after [`Self::shutdown`], and gives up after `limit`. The log keeps all
+    /// its entries, so nothing is lost if this fails or is interrupted.
     pub async fn write_last_snapshot(&self, limit: Duration) {
         let applied = self.replica().with_applied(|applied| applied.last.map(|id| id.index));
         let covered = self.snapshots().coverage().borrow().through;

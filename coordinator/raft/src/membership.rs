@@ -290,7 +290,8 @@ impl Member {
             return Err(match to {
                 Some(id) => MembershipError::Unfit {
                     id,
-                    why: "it does not answer, does not vote, or is outdated; see `outrider coordinator list`",
+                    why: "it does not answer, does not vote, or is outdated; see `outrider \
+                          coordinator list`",
                 },
                 None => MembershipError::NobodyElse,
             });

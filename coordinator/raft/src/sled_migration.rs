@@ -1,5 +1,5 @@
-//! Reads format 1, a sled database in `data_dir/db`, and migrates it to the current log. The emptied
-//! database stays behind as a guard, with a format number that its former program refuses.
+//! Reads format 1, a sled database in `data_dir/db`, and migrates it to the current log. The
+//! emptied database stays as a guard, with a format number that its former program refuses.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use crate::store::{
 };
 use crate::{Entry, LogId};
 
-/// Creates the member's folder from the sled database. Returns the database for [`finish`], or `None`
-/// if it is only a guard.
+/// Creates the member's folder from the sled database. Returns the database for [`finish`], or
+/// `None` if it is only a guard.
 pub(super) fn migrate(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,

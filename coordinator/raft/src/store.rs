@@ -29,8 +29,8 @@ pub(super) const FORMAT: u32 = 2;
 const DIR: &str = "raft";
 /// Name of the member's folder until it is complete.
 const STAGING_DIR: &str = "raft.new";
-/// File in the data folder. It shows that there has been a member's folder, so that the loss of that
-/// one is noticed. Folders from before 0.7 have a sled database of this name instead.
+/// File in the data folder. It shows that there has been a member's folder, so that its loss is
+/// noticed. Folders from before 0.7 have a sled database of this name instead.
 pub(super) const MARKER: &str = "db";
 const MARKER_TEXT: &str = "The database of this coordinator is in the folder raft.\n";
 /// File in the member's folder. It exists once [`MARKER`] holds nothing that has to be migrated.

@@ -332,8 +332,8 @@ impl StorageConnections {
         }
     }
 
-    /// Reads a state backup, and raises it to the level that live code needs. Each part may come from
-    /// any node with an intact one.
+    /// Reads a state backup, and raises it to the level that live code needs. Each part may come
+    /// from any node with an intact one.
     pub(crate) async fn read(
         &self,
         sealer: &StateBackupSealer,
