@@ -156,12 +156,9 @@ pub enum Scan {
     /// The trees to mark, for a garbage collection under this layout.
     GcMark {
         layout: LayoutEpoch,
-        now_ms: u64,
     },
     /// The trees to mark again before the sweep.
-    GcSweep {
-        now_ms: u64,
-    },
+    GcSweep,
     /// Jobs and other entries that ended before this time.
     Outdated {
         before_ms: u64,

@@ -177,7 +177,7 @@ impl GcController {
         let action =
             match self.transition(cx.now, &nodes, layout, &cx.settings.retention, is_running) {
                 Transition::None => return self.interrupt_waiting_backups(&nodes, progress, cx),
-                Transition::Mark => Action::Scan(Scan::GcMark { layout, now_ms: cx.now.unix_ms }),
+                Transition::Mark => Action::Scan(Scan::GcMark { layout }),
                 // Only a confirmed leader knows all backups that started before this moment.
                 Transition::Wait => Action::CheckLeadership(FollowUp::GcCondemned),
                 Transition::Sweep => Action::CheckLeadership(FollowUp::GcBackupsEnded),

@@ -294,10 +294,9 @@ fn routine(
         return None;
     }
     let begin = |kind| {
-        Some(StandbyChange::Begin(vec![(
-            vm.clone(),
-            Operation { is_automatic: true, ..Operation::new(cx.ids.job(), kind, None) },
-        )]))
+        let operation =
+            Operation { is_automatic: true, ..Operation::new(cx.ids.job(), kind, None) };
+        Some(StandbyChange::begin(vec![(vm.clone(), operation)], cx.state))
     };
     let fence = |host: &String| {
         let has_failed = standby.last_update.as_ref().is_some_and(|it| {
@@ -396,7 +395,7 @@ fn due_tests(live: &LeaderFacts, cx: &Context<'_>) -> Vec<StandbyChange> {
         let each = members.into_iter().map(|(vm, _)| {
             (vm.clone(), Operation { order: plan::start_order(state, vm), ..new.clone() })
         });
-        Some(StandbyChange::Begin(each.collect()))
+        Some(StandbyChange::begin(each.collect(), state))
     };
     groups.into_iter().filter_map(test).collect()
 }

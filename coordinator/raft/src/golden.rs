@@ -1,7 +1,7 @@
 //! What a member stores is read as every release wrote it.
 
 use openraft::EntryPayload;
-use outrider_state::golden::{check, unreadable_by};
+use outrider_state::golden::{check, unreadable_by_releases};
 use outrider_state::levels::{FLOOR, level_of};
 
 use crate::log::Record;
@@ -24,26 +24,12 @@ fn a_command_that_the_oldest_member_cannot_read_has_a_level_above_the_floor() {
         }
         _ => true,
     };
-    let released = released_commands();
-    let mut new = unreadable_by::<Record>(released.path().to_str().expect("text"), "log");
+    let mut new = unreadable_by_releases::<Record>("log");
     assert!(!new.is_empty(), "this release has new commands");
 
     new.retain(|(_, record)| is_too_low(record));
     let paths: Vec<_> = new.iter().map(|(path, _)| path).collect();
     assert!(paths.is_empty(), "give these a level in `level_of`: {paths:#?}");
-}
-
-/// A folder with the commands of all releases up to the oldest member's. The golden folder of a
-/// release holds only those that it added.
-fn released_commands() -> tempfile::TempDir {
-    let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
-    let read = |version| std::fs::read_to_string(golden.join(version).join("log.jsonl"));
-    let versions = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
-    let lines = versions.map(|version| read(version).expect("a golden file")).concat();
-
-    let folder = tempfile::tempdir().expect("a directory");
-    std::fs::write(folder.path().join("log.jsonl"), lines).expect("written");
-    folder
 }
 
 #[test]

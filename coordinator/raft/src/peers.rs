@@ -14,7 +14,6 @@ use outrider_state::coordinators::settings::StatedSettings;
 use outrider_state::levels;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
 use crate::LogId;
 use crate::health::{HealthReport, Impairment};
@@ -402,10 +401,6 @@ pub(super) async fn ask(
         Ok(Ok(answer)) => decode(&answer.into_inner().body).map_err(|error| {
             tonic::Status::internal(format!("its answer cannot be read: {error}"))
         }),
-        // Only the first builds of 0.1.0 lack the question. Their level 0 has them refused by name.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Ok(MemberFacts { release: "0.1.0".to_owned(), ..MemberFacts::default() })
-        }
         Ok(Err(status)) => Err(status),
         Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),
     };

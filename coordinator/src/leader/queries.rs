@@ -116,6 +116,7 @@ impl Leader {
         let status = self.ask(|controllers, cx| Some(controllers.gc_status(cx)));
         let mut status = status.unwrap_or_else(|| gc::point_counts(&state));
         if with_groups {
+            let now_ms = self.now().unix_ms;
             let own_bytes = self.ask(|controllers, _| controllers.own_bytes_by_group());
             let groups = blocking::spawn(move || gc::group_space(&state, &own_bytes, now_ms));
             status.groups = groups.await.unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Commands are the only way to change the state; this module defines them and their outcomes. They
 //! form the Raft log and are stored on disk, so fields are added with `#[serde(default)]` and never
-//! renamed or retyped. A new command gets a level in `raft::levels`.
+//! renamed or retyped. A new command gets a level in [`crate::levels`].
 
 use outrider_proto::ids::{
     CleanupTaskId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
@@ -174,14 +174,14 @@ pub enum Change {
     TrackingUnproven {
         vm: VmKey,
     },
-    /// Creates a protection group.
+    /// Only in stored logs. [`Change::Group`] creates groups.
     CreateGroup(Box<NewGroup>),
-    /// Replaces the policy of a group.
+    /// Only in stored logs. [`Change::Group`] edits groups.
     EditGroup {
         group: GroupId,
         policy: Box<BackupPolicy>,
     },
-    /// All other changes of groups.
+    /// Creates, edits or deletes a protection group.
     Group(Box<GroupChange>),
     /// An operator removes a VM that is gone from the list.
     ForgetVm {
@@ -392,7 +392,7 @@ pub enum Change {
         level: VerificationLevel,
         check: VerificationResult,
     },
-    /// All members understand commands up to this level (`raft::levels`).
+    /// All members understand commands up to this level ([`crate::levels`]).
     RaiseLevel {
         level: u32,
     },

@@ -104,14 +104,6 @@ pub struct ConditionUpdate {
     pub missed_in_outage: Vec<(VmKey, u64, ProtectionVerdict)>,
 }
 
-impl ConditionUpdate {
-    pub(crate) fn needs_obligations(&self) -> bool {
-        !self.obligations.is_empty()
-            || !self.missed_in_outage.is_empty()
-            || self.changed.iter().any(|(_, verdict)| verdict.is_excused)
-    }
-}
-
 impl ProtectionVerdict {
     /// Whether the workload had all the backups that it owed.
     pub fn is_harmless(&self) -> bool {

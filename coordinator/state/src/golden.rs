@@ -63,16 +63,19 @@ pub fn check<T: Serialize + DeserializeOwned + Debug>(name: &str) {
     }
 }
 
-/// The samples of a type that have a variant which a version does not know, each with its path. That
-/// version cannot read them, whereas it skips an unknown field.
-pub fn unreadable_by<T: Serialize + DeserializeOwned>(
-    version: &str,
-    name: &str,
-) -> Vec<(String, T)> {
-    let text = std::fs::read_to_string(root().join(version).join(format!("{name}.jsonl")));
-    let text = text.expect("a golden file");
-    let lines = text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON"));
-    let known: BTreeSet<String> = lines.flat_map(|line: Value| features(&line)).collect();
+/// The samples of a type that have a variant which no release before the current one knows, each with
+/// its path. Those releases cannot read them, whereas they skip an unknown field.
+pub fn unreadable_by_releases<T: Serialize + DeserializeOwned>(name: &str) -> Vec<(String, T)> {
+    let mut paths = files(&root(), &format!("{name}.jsonl"));
+    paths.retain(|path| !path.starts_with(root().join(env!("CARGO_PKG_VERSION"))));
+
+    let mut known = BTreeSet::new();
+    for path in paths {
+        let text = std::fs::read_to_string(path).expect("a golden file");
+        let lines = text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON"));
+        known.extend(lines.flat_map(|line: Value| features(&line)));
+    }
+
     let is_known = |path: &str| {
         known
             .iter()

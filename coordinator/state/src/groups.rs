@@ -222,32 +222,6 @@ impl State {
         held.map(|(key, _)| key.clone()).collect()
     }
 
-    pub(crate) fn create_group(&mut self, new: NewGroup) -> Outcome {
-        let next_run_ms =
-            (new.policy.every_ms > 0).then(|| new.created_ms.saturating_add(new.policy.every_ms));
-        let group = Group {
-            vms: new.vms,
-            patterns: new.patterns,
-            next_run_ms,
-            ..Group::new(new.name, new.policy, new.created_ms)
-        };
-        self.add_group(new.id, group, false)
-    }
-
-    /// Replaces the policy. A changed interval replaces the schedule and starts now.
-    pub(crate) fn edit_group(&mut self, id: GroupId, policy: BackupPolicy, now: u64) -> Outcome {
-        let Some(group) = self.groups.get_mut(&id) else {
-            return Refusal::UnknownGroup(id).into();
-        };
-        if policy.every_ms != group.policy.every_ms {
-            group.schedule = None;
-            group.next_run_ms = (policy.every_ms > 0).then(|| now.saturating_add(policy.every_ms));
-        }
-        group.policy = policy;
-        self.prune_dropouts();
-        Outcome::Group(id)
-    }
-
     pub(crate) fn run_group(
         &mut self,
         id: GroupId,

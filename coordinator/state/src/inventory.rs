@@ -3,7 +3,7 @@
 pub mod absence;
 pub mod arguments;
 mod exclusions;
-mod forget;
+pub(crate) mod forget;
 pub mod guardians;
 pub mod guests;
 pub mod host_removal;

@@ -60,7 +60,7 @@ pub struct Jobs {
     pruned: PruneSummary,
     /// Number of the job that was created last.
     #[serde(skip_serializing_if = "is_zero")]
-    created: u64,
+    pub(crate) created: u64,
 }
 
 /// One unit of work, leased to one host at a time.

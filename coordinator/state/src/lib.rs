@@ -17,7 +17,8 @@
 //! | [`storage`] | storage nodes and the layout |
 //! | [`access`] | users, certificates, keys and the audit log |
 //! | [`coordinators`] | members, state backups and disaster recovery |
-//! | [`change`], [`levels`] | the commands of the Raft log, and which release understands each |
+//! | [`change`], [`levels`] | the commands of the Raft log, and whether all members know one |
+//! | `replay` | how the logs of earlier releases are applied |
 //!
 //! The names of fields and variants are the format on disk. A renamed one keeps its stored name with
 //! `#[serde(rename)]`; the golden files fail otherwise.
@@ -43,6 +44,7 @@ mod parts;
 pub mod points;
 pub mod pruning;
 mod refusal;
+mod replay;
 pub mod reports;
 pub mod retention;
 pub mod standby;
@@ -241,6 +243,9 @@ pub struct State {
 impl State {
     /// Applies the command or refuses it. Never panics.
     pub fn apply(&mut self, command: Command) -> Outcome {
+        if self.is_replaying() {
+            return replay::apply(self, command.change, command.at_ms);
+        }
         self.change(command.change, command.at_ms)
     }
 
@@ -250,7 +255,7 @@ impl State {
                 for one in all {
                     // Parts of a batch are independent. A caller that needs the outcome proposes a
                     // single change.
-                    let _ = self.change(one, now);
+                    let _ = self.apply(Command { at_ms: now, change: one });
                 }
                 Outcome::Done
             }
@@ -309,8 +314,8 @@ impl State {
             Change::SettleVm { vm } => self.settle_vm(&vm),
             Change::RoleLeft { vm } => self.role_left(&vm, now),
             Change::TrackingUnproven { vm } => self.tracking_unproven(&vm, now),
-            Change::CreateGroup(group) => self.regrouping(|state| state.create_group(*group)),
-            Change::EditGroup { group, policy } => self.edit_group(group, *policy, now),
+            Change::CreateGroup(group) => replay::create_group(self, *group),
+            Change::EditGroup { group, policy } => replay::edit_group(self, group, *policy, now),
             Change::Group(change) => self.regrouping(|state| state.change_group(*change, now)),
             Change::ExcludeDisk { vm, disk, excluded } => self.exclude_disk(vm, disk, excluded),
             Change::ConfirmGuardians { subject, confirmed } => {
@@ -358,8 +363,8 @@ impl State {
                 self.register_instant_vm(job, epoch, vm)
             }
             Change::ConfirmRestores { jobs } => self.confirm_restores(&jobs),
-            Change::RaiseIncarnation { job, epoch, vm, why } => {
-                self.raise_incarnation(job, epoch, &vm, &why)
+            Change::RaiseIncarnation { job, epoch, vm, why: _ } => {
+                self.raise_incarnation(job, epoch, &vm)
             }
             Change::StorageSeen(node) => self.storage_seen(*node),
             Change::StorageDisk { node, event } => self.change_disk(node, event),
@@ -399,22 +404,18 @@ impl State {
         }
     }
 
-    /// Whether all members know the fields that replace the texts of `model::legacy`.
-    fn stores_typed_facts(&self) -> bool {
-        self.members.level >= levels::TYPED_FACTS
-    }
-
     /// Applies the change and adds its entry to the audit log.
     fn act(&mut self, act: AuditedChange, now: u64) -> Outcome {
         let AuditedChange { by, from, action, object, values, change } = act;
-        let outcome = change.map_or(Outcome::Done, |change| self.change(*change, now));
+        let outcome = change
+            .map_or(Outcome::Done, |change| self.apply(Command { at_ms: now, change: *change }));
         let (values, refused) = match &outcome {
             Outcome::Refused(refusal) => (String::new(), refusal.to_string()),
             _ => (values, String::new()),
         };
         let chain = String::new();
         let entry = AuditEntry { at_ms: now, by, from, action, object, values, refused, chain };
-        self.audit.add(entry, self.members.level >= levels::LOGINS);
+        self.audit.add(entry);
         outcome
     }
 }

@@ -416,7 +416,7 @@ impl OffsiteCopy {
             good: state.is_good(point),
             partial: state.is_partial(point),
             has_change_warning: state.copy_needs_warning(point),
-            log: point.log_entry().filter(|_| state.keeps_logs()),
+            log: point.log_entry(),
             policies: target.policies_due(&point.id),
             ancestry: point.ancestry.clone(),
             ..Self::new(point.vm.clone(), point.manifest, point.taken_ms)

@@ -32,7 +32,7 @@ use crate::inventory::guardians::GuardianReport;
 use crate::inventory::guests::BlockDevice;
 use crate::jobs::Work;
 use crate::points::verification::VerificationLevel;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// A complete, restorable state of a VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub struct Point {
     pub hosts: Arc<[String]>,
     /// The base of an incremental backup.
     pub parent: Option<PointId>,
-    /// `None` for streams, for points of older releases, and for most imported ones.
+    /// `None` for streams, for points of 0.4 and before, and for most imported ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ancestry: Option<Arc<ancestry::Ancestry>>,
     /// Position in the order of commits; 0: unknown.
@@ -168,10 +168,10 @@ pub struct CommitProposal {
     pub comparison: Option<comparisons::Comparison>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded_disks: Vec<DiskInfo>,
-    /// `None`: the agent is of an older release.
+    /// Absent in the stored logs of 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guardians: Option<GuardianReport>,
-    /// `None`: some coordinators run an older release.
+    /// Absent for workloads without disks, and in the stored logs of 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<unusual_change::ChangeAssessment>,
     /// The disks of a guest's machine.
@@ -251,13 +251,13 @@ impl State {
             taken_of: None,
             way_back: None,
             domain: job.domain,
-            omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
-            content: if self.stores_typed_facts() { p.content } else { PointContent::Vm },
+            omitted: p.omitted,
+            content: p.content,
             group: self.group_for_new_point(&job.vm),
             excluded_disks: p.excluded_disks,
         };
         point.number = self.next_number(now);
-        let is_incomplete = !point.is_complete() && self.members.level >= levels::REPORTS;
+        let is_incomplete = !point.is_complete();
         if let Some(comparison) = p.comparison {
             self.note_comparison(&point, comparison);
         }

@@ -7,7 +7,7 @@ pub mod dates;
 mod deletion;
 mod inherited;
 pub mod locks;
-mod missing_disks;
+pub(crate) mod missing_disks;
 pub mod policy;
 mod protection;
 
@@ -23,16 +23,17 @@ pub use self::deletion::DeleteMode;
 pub use self::protection::PointProtection;
 use crate::jobs::{Job, JobEnd, JobStage};
 use crate::points::Point;
+use crate::replay::OldRule;
 use crate::retention::approvals::Approvals;
 use crate::retention::dates::{DateEvidence, is_after};
 use crate::retention::locks::PointLock;
 use crate::retention::policy::RetentionCandidate;
-use crate::{Refusal, State, levels};
+use crate::{Refusal, State};
 
 /// Who deletes points that have expired.
 pub const RETENTION: &str = "retention";
 /// The reason of the hold on an undeleted point.
-pub const UNDELETED: &str = "it was undeleted; `outrider point release` ends the hold";
+const UNDELETED: &str = "it was undeleted; `outrider point release` ends the hold";
 
 /// What the state keeps besides the catalogue.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -121,24 +122,18 @@ impl State {
         self.history(vm).into_iter().map(candidate).collect()
     }
 
-    /// Whether retention keeps a complete point beside this one. Older members would not.
+    /// Whether retention keeps a complete point beside this one.
     pub fn is_partial(&self, point: &Point) -> bool {
-        self.members.level >= levels::SUCCESSION && !point.missing_disks().is_empty()
+        !self.replays(OldRule::NoPointIsPartial) && !point.missing_disks().is_empty()
     }
 
-    /// The number of the next commit. Members of older releases do not number commits, so numbering
-    /// starts only when all members support it.
+    /// The number of the next commit.
     ///
     /// It is a hybrid logical clock. The count keeps the order when the clock goes back. The time
     /// keeps it when the state goes back, as in a recovery: off-site copies and standbys still have
     /// the numbers of the commits that the state has lost.
     pub(crate) fn next_number(&mut self, now: u64) -> u64 {
-        if self.members.level < levels::HOLDS {
-            return 0;
-        }
-
-        let least = if self.members.level >= levels::DATED_COMMITS { now } else { 0 };
-        self.retention.commits = least.max(self.retention.commits.saturating_add(1));
+        self.retention.commits = now.max(self.retention.commits.saturating_add(1));
         self.retention.commits
     }
 

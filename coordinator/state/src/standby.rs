@@ -4,13 +4,9 @@
 mod cancel;
 mod failover;
 mod group;
-mod legacy;
 mod operation;
 mod outcome;
 mod plans;
-mod protocol;
-#[cfg(test)]
-mod recorded_steps;
 mod rejected;
 mod steps;
 mod stored;
@@ -19,19 +15,20 @@ use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey};
-use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
+use outrider_proto::rpc::StandbyPhase;
 use serde::{Deserialize, Serialize};
 
 pub use self::failover::Failover;
 pub use self::group::Occasion;
 pub use self::operation::{Operation, OperationLog};
 pub use self::outcome::INTERRUPTION_WATCH_MS;
-pub use self::protocol::Protocol;
+pub(crate) use self::plans::FAILED_OVER;
+pub use self::plans::{Facts, OriginalDisks};
 pub use self::steps::Step;
 pub use self::stored::*;
 use crate::jobs::NewJob;
 use crate::points::Point;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Standbys {
@@ -67,7 +64,7 @@ pub struct Standby {
     pub last_test: Option<StandbyResult>,
     /// The last one that was not routine.
     pub last_operation: Option<StandbyResult>,
-    /// Why that one has begun. `None` if an older release has recorded it.
+    /// Why that one has begun. Absent in the records of 0.5 and before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_occasion: Option<Occasion>,
     /// Whether that one has failed only because another VM of its group could not switch.
@@ -111,7 +108,7 @@ pub enum StandbyChange {
         vm: VmKey,
         stray_host: Option<String>,
     },
-    /// Begins all of them, or none.
+    /// Begins all of them, or none. [`StandbyChange::begin`] gives them their steps.
     Begin(Vec<(VmKey, Operation)>),
     /// Goes on with an operation that still has so many steps left.
     Advance {
@@ -133,38 +130,17 @@ pub enum Advance {
 }
 
 impl StandbyChange {
-    /// The level that all members need for it.
-    pub(crate) fn level(&self) -> u32 {
-        match self {
-            Self::Locate { .. } => levels::STANDBY_FACTS,
-            Self::Begin(operations) => {
-                let each = operations.iter().map(|(_, operation)| operation.level());
-                each.max().unwrap_or(levels::STANDBYS)
-            }
-            Self::SetPolicy(_, Some(policy))
-                if !policy.start_order.is_empty() || !policy.test_network.is_empty() =>
-            {
-                levels::SWITCH_PLANS
-            }
-            Self::Advance { by: Advance::Withdraw(_), .. } => levels::SWITCH_PLANS,
-            _ => levels::STANDBYS,
-        }
-    }
-}
+    /// The command that begins these operations together, each with the steps that it needs now.
+    pub fn begin(mut operations: Vec<(VmKey, Operation)>, state: &State) -> Self {
+        let is_shared = operations.len() > 1;
 
-impl Operation {
-    fn level(&self) -> u32 {
-        let rebuilds = !self.options.to_host.is_empty();
-
-        if self.options.accept_loss {
-            levels::SAFE_DEFAULTS
-        } else if self.replaces.is_some() {
-            levels::STANDBY_FACTS
-        } else if self.kind == StandbyOperation::Fencing || rebuilds || self.needs_all {
-            levels::SWITCH_PLANS
-        } else {
-            levels::STANDBYS
+        for (vm, operation) in &mut operations {
+            operation.is_shared = is_shared;
+            operation.planned_for = Facts::new(operation, vm, state);
+            let steps = operation.planned_for.as_ref().map(|facts| operation.steps_for(facts));
+            operation.steps = steps.unwrap_or_default().into();
         }
+        Self::Begin(operations)
     }
 }
 
@@ -205,7 +181,7 @@ impl Standby {
         [&self.last_update, &self.last_test, &self.last_operation].into_iter().flatten()
     }
 
-    fn refusal(&self, why: impl Into<String>) -> Refusal {
+    pub(crate) fn refusal(&self, why: impl Into<String>) -> Refusal {
         Refusal::Standby { name: self.name.clone(), why: why.into() }
     }
 }
@@ -225,11 +201,7 @@ impl State {
 
     /// Whether a standby's host was removed from the fabric, and no other host has its VM.
     pub fn is_standby_lost(&self, standby: &Standby) -> bool {
-        !self.hosts.contains_key(&standby.host) && !self.follows_moved_standby(standby)
-    }
-
-    fn follows_moved_standby(&self, standby: &Standby) -> bool {
-        self.has_safe_switches() && self.moved_standby_host(standby).is_some()
+        !self.hosts.contains_key(&standby.host) && self.moved_standby_host(standby).is_none()
     }
 
     pub fn standby_policy(&self, vm: &VmKey) -> Option<&StandbyPolicy> {
@@ -311,13 +283,9 @@ impl State {
         Outcome::Done
     }
 
-    fn standby_reported(&mut self, vm: &VmKey, host: &str, mut report: StandbyReport, now: u64) {
-        if !self.stores_standby_facts() {
-            report.folder.clear();
-        }
-
+    fn standby_reported(&mut self, vm: &VmKey, host: &str, report: StandbyReport, now: u64) {
         let point = report.point_id.parse().ok().and_then(|id| self.points.get(&id));
-        let number = point.filter(|_| self.has_switch_plans()).map(|it| it.number);
+        let number = point.map(|it| it.number);
         let Some(standby) =
             self.standbys.vms.get_mut(vm).filter(|it| it.host == host && it.is_news(&report))
         else {

@@ -9,7 +9,8 @@ use outrider_proto::model::Binding;
 
 use crate::access::keys::{DedupDomain, WrappedKeys};
 use crate::facts::{BackupKind, Consistency, RunStats};
-use crate::groups::{BackupPolicy, NewGroup};
+use crate::groups::change::GroupChange;
+use crate::groups::{BackupPolicy, Group};
 use crate::inventory::hosts::HostAttachment;
 use crate::inventory::vms::VmReport;
 use crate::jobs::cleanup::{CleanupState, CleanupStep, NewCleanupTask};
@@ -56,8 +57,13 @@ impl Default for World {
 impl World {
     #[allow(clippy::new_without_default, reason = "a populated world is not a default")]
     pub fn new() -> Self {
+        Self::at_level(crate::levels::LEVEL)
+    }
+
+    /// For the tests of stored logs.
+    pub(crate) fn at_level(level: u32) -> Self {
         let mut world = Self { state: State::default(), now: 1_000 };
-        world.apply(Change::RaiseLevel { level: crate::levels::LEVEL });
+        world.apply(Change::RaiseLevel { level });
 
         for host in ["hv1", "hv2", "hv3"] {
             world.attach(host, "cluster");
@@ -124,15 +130,16 @@ impl World {
 
     /// A group that lists this VM.
     pub fn group_with(&mut self, name: &str, vm: &VmKey) -> GroupId {
-        let id = GroupId::random();
-        self.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: name.into(),
+        self.group(Group {
             vms: [vm.clone()].into(),
-            patterns: Vec::new(),
-            policy: BackupPolicy::default(),
-            created_ms: 1,
-        })));
+            ..Group::new(name.into(), BackupPolicy::default(), 1)
+        })
+    }
+
+    pub fn group(&mut self, group: Group) -> GroupId {
+        let id = GroupId::random();
+        let create = GroupChange::Create { id, group: Box::new(group), take: false, keys: None };
+        self.apply(Change::Group(Box::new(create)));
         id
     }
 

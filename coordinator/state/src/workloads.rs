@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 pub use self::branch_kind::BranchKind;
 pub use self::evidence::SuccessionPreview;
 pub use self::id::WorkloadId;
+use crate::State;
 use crate::inventory::vms::Vm;
 use crate::points::Point;
-use crate::{State, levels};
+use crate::replay::OldRule;
 
 /// The workloads that have had more than one instance.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -54,7 +55,7 @@ pub struct Branch {
     /// The key and the name under which they are listed.
     pub vm: VmKey,
     pub name: String,
-    /// `None` for a branch of an older release, which only its name describes.
+    /// Absent in the records of 0.5 and before, where only the name tells the kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<BranchKind>,
     /// The instances that were backed up.
@@ -257,10 +258,6 @@ impl Lineage {
 }
 
 impl State {
-    pub fn tracks_workloads(&self) -> bool {
-        self.members.level >= levels::WORKLOADS
-    }
-
     /// An open branch of the VM called `name`.
     pub(crate) fn new_branch(
         &self,
@@ -271,18 +268,14 @@ impl State {
         from_ms: u64,
     ) -> Branch {
         let branch = Branch::new(vm, &kind.label(name), points, from_ms);
-        Branch { kind: self.stores_standby_facts().then_some(kind), ..branch }
+        Branch { kind: Some(kind).filter(|_| !self.replays(OldRule::BranchesHaveNoKind)), ..branch }
     }
 
     /// The kind of the branch in which a point of this instance's workload is listed.
     pub(crate) fn branch_kind(&self, instance: &VmKey, point: &Point) -> Option<BranchKind> {
-        if !self.tracks_workloads() {
-            return BranchKind::of_legacy_name(&point.vm_name);
-        }
-
         let branches = &self.workloads.lineage(instance)?.branches;
         let branch = branches.iter().find(|branch| branch.vm == point.vm)?;
-        branch.kind.or_else(|| BranchKind::of_legacy_name(&branch.name))
+        branch.kind.or_else(|| BranchKind::of_label(&branch.name))
     }
 
     /// The entry of [`Self::listed`] for which an instance and its jobs count. A former instance
@@ -308,7 +301,7 @@ impl State {
         self.vms.iter().filter(|(key, _)| self.listed_instance(key) == *key && !key.is_log())
     }
 
-    fn is_failed_over(&self, original: &VmKey) -> bool {
+    pub(crate) fn is_failed_over(&self, original: &VmKey) -> bool {
         self.standbys.vms.get(original).is_some_and(|standby| standby.failover.is_some())
     }
 }

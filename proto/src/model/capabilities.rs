@@ -56,15 +56,6 @@ impl HostFeature {
         Self::WayBack,
     ];
 
-    /// Whether a Hyper-V agent that reports no features has it.
-    #[must_use]
-    pub fn is_implied(self) -> bool {
-        matches!(
-            self,
-            Self::DiskAttachment | Self::GuestFileCopy | Self::CheckpointTrees | Self::ClusterRoles
-        )
-    }
-
     /// The stable name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -82,18 +73,6 @@ impl HostFeature {
 }
 
 impl Capabilities {
-    /// The capabilities of an agent that reports only the name of its hypervisor.
-    #[must_use]
-    pub fn of_legacy_agent(hypervisor: &str) -> Self {
-        Self {
-            lists_stopped_vms: hypervisor != "qemu",
-            shared_storage: hypervisor == "hyperv",
-            restores: vec![hypervisor.to_owned()],
-            stable_disk_ids: false,
-            features: Vec::new(),
-        }
-    }
-
     /// Whether the host has a hypervisor. If not, only files can be restored onto it.
     #[must_use]
     pub fn runs_vms(&self) -> bool {

@@ -21,8 +21,6 @@ pub const NO_BASE_AFTER_RECOVERY: &str =
 /// Start and middle of a [`tracking_notice`].
 const TRACKING_NOTICE_PREFIX: &str = "change tracking of ";
 const TRACKING_NOTICE_INFIX: &str = " starts over: ";
-/// Middle of a [`blocker_text`].
-const BLOCKER_SEPARATOR: &str = "; ";
 
 /// The warning that versions up to 0.4.0 store in each job that resets a VM's change tracking. It
 /// needs no attention, so later versions store none.
@@ -39,16 +37,11 @@ pub fn is_tracking_notice(warning: &str) -> bool {
     parts.is_some_and(|(vm, _)| vm.parse::<VmKey>().is_ok())
 }
 
-/// The one text in which versions up to 0.5.0 say why a VM cannot be backed up, and what to do.
-#[must_use]
-pub fn blocker_text(cause: &str, remedy: &str) -> String {
-    format!("{cause}{BLOCKER_SEPARATOR}{remedy}")
-}
-
-/// The cause and the remedy in a [`blocker_text`].
+/// The cause and the remedy in the one text by which the records of 0.5.0 and before say why a VM
+/// cannot be backed up.
 #[must_use]
 pub fn split_blocker_text(text: &str) -> (&str, &str) {
-    text.split_once(BLOCKER_SEPARATOR).unwrap_or((text, ""))
+    text.split_once("; ").unwrap_or((text, ""))
 }
 
 #[cfg(test)]

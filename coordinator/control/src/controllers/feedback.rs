@@ -75,10 +75,8 @@ pub fn scan(scan: Scan, state: &State) -> ScanResult {
             Findings::ExpiredPoints(offsite::spare_unqueued(state.expired(now_ms), state))
         }
         Scan::WalRuns { began, now_ms } => Findings::WalRuns(wal::find(state, now_ms), began),
-        Scan::GcMark { layout, now_ms } => {
-            Findings::GcMark(Box::new(payload(state, now_ms)), layout)
-        }
-        Scan::GcSweep { now_ms } => Findings::GcSweep(Box::new(payload(state, now_ms))),
+        Scan::GcMark { layout } => Findings::GcMark(Box::new(payload(state)), layout),
+        Scan::GcSweep => Findings::GcSweep(Box::new(payload(state))),
         Scan::Outdated { before_ms } => Findings::Outdated(Box::new(outdated(state, before_ms))),
     })
 }
@@ -167,7 +165,7 @@ impl Controllers {
             FollowUp::GcCondemned => return self.gc.condemned(cx.state),
             FollowUp::GcImportsFenced => self.gc.begin_waiting(cx.state),
             FollowUp::GcBackupsEnded => {
-                return vec![Action::Scan(Scan::GcSweep { now_ms: cx.now.unix_ms })];
+                return vec![Action::Scan(Scan::GcSweep)];
             }
             FollowUp::Pruned { jobs, more } => return pruning::removed(jobs, more, cx),
         }

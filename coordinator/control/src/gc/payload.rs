@@ -27,7 +27,7 @@ pub(crate) struct GcPayload {
     damaged: Vec<rpc::DamagedTree>,
 }
 
-pub(crate) fn payload(state: &State, now_ms: u64) -> GcPayload {
+pub(crate) fn payload(state: &State) -> GcPayload {
     let points = || state.stored_points();
     let mut found = GroupLookup::of(state);
     let mut numbers: BTreeMap<Option<GroupId>, u32> = BTreeMap::new();
@@ -38,7 +38,7 @@ pub(crate) fn payload(state: &State, now_ms: u64) -> GcPayload {
     let groups = groups.collect();
     let mut numbers: Vec<_> = numbers.into_iter().map(|(group, number)| (number, group)).collect();
     numbers.sort_unstable();
-    let claim = |point: &Point| match state.lock_of(&point.id, now_ms) {
+    let claim = |point: &Point| match state.lock_of(&point.id) {
         Some(_) => Claim::Locked,
         _ if state.points.contains_key(&point.id) => Claim::Kept,
         _ => Claim::Deleted,

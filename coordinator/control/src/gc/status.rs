@@ -55,7 +55,7 @@ impl GcController {
         cx: &Context<'_>,
     ) -> rpc::CollectionReply {
         let nodes = nodes(sessions, cx.state);
-        let mut reply = point_counts(cx.state, cx.now.unix_ms);
+        let mut reply = point_counts(cx.state);
         reply.nodes = nodes.iter().map(|(name, node)| node_status(name, node)).collect();
         let state = match &self.stage {
             GcStage::Idle => "idle",
@@ -161,12 +161,11 @@ impl GcController {
 }
 
 /// The part of the status that the state alone determines.
-pub fn point_counts(state: &State, now_ms: u64) -> rpc::CollectionReply {
+pub fn point_counts(state: &State) -> rpc::CollectionReply {
     let retention = &state.retention;
-    let locked = retention.locks.keys().filter_map(|id| state.lock_of(id, now_ms));
     rpc::CollectionReply {
         deleted_points: (retention.deleted.len() + retention.removing.len()) as u64,
-        locked_points: locked.count() as u64,
+        locked_points: retention.locks.len() as u64,
         ..rpc::CollectionReply::default()
     }
 }

@@ -114,7 +114,7 @@ impl Sites {
         let new = Operation { needs_all, ..Operation::new(JobId::random(), kind, None) };
         let operations = (1..=self.count)
             .map(|number| (key(number), Operation { order: number.into(), ..new.clone() }));
-        self.change(StandbyChange::Begin(operations.collect()));
+        self.change(StandbyChange::begin(operations.collect(), self.state()));
     }
 
     /// Plays the leader and the hosts until nothing changes any more.
@@ -282,7 +282,7 @@ fn a_standby_runs_again_if_its_change_to_another_point_fails() {
 
         let point = sites.state().history(&standby_key(1))[0].id;
         let operation = Operation::new(JobId::random(), Kind::UnplannedFailover, Some(point));
-        sites.change(StandbyChange::Begin(vec![(key(1), operation)]));
+        sites.change(StandbyChange::begin(vec![(key(1), operation)], sites.state()));
         sites.run(only(1, step, Verdict::Wait));
         let (job, _) = sites.open_job(1).expect("the step has begun");
         sites.carry_out(1, &job, step, Verdict::Fail);

@@ -8,7 +8,7 @@ use outrider_proto::ids::JobId;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::JobEnd;
-use crate::{Change, State, levels};
+use crate::{Change, State};
 
 /// Number of entries that are kept. Older ones are in the coordinators' logs.
 const MAX_ENTRIES: usize = 10_000;
@@ -23,8 +23,8 @@ pub const LEADER: &str = "the leader";
 #[serde(default)]
 pub struct AuditLog {
     /// Number of the next entry.
-    next: u64,
-    entries: OrdMap<u64, AuditEntry>,
+    pub(crate) next: u64,
+    pub(crate) entries: OrdMap<u64, AuditEntry>,
 }
 
 /// One action.
@@ -45,7 +45,7 @@ pub struct AuditEntry {
     /// Why the request was refused. Empty if it was not.
     pub refused: String,
     /// Hash of this entry and the one before, hexadecimal. A changed or missing entry breaks the
-    /// chain. Empty in entries of older releases.
+    /// chain. Empty in the stored entries of early builds of 0.1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
 }
@@ -84,12 +84,10 @@ impl AuditLog {
         self.entries.range(..number).rev().map(|(number, entry)| (*number, entry))
     }
 
-    /// Adds an entry. `chained`: all members link entries.
-    pub(crate) fn add(&mut self, mut entry: AuditEntry, chained: bool) {
-        if chained {
-            let last = self.entries.get_max().map(|(_, last)| last.chain.as_str());
-            entry.chain = entry.link(self.next, last.unwrap_or_default());
-        }
+    /// Adds an entry, and links it to the last one.
+    pub(crate) fn add(&mut self, mut entry: AuditEntry) {
+        let last = self.entries.get_max().map(|(_, last)| last.chain.as_str());
+        entry.chain = entry.link(self.next, last.unwrap_or_default());
         self.entries.insert(self.next, entry);
         self.next += 1;
         while self.entries.len() > MAX_ENTRIES {
@@ -105,20 +103,13 @@ impl State {
         let (by, action) = (by.to_owned(), action.to_owned());
         let [from, values, refused, chain] = Default::default();
         let entry = AuditEntry { at_ms, by, from, action, object, values, refused, chain };
-        self.audit.add(entry, self.members.level >= levels::LOGINS);
+        self.audit.add(entry);
     }
 
     /// Records how an operation has ended. The entry of its request only says that it began.
     pub(crate) fn audit_outcome(&mut self, action: &str, object: &str, why: &str, now: u64) {
-        if self.members.level >= levels::AUDIT_VALUES {
-            let colon = if why.is_empty() { "" } else { ": " };
-            self.audit_event(
-                LEADER,
-                action,
-                format!("{object}{colon}{why:.MAX_REASON_CHARS$}"),
-                now,
-            );
-        }
+        let colon = if why.is_empty() { "" } else { ": " };
+        self.audit_event(LEADER, action, format!("{object}{colon}{why:.MAX_REASON_CHARS$}"), now);
     }
 
     /// The numbers of lost entries may be in exports, so they are not used again.
@@ -193,9 +184,8 @@ mod tests {
             refused: String::new(),
             chain: String::new(),
         };
-        audit.add(entry("old"), false);
-        for object in ["a", "b", "c"] {
-            audit.add(entry(object), true);
+        for object in ["first", "a", "b", "c"] {
+            audit.add(entry(object));
         }
         let all: Vec<(u64, AuditEntry)> = audit.entries.clone().into_iter().collect();
         let holds = |all: &[(u64, AuditEntry)]| {

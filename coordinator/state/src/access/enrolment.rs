@@ -9,7 +9,7 @@ use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
 use super::revocation::RevocationRecord;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// Maximum number of stored tokens.
 const MAX_TOKENS: usize = 10_000;
@@ -225,10 +225,7 @@ impl State {
             }
         }
         if !same_key {
-            // Members of earlier releases would keep the former key.
-            if self.members.level >= levels::REVOCATION {
-                self.refuse_former_keys(role, &enrol, &by, now);
-            }
+            self.refuse_former_keys(role, &enrol, &by, now);
             let joined = JoinedMember { key: enrol.key, at_ms: now, token: id };
             self.enrolment.members.insert(member, joined);
         }
@@ -322,16 +319,11 @@ mod tests {
         assert!(matches!(refusal(enrol(&mut world, 2, "hv1", "k2")), Refusal::TokenName { .. }));
         assert_eq!(enrol(&mut world, 2, "new", "k2"), Outcome::Done);
         assert_eq!(world.state.enrolment.members["node/new"].key, "k2");
-        assert!(
-            world.state.revoked("node/hv1", "k").is_none(),
-            "members of an earlier release keep it"
-        );
     }
 
     #[test]
     fn a_machine_whose_place_was_taken_is_refused() {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::REVOCATION });
         for (token, key) in [(1, "k1"), (2, "k2")] {
             let name = Some("hv1".to_owned());
             let replace = NewToken { name, replace: true, ..new_token(token, 1) };

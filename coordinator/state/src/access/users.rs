@@ -87,7 +87,7 @@ impl ExternalSubject {
     }
 }
 
-/// Omits a number that is not set, so that the stored state is the one of older releases.
+/// Omits a number that is not set from the stored state.
 pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }

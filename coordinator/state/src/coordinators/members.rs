@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::settings::SharedSettings;
-use crate::{Change, Outcome, State, levels};
+use crate::{Change, Outcome, State, levels, replay};
 
 /// The coordinators of this fabric.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,15 +29,7 @@ impl Members {
 
 impl State {
     pub(crate) fn raise_level(&mut self, level: u32) -> Outcome {
-        if self.members.level < levels::RETENTION && level >= levels::RETENTION {
-            self.assign_points_to_groups();
-        }
-        if !self.reconciles_copies() && level >= levels::RECONCILED_COPIES {
-            self.complete_target_histories();
-        }
-        if !self.tracks_workloads() && level >= levels::WORKLOADS {
-            self.derive_lineages();
-        }
+        replay::migrate(self, level);
         self.members.level = self.members.level.max(level);
         Outcome::Done
     }

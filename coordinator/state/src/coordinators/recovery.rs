@@ -15,7 +15,7 @@ use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, JobEnd};
 use crate::points::Point;
 use crate::points::imports::job_of;
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 /// Why VMs have no base after a recovery.
 pub const NO_BASE_REASON: &str =
@@ -114,9 +114,7 @@ impl State {
     pub(crate) fn change_recovery(&mut self, change: RecoveryChange) -> Outcome {
         match change {
             RecoveryChange::TakeIn(mut points) => {
-                if self.members.level >= levels::ANCESTRY {
-                    points.sort_by_key(|point| point.taken_ms);
-                }
+                points.sort_by_key(|point| point.taken_ms);
                 for point in points {
                     self.take_in(point);
                 }
@@ -144,9 +142,7 @@ impl State {
         }
         if self.recovery.is_some() && !self.bases.contains_key(&point.vm) {
             self.missing_base_reasons.insert(point.vm.clone(), NO_BASE_REASON.to_owned());
-            if self.stores_typed_facts() {
-                self.unread_since_recovery.insert(point.vm.clone());
-            }
+            self.unread_since_recovery.insert(point.vm.clone());
         }
         if point.way_back.is_none() {
             self.recover_ancestry(&mut point);
@@ -163,7 +159,7 @@ impl State {
         self.points.insert(id, Point { group, ..point });
         if imported {
             self.hold_imported(id, at_ms, None);
-        } else if self.members.level >= levels::RETENTION {
+        } else {
             // The lock of its group may not have reached a storage node before the state was lost.
             if !self.retention.locks.contains_key(&id) {
                 self.lock_new_point(id, &vm, at_ms);
@@ -176,7 +172,7 @@ impl State {
     /// running job will report its commit itself. Of a pruned job, only the commit is recorded.
     pub fn may_be_of(&self, job: JobId, point: PointId, taken_ms: u64) -> bool {
         // Only committed points can be locked.
-        if self.members.level >= levels::RETENTION && self.retention.locks.contains_key(&point) {
+        if self.retention.locks.contains_key(&point) {
             return true;
         }
         if job == job_of(point) {

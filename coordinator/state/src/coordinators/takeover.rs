@@ -15,7 +15,7 @@ use crate::access::keys::DedupDomain;
 use crate::offsite::TargetEvidence;
 use crate::parts::StatePart;
 use crate::points::Point;
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 /// Bytes of text in one log entry. Raft sends up to 64 entries in one message.
 const PART_BYTES: usize = 128 << 10;
@@ -108,8 +108,7 @@ impl State {
             TakeoverStep::Missed(missed) => {
                 let MissedChanges { domains, stamps, has_unreadable_head, position, layout } =
                     missed;
-                let has_lost_backup = has_unreadable_head || !stamps.is_empty();
-                if has_lost_backup && self.members.level >= levels::SUCCESSION {
+                if has_unreadable_head || !stamps.is_empty() {
                     self.keep_all_after_lost_backup();
                 }
 

@@ -121,7 +121,7 @@ impl State {
         }
     }
 
-    pub(super) fn add_group(&mut self, id: GroupId, group: Group, take: bool) -> Outcome {
+    pub(crate) fn add_group(&mut self, id: GroupId, group: Group, take: bool) -> Outcome {
         if self.groups.contains_key(&id) {
             return Outcome::Group(id);
         }

@@ -5,7 +5,6 @@ use outrider_proto::ids::{GroupId, VmKey};
 
 use super::roster::MembershipIndex;
 use super::{Group, Outcome, State};
-use crate::levels;
 use crate::parts::Handover;
 use crate::parts::rules::pass_on;
 
@@ -18,8 +17,7 @@ impl State {
         now: u64,
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
-        let is_recorded = self.members.level >= levels::PROTECTION;
-        let old = self.vms.get(key).filter(|vm| is_recorded && vm.host.is_some()).cloned();
+        let old = self.vms.get(key).filter(|vm| vm.host.is_some()).cloned();
         let outcome = change(self);
         self.settle_group(key);
         let (Some(old), Some(new)) = (old, self.vms.get(key)) else { return outcome };
@@ -40,10 +38,8 @@ impl State {
     /// A failover or a restore does not bring a workload back into its group, so the instance that
     /// takes its place has dropped out, too.
     pub(crate) fn pass_on_dropout(&mut self, handover: Handover<'_>) {
-        if self.requires_evidence() {
-            for group in self.groups.values_mut() {
-                pass_on::copied(&mut group.dropouts, handover);
-            }
+        for group in self.groups.values_mut() {
+            pass_on::copied(&mut group.dropouts, handover);
         }
     }
 
@@ -66,7 +62,7 @@ impl State {
 
     /// Drops the records of VMs that are backed up again or were forgotten, so that a later edit
     /// that excludes one on purpose raises no alarm.
-    pub(super) fn prune_dropouts(&mut self) {
+    pub(crate) fn prune_dropouts(&mut self) {
         let open = self.dropouts().into_iter().map(|(key, (id, _), at)| (id, key.clone(), at));
         let open: Vec<_> = open.collect();
         self.groups.values_mut().for_each(|group| group.dropouts.clear());

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Group;
 use crate::inventory::vms::Vm;
 use crate::jobs::{Continuation, NewJob, Work};
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 /// The group that a VM had when its restore began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,11 +28,6 @@ impl Vm {
 }
 
 impl State {
-    /// Whether all members keep a workload in its group, whatever a restore changes.
-    pub fn keeps_groups(&self) -> bool {
-        self.members.level >= levels::KEPT_GROUPS
-    }
-
     pub(super) fn kept_group(&self, vm: &Vm) -> Option<(GroupId, &Group)> {
         let id = vm.kept_group?.group;
 
@@ -43,7 +38,7 @@ impl State {
         let Work::Restore(restore) = &job.work else { return };
 
         let continues = matches!(restore.options.continues, Continuation::Workload(_));
-        if self.keeps_groups() && continues && !restore.is_rollback() {
+        if continues && !restore.is_rollback() {
             self.keep_present_group(&job.vm, Some(job.id));
         }
     }

@@ -111,9 +111,7 @@ impl State {
         }
         self.suspend_cleanup_tasks(key, now);
         self.failed_cleanups.remove(key);
-        if self.keeps_places() {
-            self.yield_to_restored(key, now);
-        }
+        self.yield_to_restored(key, now);
         Outcome::Done
     }
 

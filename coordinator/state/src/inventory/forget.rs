@@ -5,11 +5,11 @@ use outrider_proto::ids::{GroupId, JobId, VmIncarnation, VmKey};
 use outrider_proto::shell::quote;
 
 use super::vms::Vm;
-use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Restore, Work};
 use crate::parts::rules::pass_on;
 use crate::parts::{Handover, StatePart};
-use crate::{Outcome, Refusal, State, levels};
+use crate::replay::OldRule;
+use crate::{Outcome, Refusal, State};
 
 /// Why a VM that a backup left something at stays on the list.
 pub(crate) const ORPHANS_REASON: &str = "a backup left something at the VM; look for it with `outrider host orphans`, then run `outrider vm settle`";
@@ -28,13 +28,12 @@ impl State {
             return refusal.into();
         }
         // The reference point has gone with the VM. Its task is suspended, in case the VM returns.
-        let is_harmless = |task: &CleanupTask| self.requires_evidence() && task.removes_base();
-        if self.cleanup_tasks.values().any(|task| task.vm == *key && !is_harmless(task)) {
+        if self.cleanup_tasks.values().any(|task| task.vm == *key && !task.removes_base()) {
             return kept(key, ORPHANS_REASON).into();
         }
         self.suspend_cleanup_tasks(key, now);
 
-        if let Some(log) = self.log_key(key).filter(|_| self.keeps_logs()) {
+        if let Some(log) = self.log_key(key) {
             self.retire(&log, now);
         }
         self.yield_to_restored(key, now);
@@ -109,11 +108,6 @@ impl State {
         }
     }
 
-    /// Whether all members let restored VMs take the place of others.
-    pub(crate) fn keeps_places(&self) -> bool {
-        self.members.level >= levels::PLACES
-    }
-
     /// Whether a group lists the VM by its id.
     pub(crate) fn is_listed(&self, key: &VmKey) -> bool {
         self.groups.values().any(|group| group.vms.contains(key))
@@ -134,9 +128,9 @@ impl State {
         })
     }
 
-    /// The VM that an older release has restored to replace one that is gone. It takes the other
-    /// VM's place in the group once all hosts have confirmed that the other one is nowhere, or an
-    /// operator has.
+    /// The VM that a job without a plan has restored to replace one that is gone. It takes the
+    /// other VM's place in the group once all hosts have confirmed that the other one is nowhere,
+    /// or an operator has.
     pub fn successor(&self, key: &VmKey) -> Option<VmKey> {
         let restored = self.namesake_restore(key)?.0.restored_vm.clone()?;
         let vm = self.vms.get(&restored)?;
@@ -160,7 +154,8 @@ impl State {
     /// Takes a VM off the list that no host has any more, if nobody can miss it: a duplicate, or
     /// what a discarded restore has run.
     pub(crate) fn drop_if_unmissed(&mut self, key: &VmKey, now: u64) -> bool {
-        let Some(vm) = self.vms.get(key).filter(|_| self.requires_evidence()) else { return false };
+        let vm = self.vms.get(key).filter(|_| !self.replays(OldRule::UnmissedVmsStay));
+        let Some(vm) = vm else { return false };
 
         if vm.duplicate || self.is_discarded(key, vm) {
             self.retire(key, now);
@@ -185,11 +180,7 @@ impl State {
     /// it was forgotten.
     pub(crate) fn first_incarnation(&self, key: &VmKey) -> VmIncarnation {
         let last = self.points.of(key).map(|point| point.incarnation).max();
-        // Members of older releases always start with 1.
-        match last.filter(|_| self.members.level >= levels::FORGETTING) {
-            Some(last) => last.next(),
-            None => VmIncarnation(1),
-        }
+        last.map_or(VmIncarnation(1), VmIncarnation::next)
     }
 }
 
@@ -227,7 +218,6 @@ mod tests {
     #[test]
     fn a_vm_that_is_gone_is_forgotten_and_the_one_restored_in_its_place_is_protected_as_it_was() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::FORGETTING });
         let (lost, copy, back) = (w.vm(1, "hv1"), w.vm(2, "hv1"), w.vm(3, "hv1"));
         let id = w.group_with("nightly", &lost);
         let (job, epoch) = w.leased(&lost, "hv1");
@@ -250,7 +240,6 @@ mod tests {
     #[test]
     fn the_vm_restored_for_one_that_is_proven_absent_takes_its_place_in_the_group() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::PLACES });
         let (lost, back) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
         let id = w.group_with("nightly", &lost);
         let (job, epoch) = w.leased(&lost, "hv1");
@@ -275,7 +264,6 @@ mod tests {
     #[test]
     fn a_restore_in_place_leaves_the_vm_protected_and_one_that_fails_leaves_no_reference_point() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::PLACES });
         let (old, new) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
         let id = w.group_with("nightly", &old);
         for succeeds in [false, true] {

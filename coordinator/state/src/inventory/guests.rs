@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::keys::{DedupDomain, GroupKeys};
 use crate::points::Point;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// Bytes a day, until an operator sets another quota.
 const DEFAULT_QUOTA: u64 = 1 << 40;
-const FIRST_VERSION_WITH_RELAY: (u32, u32) = (0, 4);
 
 /// What the state knows of a guest. It outlasts the host, so a reinstalled one reads its old points.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -98,12 +97,8 @@ impl State {
 
     /// The guest whose agent can restore files of this VM now.
     pub fn restoring_guest<'s>(&'s self, vm: &'s VmKey) -> Option<&'s str> {
-        self.guests_in(vm).find(|name| {
-            self.members.level >= levels::FILES_IN_PLACE
-                && !is_guest(&vm.realm)
-                && self.hosts.get(*name).is_some_and(|host| host.up)
-                && self.agent_version(name) >= Some(FIRST_VERSION_WITH_RELAY)
-        })
+        self.guests_in(vm)
+            .find(|name| !is_guest(&vm.realm) && self.hosts.get(*name).is_some_and(|host| host.up))
     }
 
     /// Records the disks that a guest saw when it made a point of volumes.

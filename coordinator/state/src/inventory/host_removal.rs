@@ -205,9 +205,7 @@ impl State {
                 vm.host = None;
                 vm.gone_since_ms.get_or_insert(now);
             }
-            if self.tracks_workloads() {
-                self.yield_to_restored(&key, now);
-            }
+            self.yield_to_restored(&key, now);
         }
         let copied = self.vms.iter().filter(|(_, vm)| vm.clones.contains(host));
         for key in copied.map(|(key, _)| key.clone()).collect::<Vec<_>>() {

@@ -8,7 +8,8 @@ use outrider_proto::windows_names::{ClusterName, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::host_removal::DrainRecord;
-use crate::{Outcome, Refusal, State, levels};
+use crate::replay;
+use crate::{Outcome, Refusal, State};
 
 /// Two readings of the same host start differ by less than this.
 const START_TOLERANCE_MS: u64 = 10_000;
@@ -19,7 +20,7 @@ pub struct Host {
     pub realm: String,
     pub version: String,
     pub hypervisor: String,
-    /// `None` if the agent reported none, or attached before all coordinators could store them.
+    /// Absent in the stored records of 0.1.
     #[serde(default)]
     pub capabilities: Option<Capabilities>,
     /// Id of the agent process that attached last.
@@ -57,11 +58,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Hyper-V has all features, also under an agent that reports none.
     pub fn supports(&self, feature: HostFeature) -> bool {
-        let features = &self.capabilities().features;
-        features.iter().any(|name| name == feature.as_str())
-            || features.is_empty() && self.hypervisor == "hyperv" && feature.is_implied()
+        self.capabilities().features.iter().any(|name| name == feature.as_str())
     }
 
     /// How the host's hypervisor behaves.
@@ -69,7 +67,7 @@ impl Host {
     pub fn capabilities(&self) -> Cow<'_, Capabilities> {
         match &self.capabilities {
             Some(reported) => Cow::Borrowed(reported),
-            None => Cow::Owned(Capabilities::of_legacy_agent(&self.hypervisor)),
+            None => Cow::Owned(replay::capabilities_of(&self.hypervisor)),
         }
     }
 }
@@ -81,7 +79,7 @@ pub struct HostAttachment {
     pub realm: String,
     pub version: String,
     pub hypervisor: String,
-    /// `None` if the agent reported none, or attached before all coordinators could store them.
+    /// Absent in the stored records of 0.1.
     #[serde(default)]
     pub capabilities: Option<Capabilities>,
     pub boot_id: u64,
@@ -94,12 +92,6 @@ pub struct HostAttachment {
 }
 
 impl State {
-    /// Major and minor version of a host's agent.
-    pub fn agent_version(&self, host: &str) -> Option<(u32, u32)> {
-        let mut parts = self.hosts.get(host)?.version.split('.');
-        Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
-    }
-
     /// Records an agent that attached. A host that was restarted may have crashed and returned
     /// before it was reported down, and no log proves otherwise. So the change tracking of its VMs
     /// is in doubt.
@@ -122,10 +114,7 @@ impl State {
                 realm: a.realm,
                 version: a.version,
                 hypervisor: a.hypervisor,
-                capabilities: a.capabilities.map(|mut reported| {
-                    reported.features.retain(|_| self.members.level >= levels::HOST_FEATURES);
-                    reported
-                }),
+                capabilities: a.capabilities,
                 boot_id: a.boot_id,
                 up: true,
                 since_ms,
@@ -163,7 +152,7 @@ impl State {
         let hosts = self.hosts.values().filter(|it| it.hypervisor == "hyperv");
         let alike = hosts.map(|it| it.realm.as_str()).filter(|it| cluster.is(it));
         let known = alike.min_by_key(|it| *it != realm);
-        known.filter(|_| self.members.level >= levels::CLUSTER_NODES).unwrap_or(realm)
+        known.unwrap_or(realm)
     }
 
     pub(crate) fn limit_host(

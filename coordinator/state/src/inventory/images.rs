@@ -4,7 +4,7 @@ use outrider_proto::ids::{CleanupTaskId, VmGuid, VmKey};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::Job;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// The images of a VM when it last ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,8 +67,7 @@ impl State {
     pub(crate) fn accept_clone(&mut self, clone: &VmKey, original: &VmKey, now: u64) -> Outcome {
         // A job that waits for its next attempt would leave its checkpoint at the original.
         let has_checkpoint = |job: &Job| {
-            self.members.level >= levels::CLONE_CHECKPOINTS
-                && self.cleanup_tasks.values().any(|task| task.job == job.id && task.is_open())
+            self.cleanup_tasks.values().any(|task| task.job == job.id && task.is_open())
         };
         let active = self.jobs.active(original);
         if let Some(job) = active.filter(|job| job.lease().is_some() || has_checkpoint(job)) {

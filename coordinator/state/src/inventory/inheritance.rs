@@ -7,9 +7,8 @@ use outrider_proto::ids::{CleanupTaskId, VmKey};
 
 use super::forget::{ORPHANS_REASON, kept};
 use crate::jobs::cleanup::CleanupTask;
-use crate::parts::Handover;
-use crate::parts::rules::pass_on;
 use crate::points::Point;
+use crate::replay::OldRule;
 use crate::workloads::evidence::Evidence;
 use crate::{Outcome, Refusal, State};
 
@@ -39,17 +38,7 @@ impl State {
             duty.vm = heir.clone();
             duty.suspended_since_ms = None;
         }
-        if self.tracks_workloads() {
-            self.pass_history(from, heir, evidence, now);
-        } else {
-            self.edit_points(from, |point| point.pass_to(heir));
-            pass_on::copied(
-                &mut self.test_restores,
-                Handover { from, to: heir, overwrites: false },
-            );
-            self.stand_in(from, heir);
-            self.take_off_the_list(from);
-        }
+        self.pass_history(from, heir, evidence, now);
         Outcome::Done
     }
 
@@ -110,7 +99,8 @@ impl State {
         if heir == from || heir.role != from.role {
             return refused("name two VMs, and not the two sides of a replication");
         }
-        let is_twin = self.requires_evidence() && new.duplicate && heir.guid == from.guid;
+        let takes_evidence = !self.replays(OldRule::HistoriesFollowNames);
+        let is_twin = takes_evidence && new.duplicate && heir.guid == from.guid;
         let is_followed = new.host.is_some() && !new.duplicate;
         if new.gone_since_ms.is_some() || !(is_followed || is_twin) || new.is_clone {
             return refused(
@@ -120,7 +110,7 @@ impl State {
         if let Some(refusal) = obstacle() {
             return Some(refusal);
         }
-        if self.requires_evidence() && self.are_related(heir, from) {
+        if takes_evidence && self.are_related(heir, from) {
             return None;
         }
         let had_its_name = old.is_some_and(|old| old.name == new.name)
@@ -169,7 +159,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{World, sighting};
-    use crate::{Change, Refusal, levels};
+    use crate::{Change, Refusal};
 
     fn back_up(w: &mut World, vm: &VmKey, host: &str) -> PointId {
         let (job, epoch) = w.leased(vm, host);
@@ -188,7 +178,6 @@ mod tests {
     #[test]
     fn a_vm_in_another_cluster_continues_its_history_on_an_operators_word_only() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::INHERITING });
         w.attach("far", "other");
         let old = w.vm(1, "hv1");
         let new = VmKey { realm: "other".into(), ..old.clone() };

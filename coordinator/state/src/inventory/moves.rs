@@ -50,8 +50,8 @@ impl MoveHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Change;
     use crate::testing::World;
-    use crate::{Change, levels};
 
     #[test]
     fn moves_are_recorded_once_all_members_know_them_and_their_number_is_bounded() {
@@ -60,13 +60,10 @@ mod tests {
         let place = |world: &mut World, host: &str| {
             world.apply(Change::VmPlaced { vm: vm.clone(), host: host.into() });
         };
-        place(&mut world, "hv2");
-        assert!(world.state.moves.is_empty(), "older members would not record it");
-        world.state.members.level = levels::MOVES;
-        place(&mut world, "hv2");
+        place(&mut world, "hv1");
         assert!(world.state.moves.is_empty(), "it was there already");
         for n in 0..MAX_MOVES + 3 {
-            place(&mut world, if n % 2 == 0 { "hv1" } else { "hv2" });
+            place(&mut world, if n % 2 == 0 { "hv2" } else { "hv1" });
         }
         let latest = world.state.moves.latest().next().expect("a move");
         assert_eq!((latest.from.as_str(), latest.to.as_str()), ("hv2", "hv1"));

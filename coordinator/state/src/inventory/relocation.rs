@@ -10,7 +10,7 @@ use outrider_proto::ids::{VmKey, VmRole};
 use super::vms::{Vm, is_primary};
 use crate::facts::DiskInfo;
 use crate::workloads::evidence::Evidence;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// The two hosts of a migration report independently, so the new one may show the VM this much earlier
 /// than the old one reports it gone. Milliseconds.
@@ -29,8 +29,7 @@ impl State {
     pub fn relocation_target(&self, key: &VmKey) -> Option<VmKey> {
         let old = self.vms.get(key)?;
         let gone_ms = old.gone_since_ms?;
-        let is_eligible = self.members.level >= levels::RELOCATIONS
-            && is_primary(key)
+        let is_eligible = is_primary(key)
             && old.relocated_to.is_none()
             && old.host.is_some()
             && !self.is_off(old);
@@ -40,8 +39,7 @@ impl State {
         let continues = |new: &Vm| {
             new.is_workable() && has_arrived_since(new, gone_ms) && self.had_disks_of(key, old, new)
         };
-        let (target, _) = self.elsewhere(key).find(|(_, new)| continues(new))?;
-        (self.tracks_workloads() || self.group_of(key).is_some()).then_some(target)
+        self.elsewhere(key).find(|(_, new)| continues(new)).map(|(target, _)| target)
     }
 
     /// Whether the GUID of a VM that is gone has appeared in another realm since.
@@ -87,7 +85,7 @@ impl State {
             let why = "it has changed since it seemed to have moved".to_owned();
             return Refusal::NotHeir { vm: key.clone(), why }.into();
         }
-        let is_free = self.tracks_workloads() && self.failover_refusal(from).is_none();
+        let is_free = self.failover_refusal(from).is_none();
         if is_free && self.inherit(key, from, Evidence::Relocation, now) == Outcome::Done {
             return Outcome::Done;
         }
@@ -98,10 +96,6 @@ impl State {
     /// After a Hyper-V Replica failover, the former primary VM becomes the replica. Its realm still
     /// has its GUID, so it is never proven absent. `placed` is either side of the replication.
     pub(crate) fn follow_reversed_replication(&mut self, placed: &VmKey) {
-        if !self.requires_evidence() {
-            return;
-        }
-
         let own = VmKey { role: VmRole::Primary, ..placed.clone() };
         let mut primaries = Vec::from_iter(self.elsewhere(&own).map(|(key, _)| key));
         primaries.push(own);
@@ -122,15 +116,14 @@ impl State {
     }
 
     /// Protects the VM in the new realm like the old one, whose points wait for an operator.
-    fn pass_group_on(&mut self, from: &VmKey, key: &VmKey) {
+    pub(crate) fn pass_group_on(&mut self, from: &VmKey, key: &VmKey) {
         self.keep_in_group(key, self.group_of(from).map(|(id, _)| id));
         self.stand_in(from, key);
 
         // A pause that stayed here would return with the history, after an operator has ended it.
-        let moves_pause = self.members.level >= levels::MOVED_MARKS;
         let paused = self.vms.get_mut(from).and_then(|old| {
             old.relocated_to = Some(key.realm.clone());
-            if moves_pause { old.paused.take() } else { old.paused.clone() }
+            old.paused.take()
         });
         if let Some(new) = self.vms.get_mut(key) {
             new.paused = new.paused.take().or(paused);

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::images::ImageFile;
 use super::vms::Vm;
+use crate::State;
 use crate::jobs::{Continuation, Job, NewJob, RestorePurpose, Work};
-use crate::{State, levels};
 
 /// An instance whose place another one with the same key has taken.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,8 +71,7 @@ impl State {
         let Work::Restore(restore) = &new.work else { return None };
         let options = &restore.options;
 
-        let recovers = self.members.level >= levels::SAFE_DEFAULTS
-            && options.keep_guid
+        let recovers = options.keep_guid
             && matches!(options.continues, Continuation::Workload(_))
             && options.purpose != Some(RestorePurpose::Replace(new.vm.clone()))
             && self.hosts.get(&restore.host)?.realm == new.vm.realm;

@@ -14,7 +14,7 @@ use crate::facts::DiskInfo;
 use crate::groups::change::PauseRecord;
 use crate::groups::kept::KeptGroup;
 use crate::parts::StatePart;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// A VM, as last reported.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct Vm {
     /// Why no backup of it can be made. Empty if nothing is known. See [`Vm::backup_blocker`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_back: String,
-    /// What to do about that. Empty in older records, whose `held_back` says both.
+    /// What to do about that. Empty in the records of 0.5 and before, whose `held_back` says both.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_back_remedy: String,
     /// Whether it was started with the identity of another VM of its host.
@@ -140,15 +140,6 @@ pub struct BackupBlocker<'a> {
 }
 
 impl VmReport {
-    /// Puts the remedy where coordinators below [`levels::BLOCKER_REMEDIES`] expect it.
-    pub fn merge_remedy_into_cause(&mut self) {
-        let remedy = std::mem::take(&mut self.held_back_remedy);
-
-        if !remedy.is_empty() {
-            self.held_back = legacy::blocker_text(&self.held_back, &remedy);
-        }
-    }
-
     pub fn of_stream(vm: VmKey, name: String, is_pushed: bool) -> Self {
         Self {
             vm,
@@ -299,7 +290,7 @@ impl State {
             kept_group: None,
             superseded: Vec::new(),
         });
-        if s.state.is_running() && vm.state != s.state && self.members.level >= levels::VM_STARTS {
+        if s.state.is_running() && vm.state != s.state {
             vm.started_ms = Some(now);
         }
         vm.name = s.name;
@@ -322,7 +313,7 @@ impl State {
         let Some(vm) = self.vms.get_mut(key) else {
             return Refusal::UnknownVm(key.clone()).into();
         };
-        if vm.gone_since_ms.take().is_some() && self.members.level >= levels::SUCCESSION {
+        if vm.gone_since_ms.take().is_some() {
             vm.returned_ms = Some(now);
             if has_moved_back {
                 vm.moved_back_ms = Some(now);
@@ -339,9 +330,7 @@ impl State {
             return Outcome::Done;
         }
         let from = vm.host.replace(host.to_owned());
-        if let Some(from) = &from
-            && self.members.level >= levels::MOVES
-        {
+        if let Some(from) = &from {
             let (from, to, name) = (from.clone(), host.to_owned(), vm.name.clone());
             self.moves.add(VmMove { vm: key.clone(), name, from, to, at_ms: now });
         }
@@ -396,18 +385,24 @@ impl State {
     /// The VM changed its role on its host (a failover). Its disks may have been written behind the
     /// change tracking of the former role. Its points stay with the former role.
     pub(crate) fn role_left(&mut self, key: &VmKey, now: u64) -> Outcome {
-        let Some(vm) = self.vms.get_mut(key) else {
-            return Refusal::UnknownVm(key.clone()).into();
-        };
-        vm.gone_since_ms.get_or_insert(now);
-        vm.incarnation = vm.incarnation.next();
-        self.bases.remove(key);
+        let outcome = self.leave_role(key, now);
 
         let is_unprotected_replica =
             !is_primary(key) && !self.is_listed(key) && self.points.of(key).next().is_none();
-        if !self.drop_if_unmissed(key, now) && is_unprotected_replica && self.requires_evidence() {
+        if outcome == Outcome::Done && !self.drop_if_unmissed(key, now) && is_unprotected_replica {
             self.retire(key, now);
         }
+        outcome
+    }
+
+    pub(crate) fn leave_role(&mut self, key: &VmKey, now: u64) -> Outcome {
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+
+        vm.gone_since_ms.get_or_insert(now);
+        vm.incarnation = vm.incarnation.next();
+        self.bases.remove(key);
         Outcome::Done
     }
 
@@ -419,9 +414,7 @@ impl State {
 
         // A VM that never could be backed up has left nothing. Its id was one of the agent's.
         let has_points = self.points.of(key).next().is_some();
-        let is_free = self.keeps_places()
-            && self.jobs.active(key).is_none()
-            && !self.has_open_cleanup_tasks(key);
+        let is_free = self.jobs.active(key).is_none() && !self.has_open_cleanup_tasks(key);
         if self.vms.get(key).is_some_and(|vm| !vm.held_back.is_empty()) && !has_points && is_free {
             self.forget(key);
             return Outcome::Done;

@@ -3,15 +3,12 @@
 use outrider_proto::ids::{JobId, VmKey};
 
 use super::{Job, JobEnd, JobStage, NewJob, Restore, RestorePurpose, Work};
-use crate::{Refusal, State, levels};
-
-/// Older agents would replace a VM without removing the checkpoint of its cancelled backup.
-const FIRST_VERSION_THAT_CLEANS_UP: (u32, u32) = (0, 6);
+use crate::{Refusal, State};
 
 impl State {
     /// The backup or cleanup that a restore of `vm` cancels when its job is created.
     pub fn job_displaced_by(&self, vm: &VmKey, restore: &Restore) -> Option<&Job> {
-        if self.members.level < levels::DISPLACING_RESTORES || !restore.options.overwrite {
+        if !restore.options.overwrite {
             return None;
         }
 
@@ -23,11 +20,7 @@ impl State {
         let job = self.jobs.active(overwritten_vm)?;
 
         let is_step_of_switch = job.is_urgent;
-        let host_cleans_up = self
-            .agent_version(&restore.host)
-            .is_none_or(|version| version >= FIRST_VERSION_THAT_CLEANS_UP);
-        let can_give_way = !is_step_of_switch && (job.attempts.is_empty() || host_cleans_up);
-        (job.work.follows_vm() && can_give_way).then_some(job)
+        (job.work.follows_vm() && !is_step_of_switch).then_some(job)
     }
 
     /// The job for which a restore of `vm` has to wait, because it does not give way.

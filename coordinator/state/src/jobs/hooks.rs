@@ -3,7 +3,7 @@
 use outrider_proto::ids::JobId;
 
 use super::{HookRun, Job};
-use crate::{State, levels};
+use crate::State;
 
 /// Number of command runs that a job records.
 const MAX_HOOK_RUNS: usize = 8;
@@ -19,7 +19,7 @@ impl Job {
 impl State {
     /// Records hooks that a host reports after its lease has ended. A report may be repeated.
     pub(super) fn record_late_hooks(&mut self, id: JobId, mut runs: Vec<HookRun>) {
-        if runs.is_empty() || self.members.level < levels::LATE_HOOKS {
+        if runs.is_empty() {
             return;
         }
         let Some(job) = self.jobs.get_mut(id) else { return };
@@ -35,9 +35,8 @@ impl State {
 
     /// Warnings about failed post-backup hooks of earlier attempts, which this attempt has not
     /// repeated on the same host.
-    pub(super) fn earlier_hook_failures(&self, id: JobId, runs: &[HookRun]) -> Vec<String> {
-        let job = self.jobs.get(id).filter(|_| self.members.level >= levels::LATE_HOOKS);
-        let earlier = job.into_iter().flat_map(|job| &job.hooks);
+    pub(crate) fn earlier_hook_failures(&self, id: JobId, runs: &[HookRun]) -> Vec<String> {
+        let earlier = self.jobs.get(id).into_iter().flat_map(|job| &job.hooks);
         let elsewhere = earlier.filter(|earlier| runs.iter().all(|run| run.host != earlier.host));
         elsewhere.filter_map(failure_warning).collect()
     }

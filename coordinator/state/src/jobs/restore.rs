@@ -120,7 +120,7 @@ pub enum RestorePurpose {
 /// Whose history a restored VM continues. The planner decides this, and the state obeys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Continuation {
-    /// No plan has decided it: the job is of an older release, or belongs to a failback.
+    /// No plan has decided it: the job belongs to a failback, or was stored by 0.4 or before.
     #[default]
     Undecided,
     /// The VM is a copy, and begins a history of its own.
@@ -157,7 +157,7 @@ pub struct RestoreOrder {
     /// Pause after that, milliseconds.
     pub delay_ms: u64,
     /// A digest of what the request has selected, which a repetition shares. Empty in the jobs of
-    /// older releases.
+    /// 0.4 and before.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub selection: String,
     #[serde(default, skip_serializing_if = "RunConfirmation::is_not_expected")]

@@ -64,7 +64,7 @@ impl State {
 
     /// Lets the disks decide the result of a rollback: it has happened if an attempt has left the
     /// point in them, even if the job was given up before.
-    pub(super) fn settle_rollback(&mut self, id: JobId, report: &mut AttemptReport) {
+    pub(crate) fn settle_rollback(&mut self, id: JobId, report: &mut AttemptReport) {
         let Some(job) = self.jobs.get_mut(id).filter(|job| job.rollback().is_some()) else {
             return;
         };

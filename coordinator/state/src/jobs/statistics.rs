@@ -9,7 +9,7 @@ use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Job, JobEnd, JobStage, Work};
-use crate::{State, levels};
+use crate::State;
 
 /// Number of months that are kept apart.
 pub const MAX_MONTHS: u32 = 12;
@@ -61,8 +61,7 @@ impl AddAssign for BackupSums {
 impl State {
     /// Counts a job that is about to be removed.
     pub(crate) fn tally(&mut self, id: JobId) {
-        if self.members.level >= levels::STATISTICS
-            && let Some(job) = self.jobs.get(id)
+        if let Some(job) = self.jobs.get(id)
             && let Some((at_ms, tally)) = BackupSums::of(job)
         {
             let tallies = self.statistics.entry(job.vm.clone()).or_default();

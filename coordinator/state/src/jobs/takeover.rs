@@ -11,12 +11,10 @@ use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
 use super::{Job, JobStage, Restore, RestoreKind, Work};
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// How an attempt ends that was handed over.
 const MOVED: &str = "moved";
-/// Since this release, agents withdraw before every replacement, and heed [`Job::must_resume`].
-const FIRST_VERSION_THAT_FOLLOWS: (u32, u32) = (0, 5);
 
 /// What the holder of a lease said about a takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,12 +87,7 @@ impl State {
 
         // The VM runs elsewhere, so the host has either not removed it yet, or has made its successor.
         // An instant recovery has its VM's writes in a form that only its own host can serve.
-        let follows = |host: &str| {
-            self.agent_version(host).is_none_or(|version| version >= FIRST_VERSION_THAT_FOLLOWS)
-        };
-        let owner = self.new_owner(job)?;
-        let may_follow =
-            restore.kind == RestoreKind::Vm && follows(&restore.host) && follows(owner);
+        let may_follow = restore.kind == RestoreKind::Vm && self.new_owner(job).is_some();
         may_follow.then(|| (&**restore, job.followed_vm.as_ref().map(|vm| vm.guid)))
     }
 
@@ -131,10 +124,6 @@ impl State {
 
     /// Notes a move in the restores that replace the VM. One that no host has begun moves at once.
     pub(crate) fn restores_follow(&mut self, vm: &VmKey, from: &str, to: &str) {
-        if self.members.level < levels::FOLLOWING_RESTORES {
-            return;
-        }
-
         let replaces_vm = |job: &&Job| {
             let Work::Restore(restore) = &job.work else { return false };
             restore.host == from && self.vm_in_the_way(job, restore).as_ref() == Some(vm)

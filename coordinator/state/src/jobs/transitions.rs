@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{CleanupTaskId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
-use outrider_proto::model::legacy;
 
 use super::{
     AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, RestoreOptions, RunConfirmation, Work,
@@ -56,7 +55,7 @@ impl State {
             return refusal.into();
         }
         self.keep_group_during(&new);
-        if new.vm.is_log() && self.keeps_logs() {
+        if new.vm.is_log() {
             self.jobs.drop_last_of(&new.vm);
         }
         let id = new.id;
@@ -73,8 +72,7 @@ impl State {
             Work::Standby(job) => job.point().and_then(|id| self.points.get(&id)?.domain),
             Work::Cleanup { .. } => self.guests.get(&new.vm.realm).map(|guest| guest.domain),
         };
-        // Members of older releases do not number jobs.
-        let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
+        let number = self.jobs.next_number();
         let newest = self.points.of(&new.vm).map(|point| point.taken_ms).max();
         let supersedes = self.instance_to_supersede(&new);
         let is_urgent = matches!(new.work, Work::WayBack(_));
@@ -165,8 +163,7 @@ impl State {
             Some(job) if job.current(epoch).is_none() => Outcome::Superseded(job.superseded(epoch)),
             Some(_) => {
                 self.jobs.release(id, &format!("lost: {why}"), not_before_ms, now);
-                if self.stores_typed_facts()
-                    && let Some(job) = self.jobs.get_mut(id)
+                if let Some(job) = self.jobs.get_mut(id)
                     && let Some(attempt) = job.attempts.last_mut()
                 {
                     attempt.lease_lost = true;
@@ -245,32 +242,57 @@ impl State {
             self.record_late_hooks(id, report.hooks);
             return outcome;
         }
+        let is_test = job.test_restore().is_some();
+
         self.settle_rollback(id, &mut report);
         self.note_restored(id, &report, now);
         self.note_written_disks(id, &report, now);
-        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
-        if job.test_restore().is_some() {
+        if is_test {
             return self.finish_test_restore(id, epoch, report, retry_at_ms, now);
         }
-        let (vm, in_place) = (job.vm.clone(), job.in_place);
-        // What other jobs left at the VM is not the fault of a restore beside it.
-        let occupied = !self.keeps_places() || job.work.occupies_vm();
-        let makes_vm = job.rollback().is_none();
-        // The other VM is there also when it could not be started, or the restore was cancelled late.
-        if makes_vm && in_place && (report.data_safe || report.restored_vm.is_some()) {
+
+        self.note_replaced_vm(id, &report);
+        self.note_restored_vm(id, &report, now);
+
+        let disk_warning =
+            self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
+        report.warnings.splice(..0, disk_warning);
+        report.warnings.extend(self.earlier_hook_failures(id, &report.hooks));
+        self.end_attempt(id, epoch, report, retry_at_ms, now)
+    }
+
+    /// The other VM is there also when it could not be started, or the restore was cancelled late.
+    pub(crate) fn note_replaced_vm(&mut self, id: JobId, report: &AttemptReport) {
+        let job = self.jobs.get(id).filter(|job| job.in_place && job.rollback().is_none());
+        let Some(vm) = job.map(|job| job.vm.clone()) else { return };
+
+        if report.data_safe || report.restored_vm.is_some() {
             self.replaced(&vm, report.restored_vm.as_ref());
         }
-        if let Some(new) = report.restored_vm.as_ref().filter(|_| makes_vm) {
-            self.note_restored_vm(id, new, now);
-        }
+    }
+
+    /// Records the report of the current attempt. The job then ends, is undone, or waits for the
+    /// next attempt.
+    pub(crate) fn end_attempt(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        report: AttemptReport,
+        retry_at_ms: Option<u64>,
+        now: u64,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        let vm = job.vm.clone();
+        let in_place = job.in_place;
+        // What other jobs left at the VM is not the fault of a restore beside it.
+        let occupied = job.work.occupies_vm();
+
         if let Some(outcome) = self.finish_undoing(id, epoch, &report, now) {
             return outcome;
         }
         // A restore that failed did not make the reference point of the VM that stays.
         let owes = self.open_cleanup_tasks(&vm).any(|duty| !(in_place && duty.removes_base()));
         let clean = report.host_clean && !(occupied && owes);
-        let disks = self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
-        let hook_failures = self.earlier_hook_failures(id, &report.hooks);
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
         // For a backup, the commit decides whether data is safe, not the agent's report.
         job.data_safe = match job.work {
@@ -281,11 +303,9 @@ impl State {
         job.host_clean = clean;
         job.error_code = report.error_code;
         job.message = report.message;
-        job.warnings =
-            job.takeover_note().into_iter().chain(disks).chain(report.warnings).collect();
+        job.warnings = job.takeover_note().into_iter().chain(report.warnings).collect();
         job.stats = report.stats;
         job.restored_vm = report.restored_vm;
-        job.warnings.extend(hook_failures);
         job.record_hooks(report.hooks);
         let cleanup = matches!(job.work, Work::Cleanup { .. });
         let done = if cleanup { clean } else { job.data_safe };
@@ -337,7 +357,6 @@ impl State {
         id: JobId,
         epoch: LeaseEpoch,
         key: &VmKey,
-        why: &str,
     ) -> Outcome {
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
         if job.current(epoch).is_none() {
@@ -351,23 +370,17 @@ impl State {
         let Some(vm) = self.vms.get_mut(key) else { return Refusal::UnknownVm(key.clone()).into() };
         vm.incarnation = vm.incarnation.next();
         let incarnation = vm.incarnation;
-        let restores = self.keeps_places() && matches!(job.work, Work::Restore(_));
+        let restores = matches!(job.work, Work::Restore(_));
         if let Some(base) = self.bases.remove(key).filter(|_| restores) {
             // If the restore fails, the VM stays, and its reference point with it. A job binds one
             // base, so its number is free for one cleanup task.
             let duty = CleanupTask::to_remove_base(CleanupTaskId(base.job.0), key, base);
             self.cleanup_tasks.insert(duty.id, duty);
         }
-        if let Some(job) = self.jobs.get_mut(id) {
-            if job.vm == *key {
-                job.in_place = restores;
-                if let Some(lease) = job.lease_mut() {
-                    lease.incarnation = incarnation;
-                }
-            }
-            // This needs no attention, but members of older releases record it.
-            if self.members.level < crate::levels::RESTORE_PLANS {
-                job.warnings.push(legacy::tracking_notice(key, why));
+        if let Some(job) = self.jobs.get_mut(id).filter(|job| job.vm == *key) {
+            job.in_place = restores;
+            if let Some(lease) = job.lease_mut() {
+                lease.incarnation = incarnation;
             }
         }
         Outcome::Incarnation(incarnation)

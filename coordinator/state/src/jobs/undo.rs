@@ -6,7 +6,7 @@ use outrider_proto::model::legacy::LEASE_LOST_PREFIX;
 
 use super::{AttemptReport, Job, JobEnd, Restore, RestoreKind, Work};
 use crate::points::test_restores::removal_pause_ms;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 impl Job {
     /// How the job ends once its host has removed what the restore wrote.
@@ -50,20 +50,15 @@ impl State {
     /// Whether a host has begun a restore, and has to undo it before the job ends.
     pub(super) fn must_undo_begun(&self, id: JobId) -> bool {
         let begun = |job: &Job| matches!(job.work, Work::Restore(_)) && !job.attempts.is_empty();
-        self.undoes_restores() && self.jobs.get(id).is_some_and(begun)
+        self.jobs.get(id).is_some_and(begun)
     }
 
     /// Whether a restore that fails for good has to be undone.
     pub(super) fn must_undo(&self, id: JobId, is_clean: bool) -> bool {
-        let Some(job) = self.jobs.get(id).filter(|_| self.undoes_restores()) else { return false };
+        let Some(job) = self.jobs.get(id) else { return false };
 
         // The VM of an unfinished rollback cannot start, so its host has to go on trying.
         if is_clean { job.may_have_left_files() } else { job.rollback().is_some() }
-    }
-
-    /// Members of older releases end such jobs at once.
-    fn undoes_restores(&self) -> bool {
-        self.members.level >= levels::UNDONE_RESTORES
     }
 
     /// Ends the lease, and lets the host remove what the restore wrote. The job then ends as `ends`.
@@ -87,8 +82,7 @@ impl State {
     ) -> Option<Outcome> {
         let ends = self.jobs.get(id)?.undone_as()?;
         if report.host_clean && !report.error_code.is_empty() {
-            // An agent of an older release refuses this work, removes nothing, and calls its host clean.
-            // The VM's backups do not wait until it is upgraded.
+            // The agent has refused this work and removed nothing. The VM's backups do not wait.
             let outcome = self.end_with_leftovers(id, &format!("failed: {}", report.message), now);
             self.jobs.close(id, epoch);
             return outcome;
@@ -151,7 +145,6 @@ mod tests {
 
     fn world() -> (World, VmKey, PointId) {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::UNDONE_RESTORES });
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         (w, vm, point)
     }

@@ -91,9 +91,7 @@ impl State {
     pub(super) fn is_accounted_for(&self, id: TargetId, policy: &str, point: PointId) -> bool {
         let Some(target) = self.offsite.targets.get(&id) else { return true };
         // A hold may come after the fabric that pulls has expired its copy.
-        let is_wanted_back = self.carries_verdicts()
-            && target.settings.reader().is_some()
-            && self.copy_hold(&point).is_some();
+        let is_wanted_back = target.settings.reader().is_some() && self.copy_hold(&point).is_some();
         target.policies.get(policy).is_none_or(|policy| policy.queue.contains_key(&point))
             || target.copies_of(point).any(|(_, _, copy)| copy.deleted || copy.counts_for(policy))
             || !is_wanted_back

@@ -12,7 +12,7 @@ use super::{
     CopyExpectation, CopyPolicySettings, Maintenance, NotedVerdict, OffsiteCopy, RetrievalEnd,
     TargetFailure, TargetFindings, TargetSettings,
 };
-use crate::{Change, Outcome, Refusal, State, levels};
+use crate::{Change, Outcome, Refusal, State};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OffsiteChange {
@@ -219,15 +219,14 @@ impl State {
             return Outcome::Done;
         }
         let is_new = !self.offsite.targets.contains_key(&id);
-        let has_moved = self.members.level >= levels::TARGET_EVIDENCE
-            && matches!(&change, TargetChange::Set { settings, .. }
+        let has_moved = matches!(&change, TargetChange::Set { settings, .. }
                 if self.offsite.histories.get(&id).is_some_and(|past| past.url != settings.url));
         let history = self.history_after(id, &change);
         if let Err(refusal) = self.change_target(id, change, now) {
             return Refusal::Offsite(refusal).into();
         }
         self.offsite.histories.extend(history.map(|history| (id, history)));
-        if (is_new || has_moved) && self.reconciles_copies() {
+        if is_new || has_moved {
             self.complete_target_histories();
         }
         Outcome::Done
@@ -243,16 +242,14 @@ impl State {
         if matches!(change, TargetChange::Set { .. }) {
             self.offsite.targets.entry(id).or_default();
         }
-        let reconciles = self.reconciles_copies();
-        let level = self.members.level;
         let unknown = || OffsiteRefusal::UnknownTarget(id.to_string());
         let target = self.offsite.targets.get_mut(&id).ok_or_else(unknown)?;
-        let meets_requests = !target.serves_each_disk(level);
+        let meets_requests = !target.serves_each_disk();
         let listed =
             |points: Vec<PointId>| points.into_iter().filter(|p| self.points.contains_key(p));
         match change {
             TargetChange::Set { settings, repositories } => {
-                target.set(*settings, repositories, reconciles, now);
+                target.set(*settings, repositories, now);
             }
             TargetChange::Remove => drop(self.offsite.targets.remove(&id)),
             TargetChange::SetPolicy { name, settings, next_run_ms, points } => {
@@ -341,7 +338,7 @@ impl State {
         let own = self.offsite.targets.get(&id).filter(|target| !target.settings.pulls());
         let (mut learned, mut removed) = (Vec::new(), Vec::new());
         match (&mut update, own.and_then(|target| target.repositories.get(identity))) {
-            (CopyUpdate::Stored(copies), _) if self.reconciles_copies() => {
+            (CopyUpdate::Stored(copies), _) => {
                 for (id, copy) in copies {
                     // Another instance may have taken over while the copy was made.
                     let is_passed_on = self.workloads.lineage(&copy.vm).is_some();
@@ -361,7 +358,7 @@ impl State {
             _ => {}
         }
         if let Some(target) = self.offsite.targets.get_mut(&id) {
-            target.update(identity, update, &mut self.offsite.sequence, self.members.level, now);
+            target.update(identity, update, &mut self.offsite.sequence, now);
         }
         learned.into_iter().for_each(|(id, note)| self.adopt_verdict(id, note.verdict, now));
         removed.retain(|id| !self.is_stored(id) && !self.offsite.has_copy(*id));

@@ -12,8 +12,8 @@ use super::Repository;
 pub struct TargetFindings {
     /// Digests of packs and roots. Each job gets them, because a full target takes no damage marks.
     pub damaged_objects: BTreeSet<String>,
-    /// Whether every damaged copy is so by these findings. Older storage nodes do not report why a copy
-    /// is damaged, so only a repair or a complete verification clears what they have found.
+    /// Whether every damaged copy is so by these findings. Only a repair or a complete verification
+    /// clears damage that was stored without its cause.
     pub explains_damage: bool,
     pub archived_objects: u64,
     pub unreadable_objects: u64,

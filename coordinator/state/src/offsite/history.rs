@@ -6,7 +6,7 @@ use outrider_proto::ids::{PointId, TargetId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::{CopyUpdate, OffsiteState, TargetChange};
-use crate::{State, levels};
+use crate::State;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,10 +30,6 @@ pub enum CopyExpectation {
 }
 
 impl State {
-    pub(crate) fn reconciles_copies(&self) -> bool {
-        self.members.level >= levels::RECONCILED_COPIES
-    }
-
     /// Gives each target a history that covers the copies which it lists.
     pub(crate) fn complete_target_histories(&mut self) {
         let OffsiteState { targets, histories, .. } = &mut self.offsite;

@@ -88,9 +88,6 @@ impl State {
     /// The latest point of each VM of a group, with its log.
     fn latest_points(&self, group: GroupId) -> Vec<&Point> {
         let members = self.members(group);
-        if !self.keeps_logs() {
-            return self.with_logs(members).iter().filter_map(|vm| self.latest(vm)).collect();
-        }
         let ids = Vec::from_iter(members.iter().filter_map(|vm| Some(self.latest(vm)?.id)));
         ids.iter().chain(&self.log_of(&ids)).filter_map(|id| self.points.get(id)).collect()
     }

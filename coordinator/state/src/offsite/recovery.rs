@@ -4,21 +4,20 @@ use std::collections::BTreeSet;
 
 use super::{OffsiteCopy, OffsiteState, Target};
 use crate::State;
+use crate::replay::OldRule;
 
 impl State {
     /// A state that has missed changes may lack copies. They have to be found before a policy copies
     /// their points, and takes them for its own.
     pub(crate) fn doubt_copy_lists(&mut self) {
-        if self.reconciles_copies() {
-            let targets = self.offsite.targets.values_mut();
-            targets.flat_map(|t| t.repositories.values_mut()).for_each(|r| r.is_outdated = true);
-        }
+        let targets = self.offsite.targets.values_mut();
+        targets.flat_map(|t| t.repositories.values_mut()).for_each(|r| r.is_outdated = true);
     }
 
     /// Adds the other state's targets, and keeps whatever either state keeps, because either may be the
     /// later one.
     pub(crate) fn merge_offsite(&mut self, mut other: OffsiteState) {
-        if !self.reconciles_copies() {
+        if self.replays(OldRule::MergesIgnoreCopies) {
             return self.offsite.merge(other);
         }
         for (id, own) in &mut self.offsite.targets {

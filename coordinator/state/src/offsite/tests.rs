@@ -10,7 +10,7 @@ use super::*;
 use crate::groups::change::{GroupChange, GroupEdit, MemberFilters};
 use crate::retention::{DeleteMode, RetentionChange};
 use crate::testing::{World, add_target, back_up_compared, backed_up, sighting, store_copy};
-use crate::{Change, Outcome, levels};
+use crate::{Change, Outcome};
 
 /// A VM whose group keeps three points, and a target with the policy `p` for it.
 struct Scene {
@@ -23,7 +23,6 @@ struct Scene {
 impl Scene {
     fn new(settings: CopyPolicySettings) -> Self {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::LEVEL });
         let vm = w.vm(1, "hv1");
         let group = w.group_with("g", &vm);
         w.apply(Change::Retention(Box::new(RetentionChange::SetRule { group, rule: last(3) })));

@@ -10,6 +10,7 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
 use super::{OffsiteCopy, OffsiteState, Repository, RetrievalEnd, Target};
+use crate::State;
 use crate::points::Point;
 use crate::points::imports::{IMPORT_HOLDER, job_of};
 use crate::points::last_clean::CleanReason;
@@ -17,7 +18,6 @@ use crate::points::verification::{VerificationLevel, VerificationResult};
 use crate::retention::locks::PointLock;
 use crate::retention::{Hold, moment};
 use crate::workloads::Lineage;
-use crate::{State, levels};
 
 /// A reader of a target has no other way to learn of a restore.
 const DISCARDED: &str = "a restore or a rollback has discarded its data";
@@ -61,14 +61,10 @@ pub struct NotedVerdict {
 }
 
 impl State {
-    pub fn carries_verdicts(&self) -> bool {
-        self.members.level >= levels::COPY_VERDICTS
-    }
-
     /// Whether a copy that is made now must say in its root that the point may be encrypted. A target
     /// may fail to list a note, and a reader must not take that for a clean point.
     pub fn copy_needs_warning(&self, point: &Point) -> bool {
-        self.members.level >= levels::OPEN_ASSESSMENTS && self.may_be_encrypted(point)
+        self.may_be_encrypted(point)
     }
 
     /// The verdict on a point of this fabric, also on one that only targets still have.
@@ -78,9 +74,7 @@ impl State {
             None => self.offsite.suspects.get(id).cloned().or_else(|| self.mismatch_verdict(id)),
         };
         let hold = self.copy_hold(id);
-        let is_lock = self.members.level >= levels::OPEN_ASSESSMENTS
-            && hold.is_some()
-            && self.hold_of(id).is_none();
+        let is_lock = hold.is_some() && self.hold_of(id).is_none();
         PointVerdict { hold: hold.unwrap_or_default(), is_lock, ..suspicion.unwrap_or_default() }
     }
 
@@ -164,7 +158,7 @@ impl State {
         repository: &Repository,
         now_ms: u64,
     ) -> Vec<(PointId, NotedVerdict)> {
-        if !self.carries_verdicts() || target.settings.pulls() || repository.is_outdated {
+        if target.settings.pulls() || repository.is_outdated {
             return Vec::new();
         }
         // A fabric that pulls applies its own retention, and does not know the held points.
@@ -205,9 +199,7 @@ impl State {
                 DISCARDED.clone_into(&mut verdict.suspicion);
             }
             verdict.is_change_settled = copy.has_change_warning && self.is_change_settled(id, copy);
-            if self.members.level >= levels::TARGET_EVIDENCE {
-                verdict.locked_until_ms = self.operator_lock(id).map(|lock| lock.until_ms);
-            }
+            verdict.locked_until_ms = self.operator_lock(id).map(|lock| lock.until_ms);
             verdict.lineage = lineages.get(id).cloned().or_else(|| noted.verdict.lineage.clone());
             verdict.tests.clone_from(&noted.verdict.tests);
             let checks = self.verifications.points.get(id).into_iter();
@@ -275,9 +267,7 @@ impl State {
 
     /// Leaves the suspicion of a point with its copies, before the point is removed.
     pub(crate) fn leave_suspicion(&mut self, id: PointId) {
-        let Some(point) = self.stored_point(&id).filter(|_| self.carries_verdicts()) else {
-            return;
-        };
+        let Some(point) = self.stored_point(&id) else { return };
         match self.suspect_verdict(point).filter(|_| self.offsite.has_copy(id)) {
             Some(verdict) => self.offsite.suspects.insert(id, verdict),
             None => self.offsite.suspects.remove(&id),
@@ -289,9 +279,6 @@ impl State {
         &mut self,
         judge: impl Fn(PointId, &OffsiteCopy) -> Option<PointVerdict>,
     ) {
-        if !self.carries_verdicts() {
-            return;
-        }
         let mut found = Vec::new();
         for (id, copy) in self.offsite.own_copies().filter(|(id, _)| !self.is_stored(id)) {
             let Some(verdict) = judge(*id, copy) else { continue };
@@ -329,9 +316,6 @@ impl State {
         read: PointVerdict,
         now: u64,
     ) {
-        if !self.carries_verdicts() {
-            return;
-        }
         let tests = read.tests.clone();
         let mut verdicts = vec![self.verdict(&source), read];
         for target in self.offsite.targets.values() {

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Point;
 use super::imports::job_of;
+use crate::State;
 use crate::jobs::{AttemptReport, Restore, Work};
 use crate::standby::Step;
-use crate::{State, levels};
 
 /// A path forgets the lines before these. Its relation to their points is then unknown.
 const MAX_LINES: usize = 16;
@@ -43,13 +43,13 @@ pub struct Ancestry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSource {
     /// Its path ends with its parent.
-    ancestry: Ancestry,
+    pub(crate) ancestry: Ancestry,
     /// Whether the disks were written from that point, so that their next backup begins a line.
     is_written: bool,
     pub(crate) since_ms: u64,
     /// Whether only change tracking says that the disks hold that point, as after a quick rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_assumed: bool,
+    pub(crate) is_assumed: bool,
 }
 
 impl Ancestry {
@@ -160,25 +160,21 @@ impl State {
     }
 
     fn disk_source(&self, vm: &VmKey) -> Option<DiskSource> {
-        if !self.records_ancestry(vm) {
+        if !vm.profile().has_disks {
             return None;
         }
 
-        // Without a record, it was last backed up by an older release, or in another realm.
+        // Without a record, it was last backed up by 0.4 or before, or in another realm.
         self.disk_sources.get(vm).cloned().or_else(|| {
             let last = self.history(vm).pop().filter(|last| last.origin().guid == vm.guid)?;
             Some(DiskSource::new(last, true, last.taken_ms))
         })
     }
 
-    fn records_ancestry(&self, vm: &VmKey) -> bool {
-        self.members.level >= levels::ANCESTRY && vm.profile().has_disks
-    }
-
     /// Gives a new backup its ancestry, before it is added.
     pub(crate) fn record_ancestry(&mut self, point: &mut Point) {
         let instance = point.origin().clone();
-        if !self.records_ancestry(&instance) {
+        if !instance.profile().has_disks {
             return;
         }
 
@@ -218,9 +214,7 @@ impl State {
         let is_assumed = job.rollback().is_some_and(Restore::is_quick_rollback);
         let (vm, point) = match &job.work {
             Work::Restore(restore)
-                if restore.is_duplicate()
-                    && report.restored_vm.as_ref() == Some(&job.vm)
-                    && self.members.level >= levels::SAFE_DEFAULTS =>
+                if restore.is_duplicate() && report.restored_vm.as_ref() == Some(&job.vm) =>
             {
                 return;
             }
@@ -232,9 +226,7 @@ impl State {
                 (vm, Some(restore.point))
             }
             // It was given up too late to be undone.
-            Work::Restore(restore)
-                if restore.undo.is_some() && self.members.level >= levels::SAFE_DEFAULTS =>
-            {
+            Work::Restore(restore) if restore.undo.is_some() => {
                 (report.restored_vm.as_ref(), Some(restore.point))
             }
             Work::Standby(work) if matches!(work.step, Step::WriteBack | Step::Revert) => {
@@ -253,17 +245,13 @@ impl State {
 
     /// Records that the disks of an instance now hold the data of a point.
     pub(crate) fn note_disk_source(&mut self, vm: &VmKey, point: PointId, now: u64) {
-        let Some(point) = self.stored_point(&point).filter(|_| self.records_ancestry(vm)) else {
+        let Some(point) = self.stored_point(&point).filter(|_| vm.profile().has_disks) else {
             return;
         };
         let source = DiskSource::new(point, true, now);
 
         // A recovery must not lose that the VM has left its later data behind.
-        if self.members.level >= levels::SAFE_DEFAULTS
-            || self.unusual_change_of(&point.vm).is_some()
-        {
-            self.workloads.revision += 1;
-        }
+        self.workloads.revision += 1;
         self.disk_sources.insert(vm.clone(), source);
     }
 }

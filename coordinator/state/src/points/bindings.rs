@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Work};
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// The base of a VM's next incremental backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -90,8 +90,7 @@ impl State {
     /// The cleanup task of a hand-over names only the new reference point. The older one gets a task, too,
     /// because the job may end before it has removed it, and Hyper-V does not show whose it is.
     fn retire_base(&mut self, vm: &VmKey, older: IncrementalBase, successor: &str) {
-        if self.members.level >= levels::RETIRED_BASES
-            && older.binding.reference_point != successor
+        if older.binding.reference_point != successor
             && self.open_cleanup_tasks(vm).any(|task| task.reference_point == successor)
         {
             let task = CleanupTask::to_remove_base(CleanupTaskId(older.job.0), vm, older);

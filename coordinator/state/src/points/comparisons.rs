@@ -84,7 +84,7 @@ impl State {
     /// Every allocated byte of the VM was read or compared at this time or later, Unix milliseconds.
     pub fn compared_in_full_ms(&self, vm: &VmKey) -> Option<u64> {
         let reported = self.comparisons.in_full.get(vm).copied().filter(|ms| *ms > 0);
-        // Agents of older releases report nothing, but their full backups count.
+        // The points of 0.1 have no record of a comparison, but their full backups count.
         reported.or_else(|| {
             let full = self.points.of(vm).filter(|point| point.parent.is_none());
             full.map(|point| point.taken_ms).max()
@@ -139,7 +139,6 @@ fn affected(history: &[&Point], matched_ms: u64) -> Vec<PointId> {
 #[cfg(test)]
 mod tests {
 
-    use crate::Change;
     use crate::testing::{World, back_up_compared};
 
     #[test]
@@ -151,7 +150,6 @@ mod tests {
             (0, [false, true, true, true, false]),
         ] {
             let mut w = World::new();
-            w.apply(Change::RaiseLevel { level: crate::levels::LEVEL });
             let vm = w.vm(1, "hv1");
             let mut points = Vec::new();
             for taken_ms in [10, 20, 30, 15] {

@@ -65,11 +65,6 @@ pub enum ImportChange {
 }
 
 impl ImportChange {
-    pub(crate) fn has_verdict(&self) -> bool {
-        matches!(self, Self::Commit { verdict, .. } if !verdict.is_empty())
-            || matches!(self, Self::Suspect { .. })
-    }
-
     pub(crate) fn carries_alarm(&self) -> bool {
         matches!(self, Self::Commit { verdict, .. } if verdict.may_be_encrypted)
     }
@@ -294,7 +289,6 @@ mod tests {
     #[test]
     fn further_imports_add_holds_and_tests_and_no_imported_test_clears_a_suspicion() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: crate::levels::LEVEL });
         let (source, point) = begun(&mut w);
         let (id, vm) = (point.id, point.vm.clone());
         w.state.points.insert(id, point);

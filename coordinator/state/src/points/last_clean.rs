@@ -15,8 +15,9 @@ use outrider_proto::ids::{PointId, VmKey};
 
 use super::ancestry::Ancestry;
 use super::{Point, order};
+use crate::State;
 use crate::offsite::{OffsiteCopy, Repository};
-use crate::{State, levels};
+use crate::replay::OldRule;
 
 /// Why a point or a copy may be the last clean one; the weakest reason first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +65,7 @@ impl<'s> Boundary<'s> {
 impl State {
     /// Why a point may be the last clean one of its VM.
     pub fn last_clean_reason(&self, point: &Point) -> Option<CleanReason> {
-        let has_stand_ins = self.members.level >= levels::OPEN_ASSESSMENTS;
+        let has_stand_ins = !self.replays(OldRule::OnlyBoundariesStay);
         let is_kept_for = |last: &Point| {
             last.id == point.id
                 || has_stand_ins && self.back_to_intact(last).iter().any(|kept| kept.id == point.id)

@@ -101,8 +101,8 @@ mod tests {
     use outrider_proto::time::DAY_MS;
 
     use super::*;
+    use crate::Outcome;
     use crate::testing::World;
-    use crate::{Change, Outcome, levels};
 
     #[test]
     fn a_sound_point_comes_before_a_suspect_one_and_that_before_a_damaged_one() {
@@ -119,7 +119,6 @@ mod tests {
     #[test]
     fn a_point_from_a_clock_that_was_ahead_is_not_the_latest_one() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::HOLDS });
         let vm = w.vm(1, "hv1");
         let mut back_up = |at: u64| {
             w.now = at;

@@ -20,7 +20,7 @@ pub use self::branches::Clearance;
 use super::Point;
 use super::ancestry::{Ancestry, LinePosition};
 use crate::retention::Hold;
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 /// Who holds the point before an unusual change.
 const HOLDER: &str = "the change check";
@@ -171,14 +171,9 @@ impl State {
 
     /// Records the assessment of a point that is about to be added.
     pub(crate) fn note_change(&mut self, point: &Point, assessment: ChangeAssessment, now: u64) {
-        if self.members.level >= levels::OPEN_ASSESSMENTS
-            && self.changes.pending.contains_key(&point.vm)
-        {
+        if self.changes.pending.contains_key(&point.vm) {
             self.changes.queued.entry(point.vm.clone()).or_default().push(point.id);
             return;
-        }
-        if let Some((_, overtaken)) = self.changes.pending.remove(&point.vm) {
-            self.apply_assessment(&point.vm, None, overtaken, now);
         }
         match assessment.compare_with {
             Some(_) => _ = self.changes.pending.insert(point.vm.clone(), (point.id, assessment)),
@@ -268,7 +263,7 @@ impl State {
     }
 
     /// `ancestry` is that of the assessed point.
-    fn apply_assessment(
+    pub(crate) fn apply_assessment(
         &mut self,
         vm: &VmKey,
         ancestry: Option<&Ancestry>,
@@ -345,7 +340,7 @@ impl State {
                     queued.push(point);
                 }
             }
-            if !queued.is_empty() && self.members.level >= levels::OPEN_ASSESSMENTS {
+            if !queued.is_empty() {
                 self.changes.queued.insert(vm, queued);
             }
         }

@@ -8,7 +8,7 @@ use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::{AttemptReport, Restore, RestoreKind, Work};
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// What a verification looks at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,9 +96,6 @@ impl State {
         failure: String,
         now: u64,
     ) -> Option<VerificationResult> {
-        if self.members.level < levels::VERIFIED {
-            return None;
-        }
         let took_ms = now.saturating_sub(self.jobs.get(job)?.attempts.last()?.started_ms);
         let check = VerificationResult { at_ms: now, took_ms, by: format!("job {job}"), failure };
         self.note_check(point, level, check.clone());

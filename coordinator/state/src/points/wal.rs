@@ -11,7 +11,7 @@ use outrider_proto::ids::{PointId, VmKey};
 use crate::offsite::{CopyPolicy, Repository};
 use crate::points::{Point, order};
 use crate::retention::PendingRemoval;
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 impl Point {
     /// For a base backup or a WAL file: its place in the log.
@@ -45,10 +45,6 @@ impl Point {
 }
 
 impl State {
-    pub fn keeps_logs(&self) -> bool {
-        self.members.level >= levels::DATABASES
-    }
-
     /// The key of a workload's log, if it has one.
     pub fn log_key(&self, vm: &VmKey) -> Option<VmKey> {
         let log = (!vm.profile().has_disks && !vm.is_log()).then(|| vm.wal_archive())?;
@@ -193,7 +189,7 @@ impl State {
             let is_due = |id: &PointId| policy.queue.get(id).is_some_and(Option::is_some);
             is_due(id) && (!is_due(by) || first.is_some_and(|first| first.id == *id))
         };
-        let locked_until = |id: &PointId| self.lock_of(id, now).map(|lock| lock.until_ms);
+        let locked_until = |id: &PointId| self.lock_of(id).map(|lock| lock.until_ms);
         old.vm == new.vm
             && !self.is_unconfirmed()
             && self.missing(by) == 0

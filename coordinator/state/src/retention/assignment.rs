@@ -15,7 +15,7 @@ use crate::groups::Group;
 use crate::groups::roster::MembershipIndex;
 use crate::points::Point;
 use crate::retention::policy::{KeepReason, RetentionVerdict, judge, rule_for};
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// How the points of a group's VMs are retained. The default, for VMs without a group, keeps everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -124,15 +124,12 @@ impl State {
             point.group != Some(group) || self.retention.inherited.contains(&point.id)
         };
 
-        self.members.level >= levels::RETENTION && self.points.of(vm).any(is_foreign)
+        self.points.of(vm).any(is_foreign)
     }
 
     /// Whether the policy may expire the points of the group `former` without an operator's consent.
     fn covers(&self, policy: &RetentionPolicy, former: Option<GroupId>) -> bool {
-        if self.members.level < levels::RETENTION
-            || former == policy.group
-            || policy.rule.keeps_all()
-        {
+        if former == policy.group || policy.rule.keeps_all() {
             return true;
         }
         let former = former.and_then(|id| Some(self.retention_in(id, self.groups.get(&id)?)));
@@ -144,33 +141,23 @@ impl State {
 
     /// The group that a new point of the VM belongs to.
     pub(crate) fn group_for_new_point(&self, vm: &VmKey) -> Option<GroupId> {
-        self.group_of(vm).map(|(id, _)| id).filter(|_| self.members.level >= levels::RETENTION)
+        self.group_of(vm).map(|(id, _)| id)
     }
 
     /// Assigns earlier points to the VM's present group if that keeps at least as much. From then on they
     /// are kept by its policy, so the next change of group is measured against that one.
     pub(crate) fn regroup_covered_points(&mut self, vm: &VmKey) {
-        if self.members.level < levels::RETENTION {
-            return;
-        }
         let policy = self.retention_of(vm);
         let mut groups: BTreeSet<_> = self.points.of(vm).map(|point| point.group).collect();
         groups.retain(|former| self.covers(&policy, *former));
         self.points.regroup(vm, policy.group, |point| groups.contains(&point.group));
     }
 
-    /// Assigns the points of older releases, which record no group, to the present groups of their VMs.
-    pub(crate) fn assign_points_to_groups(&mut self) {
-        for (vm, group) in self.groups_of_vms_with_points() {
-            self.points.regroup(&vm, group, |_| true);
-        }
-    }
-
     /// Before a group gets a rule that keeps less: detaches the points of VMs that have left it, for
     /// which the new rule is not meant.
     pub(crate) fn spare_former_members(&mut self, group: GroupId, rule: RetentionRule) {
         let old = self.retention.rules.get(&group).copied().unwrap_or_default();
-        if self.members.level < levels::RETENTION || !rule.keeps_less_than(old) {
+        if !rule.keeps_less_than(old) {
             return;
         }
         for (vm, present) in self.groups_of_vms_with_points() {
@@ -207,7 +194,7 @@ impl State {
         Outcome::Done
     }
 
-    fn groups_of_vms_with_points(&self) -> Vec<(VmKey, Option<GroupId>)> {
+    pub(crate) fn groups_of_vms_with_points(&self) -> Vec<(VmKey, Option<GroupId>)> {
         let roster = MembershipIndex::of(self);
         let group = |key: &VmKey| Some(roster.group_of(key, self.vms.get(key)?)?.0);
         self.points.vms().map(|key| (key.clone(), group(key))).collect()

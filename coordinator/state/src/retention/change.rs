@@ -172,6 +172,14 @@ impl RetentionChange {
 }
 
 impl State {
+    pub(crate) fn release_holds(&mut self, points: Vec<PointId>, now: u64) {
+        for point in points {
+            if self.retention.holds.remove(&point).is_some() {
+                self.restart_delete_delay(point, now);
+            }
+        }
+    }
+
     pub(crate) fn change_retention(&mut self, change: RetentionChange, now: u64) -> Outcome {
         match change {
             RetentionChange::Delete { points, by, why, mode } => {
@@ -195,18 +203,13 @@ impl State {
                     return refusal.into();
                 }
                 // An import holds the log, too. It stays for as long as its base backup.
-                let log = if self.keeps_logs() { self.log_of(&points) } else { Vec::new() };
-                for point in points.into_iter().chain(log) {
-                    if self.retention.holds.remove(&point).is_some() {
-                        self.restart_delete_delay(point, now);
-                    }
-                }
+                let log = self.log_of(&points);
+                self.release_holds([points, log].concat(), now);
                 Outcome::Done
             }
             RetentionChange::Lock { mut points, by, until_ms } => {
-                let log = if self.keeps_logs() { self.log_of(&points) } else { Vec::new() };
-                let is_shorter =
-                    |id: &_| self.lock_of(id, now).is_none_or(|it| it.until_ms < until_ms);
+                let log = self.log_of(&points);
+                let is_shorter = |id: &_| self.lock_of(id).is_none_or(|it| it.until_ms < until_ms);
                 points.extend(log.into_iter().filter(is_shorter));
                 self.lock_points(&points, &by, until_ms, now)
             }

@@ -36,36 +36,66 @@ impl State {
         mode: DeleteMode,
         now: u64,
     ) -> Outcome {
-        if self.is_unconfirmed() {
-            return Refusal::Unconfirmed.into();
+        let going = match self.deletable_points(points, mode, now) {
+            Ok(going) => going,
+            Err(refusal) => return refusal.into(),
+        };
+        let takes_log = mode != DeleteMode::Expired;
+        let log = self.log_of(&Vec::from_iter(going.keys().copied().filter(|_| takes_log)));
+
+        for (id, task) in going {
+            self.delete_point(id, Some(task), by, why, mode, now);
         }
-        let mut going: BTreeMap<PointId, CleanupTaskId> = BTreeMap::new();
-        for (id, duty) in points {
+        // The base backups have left by now, so only the others keep their log.
+        for id in log {
+            if self.may_delete(&id, &BTreeMap::new(), mode, now).is_ok() {
+                self.delete_point(id, None, by, why, mode, now);
+            }
+        }
+        Outcome::Done
+    }
+
+    /// Those of the points that go, or why none does.
+    pub(crate) fn deletable_points(
+        &self,
+        points: Vec<(PointId, CleanupTaskId)>,
+        mode: DeleteMode,
+        now: u64,
+    ) -> Result<BTreeMap<PointId, CleanupTaskId>, Refusal> {
+        if self.is_unconfirmed() {
+            return Err(Refusal::Unconfirmed);
+        }
+
+        let mut going = BTreeMap::new();
+        for (id, task) in points {
             // The point is deleted already: the request was repeated.
             if self.retention.has_ended(&id) || going.contains_key(&id) {
                 continue;
             }
             match self.may_delete(&id, &going, mode, now) {
-                Ok(()) => drop(going.insert(id, duty)),
+                Ok(()) => drop(going.insert(id, task)),
                 Err(_) if mode == DeleteMode::Expired => {}
-                Err(refusal) => return refusal.into(),
+                Err(refusal) => return Err(refusal),
             }
         }
-        let takes_log = self.keeps_logs() && mode != DeleteMode::Expired;
-        let log = self.log_of(&Vec::from_iter(going.keys().copied().filter(|_| takes_log)));
-        let going = going.into_iter().map(|(id, duty)| (id, Some(duty)));
-        for (id, duty) in going.chain(log.into_iter().map(|id| (id, None))) {
-            // The base backups have left by now, so only the others keep their log.
-            if duty.is_none() && self.may_delete(&id, &BTreeMap::new(), mode, now).is_err() {
-                continue;
-            }
-            let Some(point) = self.points.remove(&id) else { continue };
-            self.lose_base(&point, duty);
-            self.unqueue_copies(&id, mode == DeleteMode::Expired);
-            let (by, why) = (by.to_owned(), why.to_owned());
-            self.retention.deleted.insert(id, DeletedPoint { point, by, why, at_ms: now });
-        }
-        Outcome::Done
+        Ok(going)
+    }
+
+    pub(crate) fn delete_point(
+        &mut self,
+        id: PointId,
+        task: Option<CleanupTaskId>,
+        by: &str,
+        why: &str,
+        mode: DeleteMode,
+        now: u64,
+    ) {
+        let Some(point) = self.points.remove(&id) else { return };
+
+        self.lose_base(&point, task);
+        self.unqueue_copies(&id, mode == DeleteMode::Expired);
+        let deleted = DeletedPoint { point, by: by.to_owned(), why: why.to_owned(), at_ms: now };
+        self.retention.deleted.insert(id, deleted);
     }
 
     /// `going` lists the points that the same command deletes.
@@ -193,7 +223,7 @@ impl State {
     pub(super) fn remove_lost(&mut self, point: PointId, vm: VmKey, now: u64) -> Outcome {
         let why = if self.points.contains_key(&point) || self.retention.has_ended(&point) {
             "it is listed or deleted already; see `outrider point why`".to_owned()
-        } else if let Some(PointLock { by, until_ms, .. }) = self.lock_of(&point, now).cloned() {
+        } else if let Some(PointLock { by, until_ms, .. }) = self.lock_of(&point).cloned() {
             PointProtection::Locked { by, until_ms, overdue: until_ms <= now }.to_string()
         } else {
             let vm_name = self.vms.get(&vm).map_or_else(|| vm.guid.to_string(), |v| v.name.clone());
@@ -206,7 +236,7 @@ impl State {
 
     /// Whether a deleted point is neither locked nor read any more.
     pub fn may_remove(&self, id: &PointId, now: u64) -> bool {
-        self.lock_of(id, now).is_none() && !self.is_being_read(id, now)
+        self.lock_of(id).is_none() && !self.is_being_read(id, now)
     }
 
     pub(crate) fn is_being_read(&self, id: &PointId, now: u64) -> bool {

@@ -7,7 +7,7 @@ use outrider_proto::ids::{PointId, VmGuid, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
 use super::PendingRemoval;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// Prevents the removal of a point before a given time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,12 +32,8 @@ pub struct ReportedLock {
 }
 
 impl State {
-    /// The lock of a point. `now` matters only while members of older releases, which end locks by the
-    /// clock, apply the same commands.
-    pub fn lock_of(&self, point: &PointId, now: u64) -> Option<&PointLock> {
-        let lasts =
-            |lock: &&PointLock| self.members.level >= levels::RETENTION || lock.until_ms > now;
-        self.retention.locks.get(point).filter(lasts)
+    pub fn lock_of(&self, point: &PointId) -> Option<&PointLock> {
+        self.retention.locks.get(point)
     }
 
     /// Whether adopting the lock would change the state.
@@ -69,8 +65,7 @@ impl State {
         if let Some(refusal) = self.not_listed(points) {
             return refusal.into();
         }
-        let later =
-            |id: &&PointId| self.lock_of(id, now).is_some_and(|lock| lock.until_ms > until_ms);
+        let later = |id: &&PointId| self.lock_of(id).is_some_and(|lock| lock.until_ms > until_ms);
         if let Some(id) = points.iter().find(later) {
             let why = "it is locked for longer already, and a lock cannot be shortened".to_owned();
             return Refusal::PointKept { point: *id, why }.into();
@@ -80,11 +75,6 @@ impl State {
         for point in points {
             let lock = PointLock { by: by.to_owned(), at_ms: now, until_ms, revision };
             self.retention.locks.insert(*point, lock);
-        }
-        if self.members.level < levels::RETENTION {
-            let over = self.retention.locks.iter().filter(|(_, lock)| lock.until_ms <= now);
-            let over: Vec<_> = over.map(|(id, lock)| (*id, lock.until_ms)).collect();
-            self.end_locks(&over);
         }
         Outcome::Done
     }

@@ -8,19 +8,32 @@ use outrider_proto::source::derived_id;
 use outrider_proto::windows_names;
 
 use super::Hold;
+use crate::State;
 use crate::facts::DiskInfo;
 use crate::points::Point;
 use crate::points::imports::job_of;
-use crate::{State, levels};
 
 /// Who holds such points.
 const HOLDER: &str = "the disk check";
+
+/// Names the disks of the first point that the second one lacks.
+pub(crate) type DiskComparison = fn(&State, &Point, &Point) -> Option<String>;
 
 impl State {
     /// Compares the disks of a point that was just added with those of its neighbours in the VM's
     /// history. Only a recovery adds points before others.
     pub(crate) fn hold_missing_disks(&mut self, vm: &VmKey, id: PointId, now: u64) {
-        if self.members.level < levels::RETENTION || !vm.profile().has_disks {
+        self.hold_disks_missing_by(describe_missing, vm, id, now);
+    }
+
+    pub(crate) fn hold_disks_missing_by(
+        &mut self,
+        describe_missing: DiskComparison,
+        vm: &VmKey,
+        id: PointId,
+        now: u64,
+    ) {
+        if !vm.profile().has_disks {
             return;
         }
         let Some((before, point, after)) = self.neighbours(vm, id) else { return };
@@ -41,10 +54,15 @@ impl State {
 
     /// The warning for the backup that made this point, if it lacks disks of the point before.
     pub(crate) fn missing_disks_warning(&self, id: PointId) -> Option<String> {
-        let point = self
-            .points
-            .get(&id)
-            .filter(|it| self.members.level >= levels::RETENTION && it.vm.profile().has_disks)?;
+        self.warning_of_disks_missing_by(describe_missing, id)
+    }
+
+    pub(crate) fn warning_of_disks_missing_by(
+        &self,
+        describe_missing: DiskComparison,
+        id: PointId,
+    ) -> Option<String> {
+        let point = self.points.get(&id).filter(|it| it.vm.profile().has_disks)?;
         let before = self.neighbours(&point.vm, id)?.0?;
         let (what, held) = (describe_missing(self, before, point)?, before.id);
         self.retention.holds.contains_key(&held).then(|| {
@@ -87,12 +105,11 @@ impl State {
 
 /// Names the disks of `earlier` that `later` lacks, or has only with damage. `None` if it has or
 /// excludes them all.
-fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<String> {
+pub(crate) fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<String> {
     let describe = |disk: &DiskInfo| {
         let swapped =
             later.disks.iter().any(|new| new.slot == disk.slot && !earlier.disks.contains(new));
-        let is_left_out = state.members.level >= levels::SUCCESSION
-            && later.omitted.iter().any(|omitted| omitted.slot == disk.slot);
+        let is_left_out = later.omitted.iter().any(|omitted| omitted.slot == disk.slot);
         let fate = if swapped {
             "was replaced or shrunk"
         } else if is_left_out {
@@ -105,11 +122,9 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     let is_backed_up =
         |disk: &&DiskInfo| later.excluded_disks.iter().all(|other| other.id != disk.id);
     // The job of a restore in another fabric is not known here.
-    let is_imported =
-        state.members.level >= levels::SUCCESSION && earlier.job == job_of(earlier.id);
+    let is_imported = earlier.job == job_of(earlier.id);
     // A restore under a new GUID gives the disks new ids, and may rename their slots.
-    let is_restored = state.tracks_workloads()
-        && earlier.origin() != later.origin()
+    let is_restored = earlier.origin() != later.origin()
         && (is_imported
             || state.jobs.iter().any(|job| job.restored_vm.as_ref() == Some(later.origin())));
     let anonymous = |disk: &DiskInfo| DiskInfo { id: String::new(), ..disk.clone() };
@@ -123,10 +138,9 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     // On libvirt the ids of disks follow from that of their VM, which a failover changes.
     let has_switched = earlier.origin() != later.origin()
         && [earlier, later].iter().any(|it| state.standbys.vms.contains_key(it.origin()));
-    // Agents up to 0.3.0 derive the id of a volume from its mount point, not from its file system.
+    // In the points of 0.3 and before, the id of a volume is derived from its mount point.
     let has_id_of_slot = |old: &DiskInfo| {
-        state.tracks_workloads()
-            && !earlier.workload_kind().profile().has_definition
+        !earlier.workload_kind().profile().has_definition
             && old.id == derived_id(earlier.origin().guid.0, old.slot.as_bytes()).to_string()
     };
     let is_same = |old: &DiskInfo| {
@@ -138,9 +152,8 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
     };
 
     // While a machine's point lacks a volume, one with its id in a new place may be its clone.
-    let may_have_clones = state.members.level >= levels::SUCCESSION
-        && !earlier.workload_kind().profile().has_definition
-        && !later.omitted.is_empty();
+    let may_have_clones =
+        !earlier.workload_kind().profile().has_definition && !later.omitted.is_empty();
     let mut later_disks = later.disks.to_vec();
     if may_have_clones {
         later_disks
@@ -151,25 +164,17 @@ fn describe_missing(state: &State, earlier: &Point, later: &Point) -> Option<Str
         .into_iter()
         .filter(|disk| is_backed_up(disk) && !is_same(disk));
     let mut missing = Vec::from_iter(missing);
-    if has_switched
-        && state.stores_standby_facts()
-        && state.standbys.vms.contains_key(later.origin())
-    {
+    if has_switched && state.standbys.vms.contains_key(later.origin()) {
         remove_failed_back(&mut missing, earlier, later);
     }
     let mut missing: Vec<_> = missing.into_iter().map(describe).collect();
 
-    if state.members.level >= levels::SUCCESSION {
-        let was_sound = |new: &DiskInfo| {
-            earlier
-                .disks
-                .iter()
-                .any(|old| old.id == new.id && !earlier.has_damaged_volume(&old.slot))
-        };
-        let damaged =
-            later.disks.iter().filter(|new| later.has_damaged_volume(&new.slot) && was_sound(new));
-        missing.extend(damaged.map(|new| format!("the volume {} has recorded errors", new.slot)));
-    }
+    let was_sound = |new: &DiskInfo| {
+        earlier.disks.iter().any(|old| old.id == new.id && !earlier.has_damaged_volume(&old.slot))
+    };
+    let damaged =
+        later.disks.iter().filter(|new| later.has_damaged_volume(&new.slot) && was_sound(new));
+    missing.extend(damaged.map(|new| format!("the volume {} has recorded errors", new.slot)));
     (!missing.is_empty()).then(|| missing.join(" and "))
 }
 
@@ -190,7 +195,7 @@ fn remove_failed_back(missing: &mut Vec<&DiskInfo>, of_standby: &Point, of_origi
 
 /// A disk is still there if one with its id is at least as large, in whichever slot. Copies of a file
 /// share an id, so each later disk stands for one earlier disk, by preference the one in its slot.
-fn missing<'d>(earlier: &'d [DiskInfo], later: &[DiskInfo]) -> Vec<&'d DiskInfo> {
+pub(crate) fn missing<'d>(earlier: &'d [DiskInfo], later: &[DiskInfo]) -> Vec<&'d DiskInfo> {
     let mut missing: Vec<&DiskInfo> = earlier.iter().collect();
     let mut unmatched: Vec<&DiskInfo> = later.iter().collect();
     for any_slot in [false, true] {

@@ -81,7 +81,7 @@ impl State {
     /// What protects a point from removal, apart from retention rules.
     pub fn protection(&self, point: &Point, now: u64) -> Option<PointProtection> {
         let id = &point.id;
-        if let Some(lock) = self.lock_of(id, now) {
+        if let Some(lock) = self.lock_of(id) {
             let (by, until_ms) = (lock.by.clone(), lock.until_ms);
             return Some(PointProtection::Locked { by, until_ms, overdue: until_ms <= now });
         }

@@ -17,6 +17,7 @@ use crate::offsite::OffsiteCopy;
 use crate::parts::Handover;
 use crate::parts::rules::pass_on;
 use crate::points::Point;
+use crate::replay::OldRule;
 use crate::standby::StandbyReport;
 use crate::workloads::{Branch, BranchKind};
 use crate::{Refusal, State};
@@ -129,11 +130,9 @@ impl State {
         let name = BranchKind::Original.label(&standby.name);
         let was_listed = self.is_listed(original);
         let ordered = standby.operation.as_ref().filter(|it| it.steps.contains(&Step::Activate));
-        let is_fenced = self.has_switch_plans()
-            && ordered.is_some_and(|it| {
-                it.kind == StandbyOperation::PlannedFailover && it.steps.len() == 1
-            });
-        let is_unannounced = self.has_switch_plans() && ordered.is_none();
+        let is_fenced = ordered
+            .is_some_and(|it| it.kind == StandbyOperation::PlannedFailover && it.steps.len() == 1);
+        let is_unannounced = ordered.is_none();
         if is_unannounced {
             let object = format!("failover of {}, as reported by its host", standby.name);
             let by = format!("node/{}", standby.host);
@@ -157,7 +156,7 @@ impl State {
         if let Some(source) = source.or(self.history(&active).pop()).map(|point| point.id) {
             self.note_disk_source(&active, source, now);
         }
-        if self.tracks_workloads() {
+        if !self.replays(OldRule::NoWorkloads) {
             self.hand_to_standby(original, &active, now);
         }
         if let Some(base) = self.bases.remove(original) {
@@ -187,7 +186,7 @@ impl State {
 
         // That job may be waiting for the lost host, and would run when it returns.
         let operation = self.standbys.vms[original].operation.as_ref();
-        if self.has_safe_switches()
+        if !self.replays(OldRule::SwitchesJustEnd)
             && operation.is_some_and(|operation| operation.steps == [Step::StartOriginal])
         {
             self.end_operation(original, "the standby was started on its host meanwhile", now);
@@ -300,7 +299,9 @@ impl State {
         self.cleanup_tasks.retain(|_, task| task.vm != active);
         let handover = Handover { from: &active, to: original, overwrites: false };
         let mut group = None;
-        if self.tracks_workloads() {
+        if self.replays(OldRule::NoWorkloads) {
+            pass_on::expected(&mut self.offsite.histories, handover);
+        } else {
             self.move_copies(original, &earlier, |_| true);
             // A standby that was forgotten has left no settings.
             let overwrites = self.vms.contains_key(&active);
@@ -320,8 +321,6 @@ impl State {
             self.points.of(original).for_each(|point| self.workloads.pin(point));
             self.pin_copies(original, &[(original, &name), (ended, &branch)]);
             group = self.group_of(original).map(|(id, _)| id);
-        } else {
-            pass_on::expected(&mut self.offsite.histories, handover);
         }
         self.take_off_the_list(&active);
         if let Some(vm) = self.vms.get_mut(original) {
@@ -340,9 +339,8 @@ impl State {
         self.expire_interruption(seen, now);
         self.note_standby_power(seen, now);
 
-        let has_stopped = self.has_switch_plans()
-            && seen.state.is_off()
-            && self.vms.get(&seen.vm).is_some_and(|it| !it.state.is_off());
+        let has_stopped =
+            seen.state.is_off() && self.vms.get(&seen.vm).is_some_and(|it| !it.state.is_off());
         if let Some(standby) = self.standbys.vms.get_mut(&seen.vm) {
             if has_stopped {
                 standby.turned_off_ms = now;
@@ -366,13 +364,15 @@ impl State {
 
         let original = original.clone();
         let mut why = format!("VM {:?} was started outside Outrider", seen.name);
-        if self.has_safe_switches() && operation.has_begun(operation.start()) {
+        if self.replays(OldRule::SwitchesJustEnd) {
+            return self.end_operation(&original, &why, now);
+        }
+        if operation.has_begun(operation.start()) {
             why += ", so both sides may be running now: check `outrider standby list`, and turn \
                     one of them off";
         }
 
-        if self.has_safe_switches()
-            && operation.kind == StandbyOperation::PlannedFailover
+        if operation.kind == StandbyOperation::PlannedFailover
             && !operation.has_begun(Step::Activate)
         {
             // The steps of a restart give the original its autostart back.
@@ -384,7 +384,7 @@ impl State {
 
     fn note_standby_power(&mut self, seen: &VmReport, now: u64) {
         let is_unchanged = self.vms.get(&seen.vm).is_some_and(|vm| vm.state == seen.state);
-        if is_unchanged || !self.has_safe_switches() {
+        if is_unchanged {
             return;
         }
 

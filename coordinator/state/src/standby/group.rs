@@ -4,9 +4,10 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, Standby, StandbyResult, legacy};
+use super::{Operation, Standby, StandbyResult};
 use crate::State;
 use crate::access::audit::LEADER;
+use crate::replay;
 
 /// Why an operation has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +25,7 @@ impl Standby {
             return false;
         };
         let has_failed = last.operation() == Kind::Failback && !last.failure.is_empty();
-        let occasion = self.last_occasion.unwrap_or_else(|| legacy::occasion_of(last));
+        let occasion = self.last_occasion.unwrap_or_else(|| replay::occasion_of(last));
         let has_returned = occasion == Occasion::Reunion;
         (has_failed || has_returned) && last.began_unix_ms <= failover.since_ms
     }
@@ -74,7 +75,7 @@ impl State {
         // With the same id, whoever waits for the switch also waits for the return.
         let mut way_back = Operation::new(ended.id, kind, None);
         way_back.began_ms = now;
-        way_back.occasion = self.stores_standby_facts().then_some(Occasion::Reunion);
+        way_back.occasion = Some(Occasion::Reunion);
         way_back.is_shared = moved_vms.len() > 1;
         way_back.options.turn_off = ended.options.turn_off;
         way_back.log.warnings.push(format!(
@@ -92,6 +93,7 @@ impl State {
     /// A VM that cannot return stays where it is, and the status reports the divided group.
     fn begin_return(&mut self, vm: &VmKey, operation: Operation, now: u64) {
         let Ok(steps) = operation.plan(vm, self) else { return };
+        let steps = replay::old_steps(self, vm, &operation).unwrap_or(steps);
         let standby = &self.standbys.vms[vm];
         if self.is_standby_lost(standby) || self.has_excluded_disk(standby) {
             return;

@@ -7,11 +7,12 @@ use outrider_proto::rpc::StandbyOperation as Kind;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::STANDBY_OF;
-use super::{Advance, Occasion, OperationName, StandbyOptions, Step};
+use super::{Advance, Facts, Occasion, OperationName, Standby, StandbyOptions, Step};
 use crate::facts::Consistency;
 use crate::jobs::{JobEnd, JobStage, Work};
 use crate::offsite::PointVerdict;
 use crate::points::Point;
+use crate::replay::OldRule;
 use crate::{Outcome, Refusal, State};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub struct Operation {
     pub earlier_point: Option<PointId>,
     /// What is left, beginning with the current step.
     pub steps: VecDeque<Step>,
+    /// In the command that begins it: the facts for which the leader has chosen its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_for: Option<Facts>,
     pub job: Option<JobId>,
     pub began_ms: u64,
     /// Whether others have begun together with it.
@@ -40,7 +44,7 @@ pub struct Operation {
     /// If one of these fails, it is withdrawn, or its VM returns from its new side.
     #[serde(default)]
     pub needs_all: bool,
-    /// `None` until it begins, and if it has begun while older coordinators were members.
+    /// `None` until it begins, and in the records of 0.5 and before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub occasion: Option<Occasion>,
     /// The id of a switch that cannot end without a lost host, and gives way to this failover.
@@ -101,7 +105,7 @@ impl OperationLog {
 }
 
 impl Operation {
-    /// It gets its steps when it begins.
+    /// It gets its steps from [`super::StandbyChange::begin`].
     pub fn new(id: JobId, kind: Kind, point: Option<PointId>) -> Self {
         Self {
             id,
@@ -113,6 +117,7 @@ impl Operation {
             delay_ms: 0,
             earlier_point: None,
             steps: VecDeque::new(),
+            planned_for: None,
             job: None,
             began_ms: 0,
             is_shared: false,
@@ -124,30 +129,40 @@ impl Operation {
     }
 }
 
+impl Standby {
+    /// Whether this operation has begun before, so that its command is a repetition.
+    pub(crate) fn has_had(&self, id: JobId) -> bool {
+        self.operation.as_ref().is_some_and(|running| running.id == id)
+            || self.results().any(|result| result.id == id.to_string())
+    }
+}
+
 impl State {
     pub(super) fn begin_operations(
         &mut self,
         wanted: Vec<(VmKey, Operation)>,
         now: u64,
     ) -> Outcome {
-        let (mut planned, is_shared) = (Vec::new(), wanted.len() > 1 && self.has_switch_plans());
+        let mut planned = Vec::new();
         for (vm, mut operation) in wanted {
-            operation.is_shared = is_shared;
-            operation.occasion = self.stores_standby_facts().then_some(Occasion::Request);
             let Some(standby) = self.standbys.vms.get(&vm) else {
                 return Refusal::UnknownVm(vm).into();
             };
-            let id = operation.id;
-            if standby.operation.as_ref().is_some_and(|it| it.id == id)
-                || standby.results().any(|it| it.id == id.to_string())
-            {
+            if standby.has_had(operation.id) {
                 continue;
             }
-            match operation.plan(&vm, self) {
-                Ok(steps) => planned.push((vm, Operation { steps, began_ms: now, ..operation })),
-                Err(refusal) => return refusal.into(),
+            if let Err(refusal) = operation.check(standby, self) {
+                return refusal.into();
             }
+            if operation.planned_for.take() != Facts::new(&operation, &vm, self) {
+                let why = "has changed while this operation was being planned: try again";
+                return standby.refusal(why).into();
+            }
+
+            let occasion = Some(Occasion::Request);
+            planned.push((vm, Operation { began_ms: now, occasion, ..operation }));
         }
+
         for (vm, operation) in planned {
             self.replace_operation(&vm, operation, now);
         }
@@ -239,18 +254,14 @@ impl State {
     }
 
     fn begin_step(&mut self, vm: &VmKey, operation: &mut Operation, now: u64) {
-        let Some(&step) = operation.steps.front().filter(|_| self.has_switch_plans()) else {
-            return;
-        };
-        if self.has_safe_switches() {
-            self.prepare_last_backup(vm, operation, step);
-            if !operation.kind.is_routine() {
-                operation.log.jobs.extend(operation.job);
-            }
+        let Some(&step) = operation.steps.front() else { return };
+        self.prepare_last_backup(vm, operation, step);
+        if !operation.kind.is_routine() {
+            operation.log.jobs.extend(operation.job);
         }
 
         // A VM that is paused or saved goes down only by force.
-        let is_forced = operation.options.turn_off && self.has_safe_switches();
+        let is_forced = operation.options.turn_off;
         let standby = &mut self.standbys.vms[vm];
         let side = self.vms.get(standby.active().unwrap_or(vm));
         let goes_down =
@@ -288,8 +299,7 @@ impl State {
 
     /// Marks a backup of an original that an interrupted failback has written to.
     fn mark_overwritten_original(&mut self, vm: &VmKey, point: PointId) {
-        let earlier = self.standbys.vms[vm].overwritten.filter(|_| self.has_safe_switches());
-        let Some(earlier) = earlier else { return };
+        let Some(earlier) = self.standbys.vms[vm].overwritten else { return };
 
         let suspicion = format!(
             "an interrupted failback had overwritten a part of these disks, so they may mix the \
@@ -316,7 +326,7 @@ impl State {
                     if step == Step::Update && operation.steps.contains(&Step::BackUpAhead) => {}
                 _ => return Err(failure),
             }
-            if self.has_switch_plans() {
+            if !self.replays(OldRule::StepsLeaveNoLog) {
                 operation.log.warn(&job.warnings);
                 if matches!(step, Step::Test | Step::Activate | Step::StartOriginal) {
                     operation.log.started_ms = now;
@@ -332,7 +342,7 @@ impl State {
                 self.standbys.vms[vm].start_failure = None;
             }
             // A host that fails over alone reports the failover even if the VM has not started.
-            if step == Step::Announce && self.has_safe_switches() {
+            if step == Step::Announce {
                 let standby = &mut self.standbys.vms[vm];
                 let side = standby.active().and_then(|active| self.vms.get(active));
                 if side.is_none_or(|side| side.state.is_off() || side.gone_since_ms.is_some()) {
@@ -369,12 +379,10 @@ impl State {
         if matches!(operation.steps.front(), Some(Step::Verify | Step::Resync | Step::Activate)) {
             self.standbys.vms[vm].to_verify = None;
         }
-        if self.tracks_workloads()
-            && matches!(
-                operation.steps.front(),
-                Some(Step::RestoreOriginal | Step::WriteBack | Step::Revert | Step::Release)
-            )
-        {
+        if matches!(
+            operation.steps.front(),
+            Some(Step::RestoreOriginal | Step::WriteBack | Step::Revert | Step::Release)
+        ) {
             self.workloads.revision += 1;
         }
         match (operation.steps.pop_front(), &mut self.standbys.vms[vm].failover) {

@@ -9,6 +9,7 @@ use crate::State;
 use crate::access::audit::{AuditEntry, LEADER};
 use crate::inventory::vms::VmReport;
 use crate::jobs::{Job, JobEnd, JobStage};
+use crate::replay::OldRule;
 
 /// How the failure of a withdrawn operation begins.
 const WITHDRAWN: &str = "for the whole group";
@@ -30,7 +31,7 @@ impl AuditEntry {
 
 impl State {
     /// Ends the operation, but first starts the side that it has stopped, where that is safe.
-    pub(super) fn fail_step(&mut self, vm: &VmKey, why: &str, now: u64) {
+    pub(crate) fn fail_step(&mut self, vm: &VmKey, why: &str, now: u64) {
         let Some(operation) = &self.standbys.vms[vm].operation else { return };
         let Some(&step) = operation.steps.front() else { return self.end_operation(vm, why, now) };
 
@@ -38,7 +39,7 @@ impl State {
         let is_failed_start = step == Step::Activate
             && !operation.log.is_shutdown_pending
             && job.is_some_and(has_failed);
-        if is_failed_start && self.has_safe_switches() {
+        if is_failed_start {
             self.standbys.vms[vm].start_failure = Some(why.to_owned());
         }
 
@@ -71,8 +72,7 @@ impl State {
 
         operation.log.warn(job.map_or(&[], |job| &job.warnings));
         operation.log.failure = Some(failure);
-        operation.log.is_shutdown_pending =
-            self.has_safe_switches() && operation.steps[0] == operation.shutdown();
+        operation.log.is_shutdown_pending = operation.steps[0] == operation.shutdown();
         operation.steps = steps.iter().copied().collect();
         operation.order = 0;
         operation.options.boot_check = None;
@@ -107,9 +107,7 @@ impl State {
             ABORTED
         };
 
-        if self.has_safe_switches() {
-            self.note_interruption(vm, &operation, &result, now);
-        }
+        self.note_interruption(vm, &operation, &result, now);
 
         let standby = &mut self.standbys.vms[vm];
         let object = format!("{STANDBY_OF}{}", standby.name);
@@ -136,7 +134,7 @@ impl State {
         if let Some(job) = operation.job {
             self.cancel(job, &format!("the end of the {}", operation.kind), now);
         }
-        if self.has_safe_switches() {
+        if !self.replays(OldRule::SwitchesJustEnd) {
             self.reunite_group(&operation, now);
         }
     }

@@ -1,13 +1,15 @@
 //! Lists the steps of each operation, with one function for each kind of switch.
 //!
-//! Every member computes these when it applies the log. To change the steps of a switch, copy its
-//! function to `legacy`, and add a [`Protocol`] with a new level. `recorded_steps` pins them all.
+//! The leader chooses the steps, and the command that begins an operation carries them. Only the
+//! steps of a restart, and those that bring a VM back to its group, are chosen when the log is
+//! applied. `recorded_steps` pins them all.
 
 use std::collections::VecDeque;
 
 use outrider_proto::error_code::NOT_BOOTED;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
+use serde::{Deserialize, Serialize};
 
 use super::Step::{
     self, Activate, Announce, BackUpAhead, BackUpOriginal, BackUpStandby, CheckOriginal,
@@ -15,32 +17,40 @@ use super::Step::{
     Resync, Revert, StartOriginal, StopOriginal, StopStandby, Test, Unregister, Update, Verify,
     WriteAhead, WriteBack,
 };
-use super::{Operation, Protocol, Standby, legacy};
+use super::{Operation, Standby};
 use crate::jobs::Job;
-use crate::{Refusal, State};
+use crate::{Refusal, State, replay};
+
+pub(crate) const FAILED_OVER: &str = "has taken the original's place: first end the failover with \
+                                      `outrider standby failback`, `undo` or `commit`";
 
 /// All that the steps of an operation depend on.
-pub(super) struct Facts {
-    pub(super) is_forced: bool,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    pub(crate) is_forced: bool,
     /// An unplanned failover brings the standby to a recovery point that the operator has named.
-    pub(super) chooses_point: bool,
+    pub(crate) chooses_point: bool,
     /// A failback restores the lost original first.
-    pub(super) rebuilds: bool,
-    pub(super) is_failed_over: bool,
+    pub(crate) rebuilds: bool,
+    pub(crate) is_failed_over: bool,
+    /// The host has failed over alone, and no job has recorded that yet.
+    pub(crate) is_unannounced: bool,
     /// A failover has ended, and the standby was not yet compared with its last backup.
-    pub(super) awaits_comparison: bool,
+    pub(crate) awaits_comparison: bool,
     /// Whether the point on the standby's disks is still in the catalogue.
-    pub(super) has_its_point: bool,
+    pub(crate) has_its_point: bool,
     /// The standby has taken over, and runs on another host than the one with its record.
-    pub(super) has_moved: bool,
+    pub(crate) has_moved: bool,
     /// The standby's host was removed, and no other host has its VM.
-    pub(super) is_lost: bool,
-    pub(super) original: OriginalDisks,
+    pub(crate) is_lost: bool,
+    pub(crate) original: OriginalDisks,
 }
 
 /// What the disks of the original hold.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OriginalDisks {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OriginalDisks {
+    #[default]
     Intact,
     /// They are intact, but a change to another point has left the standby's data as their latest.
     Superseded,
@@ -53,45 +63,40 @@ pub(super) enum OriginalDisks {
 impl Operation {
     /// Its steps, or why the standby of `vm` cannot begin it now.
     pub fn plan(&self, vm: &VmKey, state: &State) -> Result<VecDeque<Step>, Refusal> {
-        let standby = state.standbys.vms.get(vm).ok_or_else(|| Refusal::UnknownVm(vm.clone()))?;
-        if let Some(why) = self.conflict(standby, state).or_else(|| self.misfit(standby, state)) {
-            return Err(standby.refusal(why));
+        let unknown = || Refusal::UnknownVm(vm.clone());
+        self.check(state.standbys.vms.get(vm).ok_or_else(unknown)?, state)?;
+
+        let facts = Facts::new(self, vm, state).ok_or_else(unknown)?;
+        Ok(self.steps_for(&facts).into())
+    }
+
+    /// Refuses it if the standby is busy, or in the wrong condition.
+    pub(crate) fn check(&self, standby: &Standby, state: &State) -> Result<(), Refusal> {
+        let obstacle = self.conflict(standby, state).or_else(|| self.misfit(standby));
+        obstacle.map_or(Ok(()), |why| Err(standby.refusal(why)))
+    }
+
+    pub(crate) fn steps_for(&self, facts: &Facts) -> Vec<Step> {
+        match self.kind {
+            Kind::PlannedFailover => planned_failover(facts),
+            Kind::UnplannedFailover => unplanned_failover(facts),
+            Kind::Failback => failback(facts),
+            Kind::Undo => undo(facts),
+            _ => self.upkeep(facts),
         }
-
-        let facts = Facts::new(self, vm, state);
-        // A rebuilt original needs nothing of its former host.
-        let protocol = if facts.rebuilds {
-            state.protocol_of_coordinators()
-        } else {
-            state.switch_protocol(vm, standby)
-        };
-
-        let steps = match (self.kind, protocol) {
-            (Kind::PlannedFailover, Protocol::Current) => planned_failover(&facts),
-            (Kind::UnplannedFailover, Protocol::Current) => unplanned_failover(&facts),
-            (Kind::Failback, Protocol::Current) => failback(&facts),
-            (Kind::Undo, Protocol::Current) => undo(&facts),
-            (Kind::PlannedFailover, older) => legacy::planned_failover(&facts, older),
-            (Kind::UnplannedFailover, older) => legacy::unplanned_failover(&facts, older),
-            (Kind::Failback, older) => legacy::failback(&facts, older),
-            (Kind::Undo, older) => legacy::undo(&facts, older),
-            _ => self.upkeep(standby, &facts, protocol),
-        };
-        Ok(steps.into())
     }
 
     /// The steps of an operation that switches no sides.
-    fn upkeep(&self, standby: &Standby, facts: &Facts, protocol: Protocol) -> Vec<Step> {
-        let is_unannounced = standby.failover.as_ref().is_some_and(|own| own.is_unannounced);
+    fn upkeep(&self, facts: &Facts) -> Vec<Step> {
         let mut steps = match self.kind {
             Kind::Update => vec![Update],
-            Kind::Test if self.is_shared && protocol != Protocol::V0_3 => vec![Test, EndTest],
+            Kind::Test if self.is_shared => vec![Test, EndTest],
             Kind::Test => vec![Test],
             Kind::Remove => vec![Remove],
             Kind::Verify => return vec![Verify],
             Kind::Resync => return vec![Resync],
             Kind::Commit => return vec![Release],
-            Kind::Fencing if is_unannounced => return vec![Announce],
+            Kind::Fencing if facts.is_unannounced => return vec![Announce],
             Kind::Fencing => return vec![Fence],
             _ => return Vec::new(),
         };
@@ -116,13 +121,9 @@ impl Operation {
             return None;
         }
 
-        let standby = &state.standbys.vms[vm];
         let failed_step = *self.steps.front()?;
-        let is_failed_over = standby.failover.is_some();
-        match state.switch_protocol(vm, standby) {
-            Protocol::Current => restart(self.kind, failed_step, is_failed_over),
-            older => legacy::restart(self.kind, older, failed_step, is_failed_over),
-        }
+        let restart = replay::old_restart(state, vm).unwrap_or(restart);
+        restart(self.kind, failed_step, state.standbys.vms[vm].failover.is_some())
     }
 
     /// Why the standby's present operation does not give way to this one.
@@ -142,7 +143,7 @@ impl Operation {
     }
 
     /// Why this kind of operation makes no sense in the standby's condition.
-    fn misfit(&self, standby: &Standby, state: &State) -> Option<String> {
+    fn misfit(&self, standby: &Standby) -> Option<String> {
         let phase = standby.report.phase();
         let accepts_changes = self.options.force || standby.to_verify.is_some();
 
@@ -154,16 +155,10 @@ impl Operation {
             (_, Some(failover)) if failover.is_permanent => {
                 "is an ordinary VM since its failover was committed: delete the original"
             }
-            (Kind::Failback | Kind::Undo | Kind::Commit, Some(_)) => return None,
-            (Kind::UnplannedFailover, Some(_))
-                if self.point.is_none() || state.tracks_workloads() =>
-            {
+            (Kind::UnplannedFailover | Kind::Failback | Kind::Undo | Kind::Commit, Some(_)) => {
                 return None;
             }
-            (_, Some(_)) => {
-                "has taken the original's place: first end the failover with `outrider standby \
-                 failback`, `undo` or `commit`"
-            }
+            (_, Some(_)) => FAILED_OVER,
 
             (Kind::Failback | Kind::Commit | Kind::Fencing, None) => {
                 "is not failed over; if the original is off, `outrider standby undo` starts it"
@@ -312,24 +307,26 @@ fn restart(kind: Kind, failed_step: Step, is_failed_over: bool) -> Option<&'stat
 }
 
 impl Facts {
-    fn new(operation: &Operation, original: &VmKey, state: &State) -> Self {
-        let standby = &state.standbys.vms[original];
+    /// `None` if the VM has no standby.
+    pub(crate) fn new(operation: &Operation, original: &VmKey, state: &State) -> Option<Self> {
+        let standby = state.standbys.vms.get(original)?;
 
-        Self {
+        Some(Self {
             is_forced: operation.options.force,
             chooses_point: operation.point.is_some(),
             rebuilds: operation.kind == Kind::Failback && !operation.options.to_host.is_empty(),
             is_failed_over: standby.failover.is_some(),
+            is_unannounced: standby.failover.as_ref().is_some_and(|own| own.is_unannounced),
             awaits_comparison: standby.to_verify.is_some(),
             has_its_point: state.point_on_standby(standby).is_some(),
-            has_moved: state.follows_moved_standby(standby),
+            has_moved: state.moved_standby_host(standby).is_some(),
             is_lost: state.is_standby_lost(standby),
             original: OriginalDisks::of(original, state),
-        }
+        })
     }
 
     /// The steps that take the VM of a failover from its hypervisor.
-    pub(super) fn end_of_failover(&self) -> &'static [Step] {
+    pub(crate) fn end_of_failover(&self) -> &'static [Step] {
         if self.has_moved { &[Unregister, Deactivate] } else { &[Deactivate] }
     }
 }

@@ -25,7 +25,7 @@ impl State {
         active: &VmKey,
     ) -> Option<Ancestry> {
         let standby = &self.standbys.vms[original];
-        let held = self.standby_point(standby).filter(|_| self.has_safe_switches())?;
+        let held = self.standby_point(standby)?;
         let undone = held.vm.clone();
         let is_undone = ![original, active].contains(&&undone)
             && self.workloads.branches_of(&undone).any(|branch| !branch.is_failed_over);

@@ -20,6 +20,7 @@ pub enum Step {
     Activate,
     StopStandby,
     BackUpStandby,
+    /// Only in the stored failbacks of 0.3.
     RestoreOriginal,
     Deactivate,
     ConfirmIdle,

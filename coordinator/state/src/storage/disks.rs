@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StorageState;
 use super::desired_layout::LayoutRefusal;
-use crate::{Outcome, Refusal, State, levels};
+use crate::{Outcome, Refusal, State};
 
 /// What is known about the disk of a storage node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl State {
     pub fn expects_data_on(&self, node: &str) -> bool {
         let has_held_data = match self.storage.disks.get(node) {
             Some(disk) => *disk != DiskState::Blank,
-            // The state may come from an earlier release, or from a state backup before the first point.
+            // The state may come from 0.2 or before, or from a state backup before the first point.
             None => self.storage.is_required_replica(node) && self.stored_points().next().is_some(),
         };
         has_held_data && self.storage.relies_on(node)
@@ -101,10 +101,8 @@ impl State {
 
     /// A commit relies on these nodes, which may stop before their next status report.
     pub(crate) fn note_disks_in_use(&mut self, witnesses: &[(String, NodeIncarnation)]) {
-        if self.members.level >= levels::DISKS {
-            let used = witnesses.iter().map(|(node, _)| (node.clone(), DiskState::InUse));
-            self.storage.disks.extend(used);
-        }
+        let used = witnesses.iter().map(|(node, _)| (node.clone(), DiskState::InUse));
+        self.storage.disks.extend(used);
     }
 }
 
@@ -131,8 +129,7 @@ mod tests {
 
     /// Three replicas, and a point with a receipt of `s1`.
     fn after_a_backup(level: u32, min_durable: u8) -> World {
-        let mut w = World::new();
-        w.state.members.level = level;
+        let mut w = World::at_level(level);
         for node in ["s2", "s3"] {
             w.storage(node, 1);
         }
@@ -153,7 +150,7 @@ mod tests {
 
     #[test]
     fn only_a_node_that_held_data_waits_and_an_answer_counts_once() {
-        let w = &mut after_a_backup(levels::DISKS, 2);
+        let w = &mut after_a_backup(crate::levels::LEVEL, 2);
         assert!(!waits_after(w, "s3", FoundEmpty), "it may have missed the backup");
         let early = w.apply(Change::StorageDisk { node: "s1".into(), event: AcceptedEmpty });
         assert_eq!(early, Refusal::Layout(LayoutRefusal::NotEmpty("s1".into())).into());
@@ -165,13 +162,13 @@ mod tests {
 
     #[test]
     fn the_layout_tells_what_an_earlier_release_has_not_recorded() {
-        let w = after_a_backup(levels::DISKS - 1, 3);
+        let w = after_a_backup(9, 3);
         assert!(w.state.storage.disks.is_empty() && w.state.expects_data_on("s3"));
     }
 
     #[test]
     fn removals_wait_for_missing_disks_that_may_hold_all_replicas() {
-        let w = &mut after_a_backup(levels::DISKS, 2);
+        let w = &mut after_a_backup(crate::levels::LEVEL, 2);
         waits_after(w, "s1", FoundEmpty);
         assert_eq!(w.state.storage.confirming_nodes(), ["s2", "s3"]);
         waits_after(w, "s2", FoundData);

@@ -130,9 +130,9 @@ fn new_points_of_a_group_are_locked_from_their_commit_and_its_days_begin_in_its_
         w.commit(job, epoch);
     }
     let point = |vm: &VmKey| w.state.points.of(vm).next().expect("it committed").clone();
-    let locked = w.state.lock_of(&point(&vm).id, w.now).expect("it is locked");
+    let locked = w.state.lock_of(&point(&vm).id).expect("it is locked");
     assert_eq!(locked.until_ms, point(&vm).committed_ms + 5_000);
-    assert!(w.state.lock_of(&point(&other).id, w.now).is_none(), "no group wants it");
+    assert!(w.state.lock_of(&point(&other).id).is_none(), "no group wants it");
     assert_eq!(w.state.retention.locks_revision, 1, "storage nodes receive it");
 
     let zone = |w: &World| w.state.retention_of(&vm).zone;

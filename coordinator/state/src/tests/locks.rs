@@ -5,7 +5,6 @@ use outrider_proto::time::DAY_MS;
 use super::retention::{back_up, current, delete, keep};
 use super::*;
 use crate::coordinators::recovery::RecoveryChange;
-use crate::levels;
 use crate::retention::RetentionChange;
 use crate::retention::locks::ReportedLock;
 
@@ -34,7 +33,7 @@ fn a_clock_that_is_ahead_ends_no_lock() {
     // The leader has checked an expiry time that an operator extends meanwhile.
     lock(&mut w, points[0], 50 * DAY_MS);
     keep(&mut w, RetentionChange::EndLocks { locks: vec![(points[0], 30 * DAY_MS)] });
-    assert!(w.state.lock_of(&points[0], w.now).is_some());
+    assert!(w.state.lock_of(&points[0]).is_some());
     keep(&mut w, RetentionChange::EndLocks { locks: vec![(points[0], 50 * DAY_MS)] });
     assert_eq!(delete(&mut w, points[0]), Outcome::Done);
 }
@@ -53,8 +52,7 @@ fn a_lost_point_is_removed_only_if_it_is_neither_listed_nor_locked() {
 
 #[test]
 fn log_entries_of_older_releases_end_locks_by_the_clock() {
-    let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: levels::RETENTION - 1 });
+    let mut w = World::at_level(7);
     let vm = w.vm(1, "hv1");
     let points = back_up(&mut w, &vm, 2);
     lock(&mut w, points[0], 30 * DAY_MS);

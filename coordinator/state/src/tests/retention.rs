@@ -7,14 +7,12 @@ use crate::coordinators::recovery::RecoveryChange;
 use crate::facts::DiskInfo;
 use crate::groups::Group;
 use crate::groups::change::{GroupChange, GroupEdit, MemberFilters};
-use crate::levels;
 use crate::points::Point;
 use crate::retention::{DeleteMode, RetentionChange};
 
 /// A world of this release with one VM, `vm1`.
 pub(super) fn current() -> (World, VmKey) {
     let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: levels::LEVEL });
     let vm = w.vm(1, "hv1");
     (w, vm)
 }
@@ -166,14 +164,13 @@ fn a_shorter_rule_of_the_former_group_does_not_reach_a_vm_that_left() {
 
 #[test]
 fn points_of_an_older_release_belong_to_the_group_of_their_vm_at_the_upgrade() {
-    let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: levels::RETENTION - 1 });
+    let mut w = World::at_level(7);
     let vm = w.vm(1, "hv1");
     group(&mut w, "vm*", 0, 6);
     group(&mut w, "*", 1, 3);
     back_up(&mut w, &vm, 7);
     assert!(w.state.points.values().all(|point| point.group.is_none()));
-    w.apply(Change::RaiseLevel { level: levels::RETENTION });
+    w.apply(Change::RaiseLevel { level: 9 });
     assert_eq!(outlook(&w), (1, 0));
     rename(&mut w, &vm, "other");
     assert_eq!(outlook(&w), (0, 1));

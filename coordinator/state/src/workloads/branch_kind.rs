@@ -22,8 +22,8 @@ impl BranchKind {
         name.truncate(name.trim_end_matches(self.suffix()).len());
     }
 
-    /// Older releases have marked the sides of a failover only by their names.
-    pub(crate) fn of_legacy_name(name: &str) -> Option<Self> {
+    /// The kind that a name ends with. Stored branches and points may have no other mark.
+    pub(crate) fn of_label(name: &str) -> Option<Self> {
         [Self::Original, Self::Standby].into_iter().find(|kind| name.ends_with(kind.suffix()))
     }
 

@@ -9,11 +9,12 @@ use outrider_proto::ids::{JobId, PlacementEpoch, PointId, VmKey};
 use outrider_proto::workload::WorkloadAction;
 
 use super::WorkloadId;
+use crate::State;
 use crate::access::audit::LEADER;
 use crate::inventory::vms::Vm;
 use crate::jobs::{Continuation, Job, JobStage, Restore, RestoreKind, Work};
+use crate::replay::{self, OldRule};
 use crate::retention::Hold;
-use crate::{State, levels};
 
 const HOLDER: &str = "a restore";
 const HOLD_REASON: &str = "it is the last point of a lost VM that was restored from an earlier \
@@ -77,11 +78,6 @@ impl fmt::Display for SuccessionPreview {
 }
 
 impl State {
-    /// Whether all members pass histories on by the rules of this module.
-    pub fn requires_evidence(&self) -> bool {
-        self.members.level >= levels::SUCCESSION
-    }
-
     /// The effects of restoring `point` as the next instance of a workload. `replaces_vm`: the
     /// current instance exists, and the restore removes it.
     pub fn preview_succession(
@@ -91,21 +87,20 @@ impl State {
         replaces_vm: bool,
     ) -> SuccessionPreview {
         let current = self.current_instance(workload);
-        let holds = self.requires_evidence() && !replaces_vm;
 
         SuccessionPreview {
             name: self.last_name(current).to_owned(),
             points: self.points.of(current).count(),
             copies: self.copied_points(current).len(),
             group: self.group_of(current).map(|(_, group)| group.name.clone()),
-            held_point: self.abandoned_point(current, point).filter(|_| holds),
+            held_point: self.abandoned_point(current, point).filter(|_| !replaces_vm),
         }
     }
 
     /// Lets `to` continue the workload of `from`, with an entry in the audit log.
     pub(crate) fn pass_history(&mut self, from: &VmKey, to: &VmKey, evidence: Evidence, now: u64) {
-        if !self.requires_evidence() {
-            return self.succeed(from, to, now);
+        if self.replays(OldRule::HistoriesFollowNames) {
+            return replay::pass_history(self, from, to, now);
         }
 
         // A restored or moved VM continues the data of its history, which therefore ages as before.
@@ -261,14 +256,12 @@ impl State {
     pub(super) fn hold_abandoned_point(&mut self, lost: &VmKey, restored: PointId, now: u64) {
         let Some(last) = self.abandoned_point(lost, restored) else { return };
 
-        if self.requires_evidence() {
-            self.retention.holds.entry(last).or_insert(Hold {
-                by: HOLDER.to_owned(),
-                why: HOLD_REASON.to_owned(),
-                at_ms: now,
-                former_copy: None,
-            });
-        }
+        self.retention.holds.entry(last).or_insert(Hold {
+            by: HOLDER.to_owned(),
+            why: HOLD_REASON.to_owned(),
+            at_ms: now,
+            former_copy: None,
+        });
     }
 
     fn abandoned_point(&self, lost: &VmKey, restored: PointId) -> Option<PointId> {

@@ -1,20 +1,20 @@
 //! Passes a workload from one instance to the next.
 
-use std::collections::BTreeMap;
-
 use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
 use outrider_proto::workload::WorkloadAction;
 
 use super::evidence::Evidence;
-use super::{Branch, BranchKind, Lineage, Workloads};
+use super::{BranchKind, Lineage, Workloads};
 use crate::inventory::vms::Vm;
+use crate::jobs::AttemptReport;
 use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Restore, RestoreKind, Work};
 use crate::offsite::OffsiteCopy;
 use crate::parts::{Handover, StatePart};
 use crate::points::imports::job_of;
+use crate::replay::OldRule;
 use crate::standby::Standby;
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 impl State {
     /// `to` continues the workload with its whole history, and `from` leaves the list.
@@ -47,6 +47,7 @@ impl State {
         let Handover { from, to, overwrites } = handover;
         let group = self.group_of(from).map(|(id, _)| id);
         let kept_group = self.vms.get(from).and_then(|vm| vm.kept_group);
+        let passes_origin = !self.replays(OldRule::OriginsStayBehind);
         if let Some(old) = self.vms.get(from).cloned() {
             // The workload stays on the list until a host reports the new instance.
             let new = self.vms.entry(to.clone()).or_insert_with(|| {
@@ -59,7 +60,7 @@ impl State {
             });
             new.first_seen_ms = new.first_seen_ms.min(old.first_seen_ms);
             new.paused = new.paused.take().filter(|_| !overwrites).or(old.paused);
-            if self.members.level >= levels::MOVED_MARKS {
+            if passes_origin {
                 new.restored_from = new.restored_from.take().or(old.restored_from);
             }
         }
@@ -67,11 +68,13 @@ impl State {
         let own_verdicts = self.conditions.vms.get(to).cloned().unwrap_or_default();
         let own_obligation = self.conditions.obligations.get(to).copied();
         self.pass_on(handover);
-        if self.requires_evidence() && !overwrites {
-            self.conditions.keep_gaps(to, &own_verdicts, now);
-            self.conditions.keep_owed_run(to, own_obligation);
+        if !self.replays(OldRule::HistoriesFollowNames) {
+            if !overwrites {
+                self.conditions.keep_gaps(to, &own_verdicts, now);
+                self.conditions.keep_owed_run(to, own_obligation);
+            }
+            self.pass_on_dropout(handover);
         }
-        self.pass_on_dropout(handover);
 
         // Points that stay behind in a branch have still settled their runs.
         let newest_ms = self.latest(to).map_or(0, |point| point.taken_ms);
@@ -142,13 +145,11 @@ impl State {
     }
 
     /// Decides whether the VM that a restore has created continues a workload, or is a copy.
-    pub(crate) fn note_restored_vm(&mut self, id: JobId, new: &VmKey, now: u64) {
-        if !self.tracks_workloads() {
-            return;
-        }
-        self.reinstate(new);
+    pub(crate) fn note_restored_vm(&mut self, id: JobId, report: &AttemptReport, now: u64) {
+        let job = self.jobs.get(id).filter(|job| job.rollback().is_none());
+        let (Some(job), Some(new)) = (job.cloned(), &report.restored_vm) else { return };
 
-        let Some(job) = self.jobs.get(id).cloned() else { return };
+        self.reinstate(new);
         let Work::Restore(restore) = &job.work else { return };
         if restore.options.continues.is_undecided() {
             self.follow_name(&job, restore, new, now);
@@ -157,8 +158,8 @@ impl State {
         }
     }
 
-    /// The rule for the jobs of older releases: the VM continues the workload if it has replaced
-    /// the current instance, or has the name of one that no host has.
+    /// The rule for a job without a plan: the VM continues the workload if it has replaced the
+    /// current instance, or has the name of one that no host has.
     fn follow_name(&mut self, job: &Job, restore: &Restore, new: &VmKey, now: u64) {
         let (key, options) = (job.vm.clone(), &restore.options);
         let original = self.vms.get(&key).filter(|vm| vm.gone_since_ms.is_none());
@@ -238,7 +239,7 @@ impl State {
         let restore = made.map(|job| job.number).min();
         let backups = self.jobs.iter().filter(|job| job.vm == *key && job.committed.is_some());
         let is_last = backups.map(|job| job.number).max() < restore;
-        self.tracks_workloads() && is_last && self.failover_refusal(key).is_none()
+        !self.replays(OldRule::NoWorkloads) && is_last && self.failover_refusal(key).is_none()
     }
 
     /// Brings a former instance in line with its lineage, when it appears or disappears.
@@ -303,66 +304,5 @@ impl State {
                 self.edit_points(key, |point| workloads.place_point(point));
             }
         }
-    }
-
-    /// Derives the lineages of a state of an earlier release, from its inherited points and its
-    /// failovers. No point changes its history.
-    pub(crate) fn derive_lineages(&mut self) {
-        let branches = self.discarded_branches();
-        let is_over = |key| {
-            !self.vms.contains_key(key) && self.points.of(key).next().is_none()
-                || branches.iter().any(|branch| branch.vm == *key)
-        };
-        let mut lineages = Vec::new();
-        for key in self.vms.keys() {
-            let origins = self.history(key).into_iter().filter_map(|point| point.taken_of.as_ref());
-            let mut instances = Vec::from_iter(origins.filter(|key| is_over(*key)).cloned());
-            instances.dedup();
-            // A failover has moved the earlier points of the original to its standby.
-            let side = (!instances.is_empty()).then(|| self.standbys.of(key)).flatten();
-            instances.push(side.map_or(key, |(original, _)| original).clone());
-            lineages.extend((instances.len() > 1).then_some(instances));
-        }
-        for instances in lineages {
-            self.workloads.adopt(Lineage { instances, branches: Vec::new() });
-        }
-        for (from, to) in self.workloads.clone().former() {
-            self.pass_on(Handover { from, to, overwrites: false });
-            self.move_copies(from, to, |_| false);
-        }
-        for branch in branches {
-            let Some(origin) = branch.origins.first().cloned() else { continue };
-            // No point tells any longer which instance was the other side.
-            if self.workloads.lineage(&origin).is_none() {
-                let instances = vec![origin.clone(); 2];
-                self.workloads.adopt(Lineage { instances, branches: Vec::new() });
-            }
-            self.move_copies(&origin, &branch.vm, |_| false);
-            self.workloads.edit_branches(&origin, |branches| branches.push(branch));
-        }
-        for (original, standby) in self.standbys.vms.clone() {
-            if let Some(failover) = &standby.failover {
-                self.hand_to_standby(&original, &failover.active, failover.since_ms);
-            }
-        }
-    }
-
-    /// What the ended failovers of an earlier release have set aside. Only the names tell.
-    fn discarded_branches(&self) -> Vec<Branch> {
-        let mut histories = BTreeMap::<_, Vec<_>>::new();
-        for point in self.stored_points() {
-            if BranchKind::of_legacy_name(&point.vm_name).is_some()
-                && !self.vms.contains_key(&point.vm)
-                && !self.is_failed_over(&point.vm)
-            {
-                histories.entry(&point.vm).or_default().push(point);
-            }
-        }
-        let branches = histories.into_iter().map(|(vm, points)| Branch {
-            origins: points.iter().map(|point| point.origin().clone()).collect(),
-            until_ms: points.iter().map(|point| point.taken_ms).max(),
-            ..Branch::new(vm, &points[0].vm_name, &points, u64::MAX)
-        });
-        branches.collect()
     }
 }

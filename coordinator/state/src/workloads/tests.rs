@@ -161,7 +161,7 @@ fn the_original_of_a_committed_failover_can_continue_the_workload() {
 
 #[test]
 fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() {
-    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    let mut scene = Scene::new(Kind::Vm, 10);
     scene.inherit();
     scene.w.state.standbys.vms.clear();
     scene.add_standby();
@@ -170,7 +170,7 @@ fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() 
         (&scene.w.state.workloads, scene.w.state.listed().count()),
         (&Workloads::default(), 2)
     );
-    scene.w.apply(Change::RaiseLevel { level: levels::WORKLOADS });
+    scene.w.apply(Change::RaiseLevel { level: 11 });
     scene.assert_whole();
     scene.end_failover(original, StandbyOperation::Failback);
     scene.assert_whole();
@@ -178,7 +178,7 @@ fn an_upgrade_in_a_failover_joins_the_instances_that_the_earlier_release_knew() 
 
 #[test]
 fn below_its_level_a_restore_in_place_leaves_the_history_with_the_old_instance() {
-    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    let mut scene = Scene::new(Kind::Vm, 10);
     let old = scene.vm.clone();
     scene.replace();
     assert_eq!(scene.w.state.history(&old).len(), scene.points.len());
@@ -187,13 +187,13 @@ fn below_its_level_a_restore_in_place_leaves_the_history_with_the_old_instance()
 
 #[test]
 fn what_a_failback_of_the_earlier_release_has_discarded_is_imported_as_a_branch() {
-    let mut scene = Scene::new(Kind::Vm, levels::WORKLOADS - 1);
+    let mut scene = Scene::new(Kind::Vm, 10);
     for _ in 0..2 {
         let original = scene.fail_over();
         scene.end_failover(original, StandbyOperation::Failback);
         scene.back_up();
     }
-    scene.w.apply(Change::RaiseLevel { level: levels::WORKLOADS });
+    scene.w.apply(Change::RaiseLevel { level: 11 });
     scene.back_up();
     scene.import_elsewhere();
     scene.recover();

@@ -194,7 +194,7 @@ fn a_failed_switch_of_a_vm_that_was_not_running_ends_with_a_running_side_or_an_a
         sites.set_power(&key(1), 1, power);
         let mut operation = Operation::new(JobId::random(), Kind::PlannedFailover, None);
         operation.options.turn_off = true;
-        sites.change(StandbyChange::Begin(vec![(key(1), operation)]));
+        sites.change(StandbyChange::begin(vec![(key(1), operation)], sites.state()));
         sites.run(only(1, Step::Fence, Verdict::Fail));
 
         assert_eq!((sites.running(), sites.alarms()), (running, alarms), "{power}");

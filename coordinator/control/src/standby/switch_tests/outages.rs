@@ -17,7 +17,7 @@ impl Sites {
             (key(number), Operation { replaces, ..new.clone() })
         });
 
-        let change = StandbyChange::Begin(operations.collect());
+        let change = StandbyChange::begin(operations.collect(), self.state());
         self.leader.w.apply(Change::Standby(Box::new(change)))
     }
 

@@ -60,7 +60,7 @@ impl RetentionContext {
     fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
         let hold = state.hold_of(&point.id);
         let hold = hold.as_ref();
-        let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
+        let until_ms = state.lock_of(&point.id).map_or(0, |lock| lock.until_ms);
         let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
         let mut reasons = Vec::from_iter(state.copy_hold(&point.id));
         for target in state.offsite.targets.values() {

@@ -3,7 +3,7 @@ use outrider_proto::ids::{ChunkId, LeaseEpoch, PointId};
 use super::*;
 use crate::jobs::{JobStage, RestoreKind, RestorePurpose, RollbackScope};
 use crate::testing::{World, attempt, backed_up};
-use crate::{Change, Outcome, levels};
+use crate::{Change, Outcome};
 
 /// A VM on `hv1` with a base, and the job that rolls it back.
 struct Scene {
@@ -16,7 +16,6 @@ struct Scene {
 impl Scene {
     fn new(scope: RollbackScope) -> Self {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
         let (vm, point) = backed_up(&mut world, 1, "hv1");
 
         let (backup, epoch) = world.leased(&vm, "hv1");

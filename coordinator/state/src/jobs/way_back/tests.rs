@@ -4,7 +4,7 @@ use super::*;
 use crate::jobs::{AttemptReport, Restore, RestoreKind, RollbackScope};
 use crate::retention::RetentionChange;
 use crate::testing::{World, backed_up};
-use crate::{Change, Outcome, levels};
+use crate::{Change, Outcome};
 
 /// A VM on `hv1` with one backup, and a leased rollback to it.
 struct Scene {
@@ -18,7 +18,6 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let mut world = World::new();
-        world.apply(Change::RaiseLevel { level: levels::LEVEL });
         let (vm, backup) = backed_up(&mut world, 1, "hv1");
 
         let mut scene = Self { world, vm, backup, restore: JobId::random(), epoch: LeaseEpoch(0) };

@@ -6,7 +6,6 @@ use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::target::Usage;
 
 use super::{CopyUpdate, OffsiteRefusal};
-use crate::levels;
 use crate::offsite::{
     CopyPolicySettings, NotedVerdict, OffsiteCopy, Repository, Retrieval, Target, TargetSettings,
 };
@@ -19,7 +18,6 @@ impl Target {
         &mut self,
         settings: TargetSettings,
         repositories: BTreeSet<String>,
-        protects_found: bool,
         now: u64,
     ) {
         // A longer lock period takes effect with the next maintenance. At a new address, that also
@@ -34,11 +32,8 @@ impl Target {
         self.settings = settings;
         self.repositories.retain(|identity, _| repositories.contains(identity));
         for identity in repositories {
-            let new = || Repository {
-                verified_ms: now,
-                is_outdated: protects_found,
-                ..Repository::default()
-            };
+            let new =
+                || Repository { verified_ms: now, is_outdated: true, ..Repository::default() };
             self.repositories.entry(identity).or_insert_with(new);
         }
     }
@@ -109,8 +104,8 @@ impl Target {
     }
 
     /// Whether queued points and requests wait for [`super::TargetChange::Served`].
-    pub fn serves_each_disk(&self, level: u32) -> bool {
-        self.settings.has_disks() && level >= levels::COPY_VERDICTS
+    pub fn serves_each_disk(&self) -> bool {
+        self.settings.has_disks()
     }
 
     pub(super) fn update(
@@ -118,11 +113,9 @@ impl Target {
         identity: &str,
         update: CopyUpdate,
         sequence: &mut u64,
-        level: u32,
         now: u64,
     ) {
-        let protects_found = level >= levels::RECONCILED_COPIES;
-        let stays_queued = self.serves_each_disk(level);
+        let stays_queued = self.serves_each_disk();
         let Some(repository) = self.repositories.get_mut(identity) else { return };
         match update {
             CopyUpdate::Stored(copies) => {
@@ -144,7 +137,7 @@ impl Target {
                     }
                     let is_found =
                         |known: &OffsiteCopy| known.policies.is_empty() && !known.deleted;
-                    if protects_found && repository.copies.get(&id).is_some_and(is_found) {
+                    if repository.copies.get(&id).is_some_and(is_found) {
                         copy.policies.clear();
                     }
                     *sequence += 1;
@@ -158,10 +151,8 @@ impl Target {
                 }
             }
             CopyUpdate::Damaged(points) => {
-                repository.found_damage |= level >= levels::COPY_VERDICTS;
-                if level >= levels::DAMAGE_REPORTS {
-                    *repository.damage_reports.get_or_insert(0) += 1;
-                }
+                repository.found_damage = true;
+                *repository.damage_reports.get_or_insert(0) += 1;
                 let known = points.into_iter().filter(|id| repository.copies.contains_key(id));
                 repository.damaged.extend(known);
             }

@@ -97,11 +97,11 @@ fn a_vm_that_is_gone_lacks_no_copies() {
 #[test]
 fn an_upgrade_finds_the_copies_that_stopped_before_it() {
     let mut s = Scene::matched();
-    s.w.state.members.level = levels::OFFSITE;
+    s.w.state.members.level = 9;
     s.w.state.offsite.histories.clear();
     s.copied(1);
     s.rename("db");
     assert!(s.w.state.offsite.histories.is_empty(), "older members have the same state");
-    s.w.apply(Change::RaiseLevel { level: levels::RECONCILED_COPIES });
+    s.w.apply(Change::RaiseLevel { level: 10 });
     assert_eq!(s.stopped(), [s.vm.clone()]);
 }

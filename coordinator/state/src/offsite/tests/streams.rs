@@ -106,7 +106,6 @@ fn a_flood_of_new_points_does_not_displace_those_of_earlier_days() {
 #[test]
 fn a_run_gives_way_to_a_longer_one_unless_it_is_in_use() {
     let mut s = scene();
-    s.w.apply(Change::RaiseLevel { level: levels::DATABASES });
     let log = s.vm.wal_archive();
     let [copying, held, free, longest] = [1, 2, 3, 4].map(|count| {
         let segments = (0..count).map(|hash| (hash, (0, 0))).collect();
@@ -137,7 +136,6 @@ fn a_run_gives_way_to_a_longer_one_unless_it_is_in_use() {
 #[test]
 fn a_deleted_base_backup_takes_along_the_wal_that_no_other_needs() {
     let mut s = scene();
-    s.w.apply(Change::RaiseLevel { level: levels::DATABASES });
     let (stream, log) = (s.vm.clone(), s.vm.wal_archive());
     let days = [0, 1, 2].map(|segment| {
         s.w.now += DAY_MS;

@@ -26,8 +26,7 @@ struct Sites {
 
 impl Sites {
     fn new(level: u32) -> Self {
-        let mut world = World::new();
-        world.apply(Change::RaiseLevel { level });
+        let mut world = World::at_level(level);
         world.attach("dr1", "dr");
         let vm = world.vm(1, "hv1");
         let target = add_target(&mut world, TargetSettings::default());
@@ -149,7 +148,7 @@ impl Sites {
 
 #[test]
 fn a_point_names_the_previous_backup_or_the_point_that_its_disks_came_from() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let [first, second] = [sites.back_up(), sites.back_up()];
     sites.restore(first);
     let restored = sites.back_up();
@@ -169,7 +168,7 @@ fn a_point_names_the_previous_backup_or_the_point_that_its_disks_came_from() {
 
 #[test]
 fn clearing_after_a_failback_marks_the_encrypted_points_and_not_those_of_the_standby() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let clean = sites.back_up();
     let only_copied = sites.back_up_encrypted(clean);
     let encrypted = sites.back_up();
@@ -185,7 +184,7 @@ fn clearing_after_a_failback_marks_the_encrypted_points_and_not_those_of_the_sta
 
 #[test]
 fn clearing_spares_the_changed_points_that_the_vm_continues() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let clean = sites.back_up();
     let chosen = sites.back_up_encrypted(clean);
     let discarded = sites.back_up();
@@ -198,7 +197,7 @@ fn clearing_spares_the_changed_points_that_the_vm_continues() {
 
 #[test]
 fn each_attack_holds_its_own_clean_point_and_is_cleared_by_itself() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let clean = sites.back_up();
     let first_attack = sites.back_up_encrypted(clean);
     sites.restore(clean);
@@ -219,7 +218,7 @@ fn each_attack_holds_its_own_clean_point_and_is_cleared_by_itself() {
 
 #[test]
 fn a_point_and_a_copy_of_an_earlier_attack_never_stand_in_for_a_clean_point() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let clean = sites.back_up();
     sites.back_up_encrypted(clean);
     sites.restore(clean);
@@ -236,7 +235,7 @@ fn a_point_and_a_copy_of_an_earlier_attack_never_stand_in_for_a_clean_point() {
 
 #[test]
 fn a_rejected_point_of_the_standby_never_joins_the_history() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let shared = sites.back_up();
     sites.fail_over(shared);
     let [chosen, rejected] = [sites.back_up(), sites.back_up()];
@@ -258,7 +257,7 @@ fn a_rejected_point_of_the_standby_never_joins_the_history() {
 
 #[test]
 fn backups_that_an_old_state_has_missed_continue_their_branch() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let clean = sites.back_up();
     let encrypted = sites.back_up_encrypted(clean);
     sites.restore(clean);
@@ -276,12 +275,12 @@ fn backups_that_an_old_state_has_missed_continue_their_branch() {
 
 #[test]
 fn a_change_from_before_an_upgrade_is_judged_as_it_was() {
-    let mut sites = Sites::new(levels::ANCESTRY - 1);
+    let mut sites = Sites::new(11);
     let clean = sites.back_up();
     let encrypted = sites.back_up_encrypted(clean);
     assert!(sites.point(encrypted).ancestry.is_none() && sites.world.state.disk_sources.is_empty());
 
-    sites.world.apply(Change::RaiseLevel { level: levels::ANCESTRY });
+    sites.world.apply(Change::RaiseLevel { level: 12 });
     let later = sites.back_up();
     assert_eq!(sites.parent(later), Some(encrypted));
     assert_eq!(sites.last_clean_before(later), Some(clean));
@@ -303,7 +302,7 @@ fn choice(sites: &Sites, before_ms: u64) -> Result<PointId, [PointId; 2]> {
 
 #[test]
 fn a_name_means_no_point_that_a_restore_has_discarded() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let [first, second, third] = [(); 3].map(|()| sites.back_up());
     let before_restore_ms = sites.world.now + 1;
 
@@ -322,7 +321,7 @@ fn a_name_means_no_point_that_a_restore_has_discarded() {
 #[test]
 fn a_name_means_no_point_after_an_unusual_change_until_that_is_undone_or_expected() {
     for is_false_alarm in [false, true] {
-        let mut sites = Sites::new(levels::LEVEL);
+        let mut sites = Sites::new(crate::levels::LEVEL);
         let clean = sites.back_up();
         sites.back_up_encrypted(clean);
         let newest = sites.back_up();
@@ -341,7 +340,7 @@ fn a_name_means_no_point_after_an_unusual_change_until_that_is_undone_or_expecte
 
 #[test]
 fn a_name_means_no_point_that_lacks_a_disk_of_an_earlier_one() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let back_up_without = |sites: &mut Sites, missing_slots: &[&str]| {
         let (job, epoch) = sites.world.leased(&sites.vm, "hv1");
         let mut proposal = sites.world.proposal(job, epoch);
@@ -376,7 +375,7 @@ fn a_name_means_no_point_that_lacks_a_disk_of_an_earlier_one() {
 
 #[test]
 fn a_copy_with_the_key_of_its_original_discards_none_of_its_points() {
-    let mut sites = Sites::new(levels::LEVEL);
+    let mut sites = Sites::new(crate::levels::LEVEL);
     let [first, second] = [(); 2].map(|()| sites.back_up());
 
     let mut copy = Restore::copy(first, ChunkId([3; 32]), "hv1".into(), "twin".into());

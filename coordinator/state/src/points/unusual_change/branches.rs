@@ -10,7 +10,7 @@ use super::UnusualChange;
 use crate::offsite::PointVerdict;
 use crate::points::ancestry::Ancestry;
 use crate::points::{Point, order};
-use crate::{Outcome, State, levels};
+use crate::{Outcome, State};
 
 const SUSPICION: &str = "it was taken between an unusual change and the replacement of its VM, \
                          and may hold encrypted files; restore another point";
@@ -112,7 +112,7 @@ impl State {
             marked: BTreeSet::new(),
             still_held: staying.first().map(|(held, _)| held.id),
         };
-        if !expected && self.members.level >= levels::COPY_VERDICTS {
+        if !expected {
             for (held, change) in ending {
                 clearance.marked.extend(self.discarded_points(held, change));
             }

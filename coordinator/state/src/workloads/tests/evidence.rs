@@ -23,8 +23,7 @@ struct Site {
 
 impl Site {
     fn new(level: u32) -> Self {
-        let mut world = World::new();
-        world.apply(Change::RaiseLevel { level });
+        let mut world = World::at_level(level);
         world.attach("far", "other");
         let web = world.vm(1, "hv1");
         let group = world.group_with("gold", &web);
@@ -265,7 +264,7 @@ fn later_inherited_points_do_not_expire_those_of_the_heir() {
 
 #[test]
 fn below_its_level_an_inheritance_is_applied_as_the_earlier_release_did() {
-    let mut site = Site::new(levels::SUCCESSION - 1);
+    let mut site = Site::new(11);
     site.lose_web();
     site.add(&key(2), "web");
     assert_eq!(site.inherit(&key(2)), Outcome::Done);

@@ -15,7 +15,7 @@ use crate::retention::RetentionChange;
 use crate::standby::{Advance, Operation, StandbyChange, StandbyReport};
 use crate::testing::{self, World, key, sighting};
 use crate::workloads::Lineage;
-use crate::{Change, Outcome, levels};
+use crate::{Change, Outcome};
 
 const GUEST: &str = "guest:inside";
 
@@ -54,8 +54,7 @@ fn new_instance(kind: Kind, realm: &str) -> VmKey {
 
 impl Scene {
     pub(super) fn new(kind: Kind, level: u32) -> Self {
-        let mut w = World::new();
-        w.apply(Change::RaiseLevel { level });
+        let mut w = World::at_level(level);
         w.attach("dr1", "dr");
         let vm = new_instance(kind, if kind == Kind::Machine { "guest:web" } else { "cluster" });
         w.apply(Change::VmSeen(sighting(&vm, "web").into()));
@@ -237,7 +236,6 @@ impl Scene {
         for _ in 0..2 {
             self.described.reverse();
             let mut new = World::new();
-            new.apply(Change::RaiseLevel { level: levels::LEVEL });
             for (point, lineage) in self.described.clone() {
                 new.apply(Change::AdoptLineage(lineage.unwrap_or_default()));
                 let (source, layout) = (point.id, new.state.storage.layout.epoch);
@@ -299,10 +297,8 @@ impl Scene {
         self.points.push(if how == StandbyOperation::Undo { of_original } else { of_standby });
         self.vm = original;
         let id = JobId::random();
-        self.change_standby(StandbyChange::Begin(vec![(
-            self.vm.clone(),
-            Operation::new(id, how, None),
-        )]));
+        let operation = (self.vm.clone(), Operation::new(id, how, None));
+        self.change_standby(StandbyChange::begin(vec![operation], &self.w.state));
         while let Some(operation) = &self.w.state.standbys.vms[&self.vm].operation {
             let (vm, steps_left) = (self.vm.clone(), operation.steps.len());
             self.change_standby(StandbyChange::Advance {

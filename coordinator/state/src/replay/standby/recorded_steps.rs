@@ -1,7 +1,7 @@
 //! Pins the steps of each operation for every combination of facts.
 //!
-//! Members compute these steps when they apply the log, so those of a released level must never
-//! change. `recorded_steps.txt` has them as decision trees, without the facts that make no difference.
+//! The logs up to level 13 carry no steps, so these must never change. Before you change a function
+//! of `standby::plans`, copy it to `steps`. `recorded_steps.txt` has them as decision trees, without the facts that make no difference.
 
 use std::fmt::Write;
 use std::rc::Rc;
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
 
-use super::{Failover, Operation, Standby, Step};
 use crate::State;
 use crate::points::ancestry::{Ancestry, LinePosition};
+use crate::standby::{Failover, Operation, Standby, Step};
 use crate::testing::{World, backed_up, key};
 
 /// The name of a fact, and its values with the way to establish each.
@@ -158,7 +158,7 @@ fn the_steps_of_each_operation_are_the_recorded_ones() {
     if text != include_str!("recorded_steps.txt") {
         let path = std::env::temp_dir().join("recorded_steps.txt");
         std::fs::write(&path, text).expect("a temporary file");
-        panic!("the steps have changed, which needs a new level: compare {}", path.display());
+        panic!("the steps of stored logs have changed: compare {}", path.display());
     }
 }
 
@@ -242,8 +242,9 @@ impl Case {
     }
 
     fn steps(&self) -> String {
-        match self.operation.plan(&key(1), &self.state) {
-            Ok(steps) => format!("{steps:?}"),
+        let mut operation = self.operation.clone();
+        match super::plan(&self.state, &key(1), &mut operation) {
+            Ok(()) => format!("{:?}", operation.steps),
             Err(crate::Refusal::Standby { why, .. }) => {
                 why.split([':', ';', '(']).next().unwrap_or_default().trim().to_owned()
             }

@@ -1,15 +1,14 @@
-//! The switches of earlier releases. Their logs are still applied, and their members may still be
-//! in the fabric, so nothing here may change.
+//! The steps of the switches of 0.3 and 0.4.
 
 use outrider_proto::rpc::StandbyOperation as Kind;
 
-use super::Step::{
+use super::Protocol;
+use crate::standby::Step::{
     self, Activate, BackUpAhead, BackUpOriginal, BackUpStandby, CheckOriginal, CheckStandby,
     ConfirmIdle, ConfirmOff, Deactivate, Fence, Rebuild, RestoreOriginal, Revert, StartOriginal,
     StopOriginal, StopStandby, Update, Verify, WriteAhead, WriteBack,
 };
-use super::plans::{Facts, OriginalDisks};
-use super::{Occasion, Protocol, StandbyResult};
+use crate::standby::{Facts, OriginalDisks};
 
 pub(super) fn planned_failover(facts: &Facts, protocol: Protocol) -> Vec<Step> {
     let has_checks = protocol != Protocol::V0_3;
@@ -109,15 +108,13 @@ pub(super) fn undo(facts: &Facts, protocol: Protocol) -> Vec<Step> {
     steps
 }
 
-/// The steps that start the stopped side again after a failure.
+/// Of 0.4. A switch of 0.3 has none.
 pub(super) fn restart(
     kind: Kind,
-    protocol: Protocol,
     failed_step: Step,
     is_failed_over: bool,
 ) -> Option<&'static [Step]> {
     Some(match (kind, failed_step, is_failed_over) {
-        _ if protocol == Protocol::V0_3 => return None,
         (Kind::PlannedFailover, Activate, true) => &[Deactivate, StartOriginal],
         (Kind::PlannedFailover, Activate, false) => &[ConfirmIdle, StartOriginal],
         (Kind::PlannedFailover, _, false) => &[StartOriginal],
@@ -127,13 +124,4 @@ pub(super) fn restart(
         (Kind::Failback, StartOriginal, false) => &[ConfirmOff, Verify, Activate],
         _ => return None,
     })
-}
-
-/// Up to 0.5, only a warning has marked the switch that brings a VM back to its group.
-pub(super) fn occasion_of(result: &StandbyResult) -> Occasion {
-    if result.warnings.iter().any(|warning| warning.starts_with("Outrider began this")) {
-        Occasion::Reunion
-    } else {
-        Occasion::Request
-    }
 }
