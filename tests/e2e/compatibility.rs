@@ -2,4 +2,6 @@
 
 pub(crate) mod interfaces;
 pub(crate) mod released_fabric;
+mod released_logs;
+mod stored_log;
 pub(crate) mod upgrades;

@@ -3,7 +3,7 @@
 
 mod audit;
 mod formats;
-mod pins;
+pub(super) mod pins;
 mod script;
 mod setup;
 mod shape;
@@ -11,8 +11,8 @@ mod shape;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use outrider_tests::Plan;
 use outrider_tests::operator::run;
+use outrider_tests::{Fabric, Plan};
 use pins::Pins;
 use script::Script;
 
@@ -76,6 +76,11 @@ async fn answers_of_local_tools_keep_their_keys() {
 #[ignore = "takes minutes without optimisation; `.ci/full` runs it"]
 async fn answers_of_benchmarks_keep_their_keys() {
     Script::load("bench").check(Plan::default()).await;
+}
+
+/// Runs a script on the smallest fabric, and returns that. `None` if a tool is missing.
+pub(super) async fn run_script(name: &'static str) -> Option<Fabric> {
+    Script::load(name).check(Plan::default()).await
 }
 
 /// Compares an answer that another test has obtained with `answers-NAME.txt`.

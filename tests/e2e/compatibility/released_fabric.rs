@@ -1,90 +1,165 @@
 //! The data that a release left behind opens: from its data folders, by `coordinator recover`, from
-//! the folder of its storage node alone, and from its folder of points.
+//! the folder of its storage node alone, and from its folder of points. The fabric then backs up,
+//! copies to its target, and fails over to its standby.
 //!
-//! `tests/golden/VERSION/fabric.tar.zst` holds no certificate. Each run issues new ones under a new
+//! An archive in `tests/golden/VERSION` holds no certificate. Each run issues new ones under a new
 //! CA, so the archive does not expire.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+mod recording;
+mod standby;
 
-use outrider_lab::{CreateVm, DiskSource, GuestWrite};
+use std::fs::File;
+use std::path::Path;
+
 use outrider_process::secret::kek::load_kek;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
-use outrider_tests::operator::run;
-use outrider_tests::{Fabric, Plan, eventually};
-use serde_json::{Map, Value, json};
+use outrider_tests::{Fabric, Plan};
+use serde_json::Value;
+
+use super::interfaces::pins;
 
 /// Keys whose values depend on the time of the call or on the wording of a release.
 const VOLATILE: [&str; 3] = ["reasons", "next_run_unix_ms", "words"];
 
-fn plan() -> Plan {
-    let coordinator_settings =
-        "[retention]\ndelete_delay = \"36500days\"\n[copies]\nevery = \"1s\"\n".to_owned();
-    Plan { coordinator_settings, ..Plan::default() }
-}
-
-fn archive(version: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/{version}/fabric.tar.zst"))
-}
-
-fn unpack(version: &str, to: &Path) {
-    let packed = zstd::Decoder::new(File::open(archive(version)).expect("the archive"));
-    tar::Archive::new(packed.expect("zstd")).unpack(to).expect("unpacked");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_50ea187_with_its_log_in_sled_opens() {
+    assert_opens("0.1.0/fabric-50ea187.tar.zst").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fabric_of_3a40f23_keeps_its_points_and_all_that_operators_decided() {
-    assert_opens("0.1.0").await;
+    assert_opens("0.1.0/fabric.tar.zst").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_2_0_with_a_snapshot_and_a_target_opens() {
+    assert_opens("0.2.0/fabric.tar.zst").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_3_0_with_a_target_and_a_standby_opens() {
+    assert_opens("0.3.0/fabric.tar.zst").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_4_0_with_a_snapshot_a_target_and_a_standby_opens() {
+    assert_opens("0.4.0/fabric.tar.zst").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fabric_of_b3332a0d_keeps_its_points_and_all_that_operators_decided() {
-    assert_opens("0.5.0").await;
+    assert_opens("0.5.0/fabric.tar.zst").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_5_0_with_a_target_and_a_standby_opens() {
+    assert_opens("0.5.0/fabric-be50d754.tar.zst").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fabric_of_0_6_0_keeps_its_points_and_all_that_operators_decided() {
-    assert_opens("0.6.0").await;
+    assert_opens("0.6.0/fabric.tar.zst").await;
 }
 
-async fn assert_opens(version: &str) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_6_0_with_a_snapshot_a_target_and_a_standby_opens() {
+    assert_opens("0.6.0/fabric-d5e627b4.tar.zst").await;
+}
+
+async fn assert_opens(archive: &str) {
+    let (fabric, expected) = reopen(archive).await;
+    assert_as_recorded(&fabric, &expected);
+    assert_backs_up(&fabric).await;
+    if let Some(target) = expected["target"].as_str() {
+        assert_copies(&fabric, target);
+    }
+    if let Some(point) = expected["standby"]["point"].as_str() {
+        standby::assert_fails_over(&fabric, &expected["disks"][point]).await;
+    }
+    drop(fabric);
+
+    // The first release wrote neither state backups nor folders of points.
+    if let Some(point) = expected["copied"].as_str() {
+        assert_recovers(archive, point).await;
+    }
+}
+
+fn plan() -> Plan {
+    let coordinator_settings =
+        "[retention]\ndelete_delay = \"36500days\"\n[state_backups]\nevery = \"1s\"\n".to_owned();
+    Plan { coordinator_settings, ..Plan::default() }
+}
+
+/// Returns the running fabric, and the content of its `expected.json`.
+async fn reopen(archive: &str) -> (Fabric, Value) {
     let dir = tempfile::tempdir().expect("a folder");
-    unpack(version, dir.path());
+    unpack(archive, dir.path());
     let expected = std::fs::read(dir.path().join("expected.json")).expect("the expected answers");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");
+    if let Some(recorded) = expected.get("standby") {
+        standby::relocate(recorded, dir.path());
+    }
+
     let kek = load_kek(&dir.path().join("kek")).expect("a key");
     let id = expected["fabric"].as_str().expect("an id");
-    let mut fabric = Fabric::reopen(plan(), dir, id, kek).await;
-    let (kit, folder) = (fabric.recovery_kit().await, fabric.dir().join("folder"));
-    assert_as_recorded(&fabric, &expected);
+    (Fabric::reopen(plan(), dir, id, kek).await, expected)
+}
 
-    let point = expected["copied"].as_str().expect("a point");
+fn unpack(archive: &str, to: &Path) {
+    let packed = zstd::Decoder::new(File::open(pins::root().join(archive)).expect("the archive"));
+    tar::Archive::new(packed.expect("zstd")).unpack(to).expect("unpacked");
+}
+
+async fn assert_backs_up(fabric: &Fabric) {
+    fabric.vm("new", "alpha", 2 * MIB).await;
+    let point = fabric.operator.backed_up("new", BackupKind::Full).await;
+    fabric.assert_exports_exactly(&point).await;
+}
+
+/// The release's copies are intact, and the target takes a new one.
+fn assert_copies(fabric: &Fabric, target: &str) {
+    let folder = fabric.dir().join(target);
+    cli(fabric, &format!("target edit {target} --address {}", folder.display()));
+    cli(fabric, &format!("target verify {target} --percent 100 --wait"));
+
+    cli(fabric, "group create added --vm new");
+    cli(fabric, &format!("target policy add added --group added --to {target} --keep-last 1"));
+    cli(fabric, &format!("target copy {target} --wait"));
+    let copies = cli(fabric, &format!("target points {target} --vm new"));
+    assert_eq!(copies["points"][0]["state"], "kept", "{copies}");
+}
+
+async fn assert_recovers(archive: &str, copied_point: &str) {
+    let (mut fabric, expected) = reopen(archive).await;
+    let kit = fabric.recovery_kit().await;
+    let folder = fabric.dir().join("folder");
     let offline = format!("--offline --kit {} --from {}", kit.display(), folder.display());
-    assert_eq!(exported(&fabric, point, &offline), expected["disks"][point]);
+    assert_eq!(exported(&fabric, copied_point, &offline), expected["disks"][copied_point]);
 
     // The storage node is set back, so that the recovery reads a state backup of the release.
     fabric.lose_coordinator(0);
     fabric.storage[0].kill();
     std::fs::remove_dir_all(fabric.storage_dir(0)).expect("removed");
+    assert_storage_folder_is_enough(&fabric, archive, &kit, &expected);
     let again = fabric.dir().join("again");
-    assert_storage_folder_is_enough(&fabric, version, &kit, &expected);
-    unpack(version, &again);
+    unpack(archive, &again);
     std::fs::rename(again.join("storage-s1"), fabric.storage_dir(0)).expect("moved");
     fabric.storage[0].restart();
+
     let kit = fabric.recovery_kit().await;
     let recovered = fabric.recover(&kit, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
-    fabric.coordinators[0].restart();
-    fabric.coordinators[0].ready().await;
+    fabric.start_coordinator(0).await;
     fabric.settled().await;
     assert_as_recorded(&fabric, &expected);
+    assert_backs_up(&fabric).await;
 }
 
 /// Exports each point from a data folder whose node does not run.
-fn assert_storage_folder_is_enough(fabric: &Fabric, version: &str, kit: &Path, expected: &Value) {
+fn assert_storage_folder_is_enough(fabric: &Fabric, archive: &str, kit: &Path, expected: &Value) {
     let disk = fabric.dir().join("surviving-disk");
-    unpack(version, &disk);
+    unpack(archive, &disk);
     let source =
         format!("--kit {} --storage-dir {}", kit.display(), disk.join("storage-s1").display());
     let points = expected["disks"].as_object().expect("points");
@@ -142,81 +217,4 @@ fn exported(fabric: &Fabric, point: &str, source: &str) -> Value {
     let hashes = files.map(|file| blake3::hash(&content(file)).to_string()).collect();
     std::fs::remove_dir_all(folder).expect("removed");
     hashes
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "writes the archive for the release in OUTRIDER_BIN; see docs/internals/releases.md"]
-async fn write_the_archive_of_a_release() {
-    let mut fabric = Fabric::start(plan()).await;
-    let disk = DiskSource::Empty { size: 2 * MIB, block_size: 1 << 20 };
-    for (vm, disks) in
-        [("erp", vec![disk.clone(), disk.clone()]), ("sql", vec![disk, DiskSource::PassThrough])]
-    {
-        fabric.lab.create_vm(CreateVm::new(vm, "alpha", "Volume1", disks)).await.expect("created");
-        eventually("the VM is known", async || {
-            fabric.operator.vm(vm).await.map_err(|e| e.to_string())
-        })
-        .await;
-    }
-    cli(
-        &fabric,
-        "group create gold --vm erp --own-keys --every 6h --zone Europe/Berlin --remarks ledger",
-    );
-    cli(&fabric, "group pause gold");
-    cli(&fabric, "group create rest --match s*");
-    cli(&fabric, "group retention set gold --keep-last 40 --keep-daily 7 --keep-yearly 3");
-    let mut points = Vec::new();
-    for (seed, vm) in (1..).zip(["erp", "erp", "erp", "erp", "sql"]) {
-        let write = GuestWrite::at(vm, 0, seed * 300 * 1024, 4096, seed);
-        fabric.lab.guest_write(write).await.expect("written");
-        let point = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-        fabric.assert_exports_exactly(&point).await;
-        points.push(point.point_id);
-    }
-    let copied = points[3].clone();
-    cli(
-        &fabric,
-        &format!("point copy --point {copied} --to {}", fabric.dir().join("folder").display()),
-    );
-    cli(&fabric, &format!("point hold {} --why audit", points[0]));
-    cli(&fabric, &format!("point lock {} --until 3600days --long-lock", points[1]));
-    cli(&fabric, &format!("point delete {} --why mistake", points.remove(2)));
-    cli(&fabric, "user add ann --role restore-operator");
-    cli(&fabric, "user groups ann gold");
-    let disks: Map<_, _> = points.iter().map(|p| (p.clone(), exported(&fabric, p, ""))).collect();
-    let lists =
-        ["group list", "group retention list", "point list", "point list --deleted", "user list"];
-    let commands = lists.map(str::to_owned).into_iter();
-    let commands = commands.chain(points.iter().map(|point| format!("point why {point}")));
-    let answers: Map<_, _> = commands.map(|c| (c.clone(), cli(&fabric, &c))).collect();
-
-    let since = now_ms();
-    // State backups are written only after a change.
-    cli(&fabric, "user token create script --role viewer");
-    eventually("a state backup has all this", async || {
-        let copy = fabric.operator.status().await.map_err(|e| e.to_string())?.state_copy;
-        copy.filter(|copy| copy.unix_ms > since).ok_or_else(|| "none yet".to_owned())
-    })
-    .await;
-    for process in
-        fabric.agents.iter_mut().chain(&mut fabric.coordinators).chain(&mut fabric.storage)
-    {
-        process.stop().await;
-    }
-    let expected = json!({ "fabric": fabric.ca.fabric(), "answers": answers, "disks": disks, "copied": copied });
-    std::fs::write(fabric.dir().join("expected.json"), expected.to_string()).expect("written");
-
-    let version = run(&["--version"], &[]).stdout;
-    let file = File::create_new(archive(version.split_whitespace().nth(1).expect("a version")));
-    let packed = zstd::Encoder::new(file.expect("an archive is never replaced"), 9).expect("zstd");
-    let mut tar = tar::Builder::new(packed.auto_finish());
-    // It only occupies space.
-    std::fs::remove_file(fabric.coordinator_dir(0).join("reserve")).expect("removed");
-    for name in ["kek", "expected.json"] {
-        tar.append_path_with_name(fabric.dir().join(name), name).expect("packed");
-    }
-    for name in ["coordinator-c1", "storage-s1", "folder"] {
-        tar.append_dir_all(name, fabric.dir().join(name)).expect("packed");
-    }
-    tar.finish().expect("written");
 }

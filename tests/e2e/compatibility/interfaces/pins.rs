@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 const ADD: &str = "OUTRIDER_GOLDEN=add cargo test --test end_to_end compatibility::interfaces::";
 
 /// The folder that holds a folder for each version.
-pub(super) fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 /// The only folder to which lines are added.
-pub(super) fn current() -> PathBuf {
+pub(crate) fn current() -> PathBuf {
     root().join(env!("CARGO_PKG_VERSION"))
 }
 
-pub(super) fn versions() -> Vec<PathBuf> {
+pub(crate) fn versions() -> Vec<PathBuf> {
     let entries = std::fs::read_dir(root()).expect("the folder of golden files");
     entries.map(|entry| entry.expect("an entry").path()).collect()
 }

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use outrider_proto::role::Role;
 use outrider_tests::binary::Program;
-use outrider_tests::{Plan, eventually, http};
+use outrider_tests::{Fabric, Plan, eventually, http};
 use serde_json::{Map, Value, json};
 
 use super::audit::{self, AuditReader};
@@ -64,14 +64,15 @@ impl Script {
         })
     }
 
-    pub(super) async fn check(&self, plan: Plan) {
+    /// Returns the fabric as the script leaves it, or `None` if a tool is missing.
+    pub(super) async fn check(&self, plan: Plan) -> Option<Fabric> {
         let calls_api = self.steps.iter().any(|step| METHODS.contains(&step.words[0].as_str()));
         if calls_api && !outrider_prerequisites::have(&["curl"]) {
-            return;
+            return None;
         }
         let serves_disks = self.steps.iter().any(|step| step.words.iter().any(|w| w == "serve"));
         if serves_disks && !outrider_prerequisites::have(&["qemu-img", "qemu-nbd"]) {
-            return;
+            return None;
         }
         let mut setup = Setup::start(plan).await;
         let mut found = BTreeSet::new();
@@ -115,6 +116,7 @@ impl Script {
         }
         assert!(flaws.is_empty(), "{}", flaws.join("\n"));
         Pins::load(&format!("answers-{}", self.name)).assert_same(&found, shape::is_undecided);
+        Some(setup.fabric)
     }
 }
 
