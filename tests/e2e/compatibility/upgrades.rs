@@ -1,23 +1,37 @@
-//! Members of an earlier release and of this one work together while backups run, whichever is
-//! upgraded first.
+//! Members of the oldest release that may take part and members of this one work together under
+//! load, whichever is upgraded first.
 //!
-//! `OUTRIDER_EARLIER` is the path of the earlier release's program. `.ci/full upgrades` builds each.
+//! `OUTRIDER_EARLIER` is the path of that release's program. `.ci/full upgrades` builds it.
 
+mod agreement;
+mod load;
+mod outdated;
 mod restores;
 
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{Alarm, BackupKind, Point};
+use outrider_state::levels::LEVEL;
 use outrider_tests::binary::Program;
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
+
+use self::load::Load;
 
 const VM: &str = "archive";
-/// The level of Raft commands that the last release understands.
-const LAST_RELEASED_LEVEL: u32 = 13;
+/// The VM that has a standby.
+const SHOP: &str = "shop";
+
+const COORDINATORS: [Member; 3] =
+    [Member::Coordinator(0), Member::Coordinator(1), Member::Coordinator(2)];
+const OTHER_MEMBERS: [Member; 5] = [
+    Member::Storage(0),
+    Member::Agent(0),
+    Member::Storage(1),
+    Member::Agent(1),
+    Member::Storage(2),
+];
 
 /// A process of the fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,20 +39,6 @@ enum Member {
     Coordinator(usize),
     Storage(usize),
     Agent(usize),
-}
-
-/// All members in a random order, which `OUTRIDER_UPGRADE_SEED` repeats.
-fn shuffled_members() -> Vec<Member> {
-    let seed = std::env::var("OUTRIDER_UPGRADE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random);
-
-    let mut all: Vec<Member> = (0..3)
-        .flat_map(|place| [Member::Coordinator(place), Member::Storage(place)])
-        .chain([Member::Agent(0), Member::Agent(1)])
-        .collect();
-    all.shuffle(&mut StdRng::seed_from_u64(seed));
-    println!("OUTRIDER_UPGRADE_SEED={seed}: {all:?}");
-    all
 }
 
 async fn replace(fabric: &mut Fabric, member: Member, program: Program) {
@@ -81,13 +81,26 @@ async fn whole(fabric: &Fabric) {
     .await;
 }
 
-/// The highest level to which a command in a coordinator's log raises the fabric.
-fn level_in_log(data_dir: &std::path::Path) -> u32 {
-    let files = std::fs::read_dir(data_dir.join("raft")).expect("a folder").flatten();
-    let bytes: Vec<u8> = files.flat_map(|f| std::fs::read(f.path()).unwrap_or_default()).collect();
-    let log = String::from_utf8_lossy(&bytes);
-    let commands = log.split(r#""RaiseLevel":{"level":"#).skip(1);
-    commands.filter_map(|rest| rest.split_once('}')?.0.parse().ok()).max().unwrap_or(0)
+/// Waits until a coordinator's log has the level of this release.
+async fn level_is_raised(fabric: &Fabric, place: usize) {
+    let command = format!(r#""RaiseLevel":{{"level":{LEVEL}}}"#);
+    eventually("the level is raised", async || {
+        let files = std::fs::read_dir(fabric.coordinator_dir(place).join("raft"));
+        let mut contents = files.expect("a folder").flatten().flat_map(|f| std::fs::read(f.path()));
+        let is_raised = contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(&command));
+        is_raised.then_some(()).ok_or_else(|| format!("no {command}"))
+    })
+    .await;
+}
+
+/// Waits for the alarm `member-outdated` about this object.
+async fn outdated_alarm(fabric: &Fabric, object: &str) -> Alarm {
+    eventually(&format!("an alarm names {object}"), async || {
+        let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarm_list;
+        let found = alarms.iter().find(|a| a.code == "member-outdated" && a.object == object);
+        found.cloned().ok_or_else(|| format!("{alarms:?}"))
+    })
+    .await
 }
 
 fn plan() -> Plan {
@@ -104,18 +117,77 @@ fn plan() -> Plan {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
-async fn members_are_upgraded_in_any_order_while_backups_run() {
+async fn the_coordinators_are_upgraded_first_under_load() {
+    upgrade_under_load(&[&COORDINATORS[..], &OTHER_MEMBERS].concat()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
+async fn the_coordinators_are_upgraded_last_under_load() {
+    upgrade_under_load(&[&OTHER_MEMBERS[..], &COORDINATORS].concat()).await;
+}
+
+async fn upgrade_under_load(order: &[Member]) {
     let mut fabric = Fabric::start(plan()).await;
-    fabric.vm(VM, "alpha", 32 * MIB).await;
+    fabric.vm(VM, "alpha", 16 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    for (turn, member) in (1..).zip(shuffled_members()) {
+    enable_standby(&fabric).await;
+    let load = Load::start(&mut fabric).await;
+
+    for (turn, member) in (1..).zip(order) {
         whole(&fabric).await;
-        let point = upgrade_during_backup(&mut fabric, member, turn).await;
+        let point = upgrade_during_backup(&mut fabric, *member, turn).await;
+        whole(&fabric).await;
         fabric.assert_restores_exactly(&point, "beta").await;
+
+        // After these, the coordinators or the agents are of two releases, or each side of one.
+        if matches!(member, Member::Coordinator(1 | 2) | Member::Agent(0) | Member::Storage(2)) {
+            fail_over_and_back(&fabric, turn).await;
+        }
+        if matches!(member, Member::Coordinator(0 | 1)) {
+            agreement::assert_leaders_agree(&fabric).await;
+        }
     }
-    whole(&fabric).await;
+
+    level_is_raised(&fabric, 0).await;
+    load.finish(&fabric).await;
     fabric.assert_restores_exactly(&first, "beta").await;
     fabric.assert_clean(VM).await;
+    agreement::assert_snapshots_agree(&mut fabric).await;
+}
+
+async fn enable_standby(fabric: &Fabric) {
+    fabric.vm(SHOP, "alpha", 2 * MIB).await;
+    done(fabric, &["group", "create", "gold", "--vm", SHOP]);
+    fabric.operator.backed_up(SHOP, BackupKind::Full).await;
+    done(fabric, &["standby", "enable", "gold", "--to-host", "beta"]);
+}
+
+/// Each member computes the steps of a switch from the log. The original loses no write.
+async fn fail_over_and_back(fabric: &Fabric, seed: u64) {
+    eventually("the standby is ready", async || {
+        let standby = done(fabric, &["standby", "list"])["standbys"][0].take();
+        if standby["state"] == "ready" { Ok(()) } else { Err(standby.to_string()) }
+    })
+    .await;
+    done(fabric, &["standby", "failover", "--vm", SHOP, "--planned"]);
+
+    fabric.write(&running_shop(fabric, "beta").await, MIB / 4, seed).await;
+    let on_standby = fabric.operator.backed_up(SHOP, BackupKind::Incremental).await;
+    done(fabric, &["standby", "failback", "--vm", SHOP]);
+
+    running_shop(fabric, "alpha").await;
+    let on_original = fabric.operator.backed_up(SHOP, BackupKind::Incremental).await;
+    let checkpoint_id = on_standby.checkpoint_id;
+    fabric.assert_exports_exactly(&Point { checkpoint_id, ..on_original }).await;
+}
+
+/// Asserts that only this host runs the VM, and returns its GUID there.
+async fn running_shop(fabric: &Fabric, host: &str) -> String {
+    let mut vms = fabric.lab.state().await.expect("the lab answers").vms;
+    vms.retain(|vm| vm.name.starts_with(SHOP) && vm.enabled_state == 2);
+    assert!(vms.len() == 1 && vms[0].host == host, "{vms:?}");
+    vms[0].id.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,17 +208,7 @@ async fn an_upgrade_can_be_taken_back_until_the_last_coordinator_has_it() {
         replace(&mut fabric, member, Program::earlier()).await;
         whole(&fabric).await;
     }
-    let coordinator = &mut fabric.coordinators[0];
-    coordinator.replace(Program::earlier()).await;
-    if Program::earlier().is_first_release() {
-        // The database has a new format, and the earlier release reports that.
-        let refusal = coordinator.try_ready().await.expect_err("it does not know the format");
-        assert!(refusal.contains("use the release that wrote it"), "{refusal}");
-        // The other coordinators send the state to an empty one.
-        std::fs::remove_dir_all(fabric.dir().join("coordinator-c1")).expect("removed");
-        fabric.coordinators[0].restart();
-    }
-    fabric.coordinators[0].ready().await;
+    replace(&mut fabric, Member::Coordinator(0), Program::earlier()).await;
     whole(&fabric).await;
 
     fabric.write(VM, 4 * MIB, 2).await;
@@ -167,30 +229,12 @@ async fn an_older_coordinator_does_no_harm_once_new_features_were_used() {
         replace(&mut fabric, Member::Coordinator(place), Program::native()).await;
         whole(&fabric).await;
     }
-    eventually("a command of this release is accepted", async || {
-        let hold = ["point", "hold", &point.point_id, "--why", "an upgrade"];
-        let held = tokio::task::block_in_place(|| fabric.operator.cli(&hold));
-        if held.code == Some(0) { Ok(()) } else { Err(held.stderr) }
-    })
-    .await;
-    eventually("the log has a level that the earlier release lacks", async || {
-        let level = level_in_log(&fabric.coordinator_dir(0));
-        (level > LAST_RELEASED_LEVEL).then_some(()).ok_or(format!("level {level}"))
-    })
-    .await;
+    level_is_raised(&fabric, 0).await;
 
     fabric.coordinators[2].stop().await;
     std::fs::remove_dir_all(fabric.dir().join("coordinator-c3")).expect("removed");
     fabric.coordinators[2].start_as(Program::earlier());
-    eventually("the leader says why the older one takes no part", async || {
-        let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
-        let named = |a: &Alarm| a.code == "member-outdated" && a.object == "coordinator/3";
-        if status.alarm_list.iter().any(named) {
-            return Ok(());
-        }
-        Err(format!("{:?}", status.alarm_list))
-    })
-    .await;
+    outdated_alarm(&fabric, "coordinator/3").await;
     fabric.write(VM, 4 * MIB, 1).await;
     let after = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
 

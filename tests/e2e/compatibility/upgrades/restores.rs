@@ -7,12 +7,11 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, planned};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 
-use super::{Member, VM, plan, replace, shuffled_members, upgrade_during_backup, whole};
-
-/// Release 0.5.0 sets a VM's `SuspendDataRoot`, which hosts ignore. At each import, it then waits for
-/// the change to show, for 30 seconds or for this timeout.
-const SHORT_READ_BACK: &str = "[jobs]\nbusy_timeout = \"8s\"\n";
+use super::{COORDINATORS, Member, OTHER_MEMBERS, VM, plan, replace, upgrade_during_backup, whole};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
@@ -56,9 +55,7 @@ async fn an_upgraded_agent_finishes_an_overwrite_from_any_step() {
     for method in steps {
         for has_new_coordinator in [false, true] {
             println!("after {method}; new coordinator: {has_new_coordinator}");
-            let node_settings = SHORT_READ_BACK.to_owned();
-            let plan = Plan { earlier: true, node_settings, ..Plan::default() };
-            let mut fabric = Fabric::start(plan).await;
+            let mut fabric = Fabric::start(Plan { earlier: true, ..Plan::default() }).await;
             if has_new_coordinator {
                 replace(&mut fabric, Member::Coordinator(0), Program::native()).await;
                 fabric.settled().await;
@@ -66,6 +63,13 @@ async fn an_upgraded_agent_finishes_an_overwrite_from_any_step() {
             upgrade_during_overwrite(&mut fabric, method).await;
         }
     }
+}
+
+/// All members in a random order, which `OUTRIDER_SEED` chooses.
+fn shuffled_members() -> Vec<Member> {
+    let mut members = [&COORDINATORS[..], &OTHER_MEMBERS].concat();
+    members.shuffle(&mut StdRng::seed_from_u64(outrider_tests::seed()));
+    members
 }
 
 /// The old agent is killed after its call of this method, as by a service manager's time limit.
