@@ -354,7 +354,9 @@ async fn a_restarted_storage_node_voids_its_receipts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
-    let fabric = Fabric::start(1).await;
+    const LEASE: Duration = Duration::from_millis(1500);
+
+    let fabric = Fabric::start_with(1, None, LEASE).await;
     let _nodes = StorageNode::attach_three(&fabric).await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     let vm = VmGuid::random();
@@ -364,7 +366,7 @@ async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
     let job =
         fabric.operator().await.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
     let lease = hv1.lease().await;
-    // This takes longer than a lease of the tests, so only renewals can keep the lease alive.
+    // This takes longer than a lease, so only renewals can keep the lease alive.
     for beat in 1..=8 {
         hv1.beat(beat).await;
         let renewed = hv1.wait(|what| match what {
@@ -372,7 +374,7 @@ async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
             _ => None,
         });
         assert_eq!(renewed.await.beat, beat);
-        tokio::time::sleep(fabric::LEASE / 4).await;
+        tokio::time::sleep(LEASE / 4).await;
     }
     let attempts = fabric.job(&job.job_id).await.attempts;
     assert_eq!((attempts.len(), attempts[0].end.as_str()), (1, ""));

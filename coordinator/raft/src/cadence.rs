@@ -59,7 +59,7 @@ impl Member {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "no snapshot was written at the stop"),
                 Err(_) => {
-                    tracing::info!("the snapshot takes too long; the next start reads the log")
+                    tracing::info!("the snapshot takes too long; the next start reads the log");
                 }
             }
         }

@@ -20,8 +20,9 @@ pub const FLOOR: u32 = 13;
 
 /// The highest level that this release understands. Raise it with the first new command after a
 /// release.
-pub const LEVEL: u32 = V0_7;
+pub const LEVEL: u32 = 14;
 
+/// The level of the commands that are new in 0.7.
 const V0_7: u32 = 14;
 
 /// The level that all members need for a command.

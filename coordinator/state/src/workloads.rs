@@ -268,7 +268,7 @@ impl State {
         from_ms: u64,
     ) -> Branch {
         let branch = Branch::new(vm, &kind.label(name), points, from_ms);
-        Branch { kind: Some(kind).filter(|_| !self.replays(OldRule::BranchesHaveNoKind)), ..branch }
+        Branch { kind: (!self.replays(OldRule::BranchesHaveNoKind)).then_some(kind), ..branch }
     }
 
     /// The kind of the branch in which a point of this instance's workload is listed.

@@ -27,8 +27,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::fake::{DEADLINE, eventually};
 
-/// Short, so that tests can wait for a lease to expire.
-pub(crate) const LEASE: Duration = Duration::from_millis(1500);
+/// Outlasts a test, because the fake agents send heartbeats only when they are told to.
+const LEASE: Duration = Duration::from_secs(60);
 
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 

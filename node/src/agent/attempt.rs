@@ -107,7 +107,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
 async fn forget_records(context: &JobContext, message: &rpc::JobLease) {
     match &message.work {
         Some(Work::Restore(_) | Work::UndoRestore(_) | Work::DiscardRestore(_)) => {
-            restore::host_record::forget(context).await
+            restore::host_record::forget(context).await;
         }
         Some(Work::Rollback(_)) => {
             if let Ok(vm) = model::vm_key("JobLease", message.vm.as_ref()) {

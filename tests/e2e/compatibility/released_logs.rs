@@ -75,7 +75,8 @@ fn replay(log: &[Value], states: &[Value], interval: usize) -> Result<(), String
         }
 
         patch::apply(&mut expected, &recorded["patch"]);
-        if (line % interval == 0 || line == log.len())
+        let is_last = log.get(line).is_none_or(|next| next.get("state").is_some());
+        if (line % interval == 0 || is_last)
             && let Some(difference) = patch::first_difference(&expected, &stored_form(&state))
         {
             return Err(fault("state", difference));

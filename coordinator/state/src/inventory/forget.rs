@@ -230,11 +230,21 @@ mod tests {
         assert!(matches!(w.apply(forget.clone()), Outcome::Refused(Refusal::VmNotGone { .. })));
         w.apply(Change::VmGone { vm: lost.clone() });
         assert_eq!(w.apply(forget), Outcome::Done);
-        assert!(!w.state.vms.contains_key(&lost) && w.state.points.contains_key(&point));
+        assert!(!w.state.vms.contains_key(&lost));
+        assert_eq!(w.state.latest(&back).map(|latest| latest.id), Some(point));
         assert_eq!(w.state.members(id), std::slice::from_ref(&back));
-        // If the VM does return, none of its points is taken for its present disks.
+    }
+
+    #[test]
+    fn no_point_of_a_forgotten_vm_is_taken_for_its_disks_when_it_returns() {
+        let mut w = World::new();
+        let (vm, _) = crate::testing::backed_up(&mut w, 1, "hv1");
+        w.apply(Change::VmGone { vm: vm.clone() });
+        assert_eq!(w.apply(Change::ForgetVm { vm: vm.clone() }), Outcome::Done);
+
         w.vm(1, "hv1");
-        assert_eq!(w.state.vms[&lost].incarnation, VmIncarnation(2));
+
+        assert_eq!(w.state.vms[&vm].incarnation, VmIncarnation(2));
     }
 
     #[test]
@@ -257,7 +267,7 @@ mod tests {
         );
         assert!(!w.state.members(id).contains(&back), "it may only be silent");
         w.apply(Change::VmAbsent { vm: lost.clone() });
-        assert_eq!(w.state.members(id), [lost, back]);
+        assert_eq!(w.state.members(id), [back]);
         assert_eq!(w.state.vms_to_locate(), []);
     }
 

@@ -54,7 +54,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn moves_are_recorded_once_all_members_know_them_and_their_number_is_bounded() {
+    fn moves_are_recorded_and_their_number_is_bounded() {
         let mut world = World::new();
         let vm = world.vm(1, "hv1");
         let place = |world: &mut World, host: &str| {
@@ -66,7 +66,7 @@ mod tests {
             place(&mut world, if n % 2 == 0 { "hv2" } else { "hv1" });
         }
         let latest = world.state.moves.latest().next().expect("a move");
-        assert_eq!((latest.from.as_str(), latest.to.as_str()), ("hv2", "hv1"));
+        assert_eq!((latest.from.as_str(), latest.to.as_str()), ("hv1", "hv2"));
         assert_eq!(world.state.moves.latest().count(), MAX_MOVES);
     }
 }

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_agent_that_refuses_to_undo_a_restore_is_not_taken_for_clean() {
+    fn an_agent_that_refuses_to_undo_a_restore_is_not_taken_for_clean() {
         let (mut w, vm, point) = world();
         let begun = restore(&mut w, &vm, point);
         w.lease(begun, "hv1");
@@ -241,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn while_an_older_release_takes_part_a_cancelled_restore_ends_at_once() {
-        let mut w = World::new();
+    fn in_a_log_at_level_0_a_cancelled_restore_ends_at_once() {
+        let mut w = World::at_level(0);
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         let begun = restore(&mut w, &vm, point);
         w.lease(begun, "hv1");

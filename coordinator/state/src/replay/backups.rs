@@ -111,7 +111,7 @@ pub(super) fn import(state: &mut State, before: &State, change: ImportChange, no
     let ImportChange::Commit { point, former_copy, .. } = &change else {
         return state.change_import(change, now);
     };
-    let (id, former_copy) = (point.id, former_copy.clone());
+    let (id, former_copy) = (point.id, *former_copy);
 
     let outcome = state.change_import(change, now);
     let new_point = state.points.get(&id).filter(|_| !before.points.contains_key(&id));

@@ -12,7 +12,8 @@ use outrider_proto::rpc::StandbyOperation as Kind;
 
 use super::{V0_4, V0_5, V0_6, jobs};
 use crate::standby::{
-    Advance, FAILED_OVER, Facts, Occasion, Operation, Standby, StandbyChange, StandbyResult, Step,
+    Advance, FAILED_OVER, Facts, Occasion, Operation, OriginalDisks, Standby, StandbyChange,
+    StandbyResult, Step,
 };
 use crate::{Change, Outcome, Refusal, State};
 
@@ -99,6 +100,12 @@ pub(crate) fn old_steps(
     if state.predates(V0_5) {
         facts.has_moved = false;
         facts.is_lost = !state.hosts.contains_key(&state.standbys.vms[vm].host);
+
+        // Without an ancestry, only the latest point shows whose data the original has.
+        let has_own_point = state.latest(vm).is_none_or(|point| point.origin() == vm);
+        if facts.original == OriginalDisks::Superseded && has_own_point {
+            facts.original = OriginalDisks::Intact;
+        }
     }
 
     // A rebuilt original needs nothing of its former host.

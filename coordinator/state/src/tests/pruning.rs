@@ -101,7 +101,7 @@ fn the_stored_form_is_that_of_plain_maps() {
     let keys: Vec<&String> = stored["jobs"].as_object().expect("an object").keys().collect();
     assert_eq!(
         keys,
-        ["active", "all", "open", "unfinished"],
+        ["active", "all", "created", "open", "unfinished"],
         "nothing new before something is removed"
     );
 }
