@@ -15,6 +15,7 @@ use crate::coordinator_client::CoordinatorError;
 use crate::job::{JobContext, JobError};
 
 const DISCARD: &str = "--discard";
+const OLD_LEADER: &str = "the leading coordinator runs an older release than this host";
 /// The leader delays each answer itself, unless it is shutting down.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -92,11 +93,7 @@ async fn ask(
     match until_answered(context, || context.coordinator.store_way_back(request.clone())).await {
         Err(JobError::Coordinator(CoordinatorError::Refused { reason, .. })) => {
             // Those of 0.6.0 do not know the call, and give no reason.
-            let failure = if reason.is_empty() {
-                "the coordinators are of an older release, and have to be upgraded first".to_owned()
-            } else {
-                reason
-            };
+            let failure = if reason.is_empty() { OLD_LEADER.to_owned() } else { reason };
             Ok(StoreWayBackReply { failure, ..StoreWayBackReply::default() })
         }
         reply => reply,
@@ -131,6 +128,15 @@ impl NotStored {
         // The host may notice a move before the leader does.
         if self.has_moved || !is_here {
             return JobError::HostUnsuitable(self.reason).restated(true);
+        }
+
+        // Such a leader does not pass `--discard` on.
+        if self.reason == OLD_LEADER {
+            return JobError::HostUnsuitable(format!(
+                "VM {vm_name:?} cannot be rolled back, because {self}: upgrade the coordinators, \
+                 or replace the VM with `outrider restore --overwrite`"
+            ))
+            .restated(false);
         }
 
         let harm = format!(

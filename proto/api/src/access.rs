@@ -187,10 +187,16 @@ view! {
     #[derive(Deserialize)]
     AccessWithdrawal from |withdrawal: rpc::AccessWithdrawal| {
         /// Names of API tokens.
+        #[serde(default)]
+        #[schema(required = true)]
         ended_tokens: Vec<String>,
         /// Ids of join tokens.
+        #[serde(default)]
+        #[schema(required = true)]
         ended_join_tokens: Vec<String>,
         /// Why no state backup contains the change yet; empty if one does.
+        #[serde(default)]
+        #[schema(required = true)]
         not_durable: String,
     }
 }
@@ -199,6 +205,7 @@ view! {
 #[serde(default, deny_unknown_fields)]
 pub struct RemoveAccessRequest {
     /// Hand the tokens that it has created over to the caller, instead of ending them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_tokens: bool,
 }
 

@@ -275,7 +275,7 @@ pub struct InheritRequest {
     /// Name or id of the VM that is gone, or whose host does not answer.
     pub from: String,
     /// Accept that the VM loses protection by taking the other one's group.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reduce_protection: bool,
 }
 

@@ -145,16 +145,18 @@ pub struct ApplySettingsRequest {
     #[serde(default)]
     pub dry_run: bool,
     /// Accept that recovery points or copies expire, or that VMs lose protection.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reduce_protection: bool,
     /// Accept locks of more than 400 days.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub long_lock: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct AppliedSettings {
     /// Whether applying them needs `reduce_protection`.
+    #[serde(default)]
+    #[schema(required = true)]
     pub reduces_protection: bool,
     pub dry_run: bool,
     /// One for each object of the document. A refused one does not stop the others.

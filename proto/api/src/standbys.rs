@@ -251,6 +251,7 @@ pub struct StandbyRequest {
     /// a failover.
     pub force: bool,
     /// Switch although the VM then lacks a disk or newer data, or has doubtful data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept_loss: bool,
     /// Skip the standbys that are not ready, instead of refusing the operation for all.
     pub partial: bool,

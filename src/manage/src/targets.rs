@@ -157,6 +157,14 @@ fn print(target: &rpc::Target, json: bool) {
 /// An empty `url` changes a target that exists.
 async fn change(target: String, url: String, options: TargetOptions, json: bool) -> CommandResult {
     let TargetOptions { credentials_file, ca_file, mut settings, dry_run, connection } = options;
+
+    // A stored rate of 0 is a pause, so no limit is sent as no rule.
+    if let Some(rules) = &mut settings.bandwidth
+        && matches!(&rules[..], [only] if outrider_proto::quantity::rate(only.trim()) == Ok(0))
+    {
+        rules.clear();
+    }
+
     let credentials = credentials_file.as_deref().map(Credentials::from_file).transpose()?;
     settings.credentials =
         credentials.map(|Credentials { key_id, secret, session_token, identity }| {

@@ -25,7 +25,7 @@ pub(super) struct DiskEvidence<'a> {
 /// Why a file is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeepReason {
-    #[error("--keep-replaced was given")]
+    #[error("the restore keeps the replaced files, as with --keep-replaced")]
     Requested,
     #[error(
         "its present data could not be stored as a recovery point ({0}); delete it if you no \
