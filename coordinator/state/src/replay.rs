@@ -75,7 +75,15 @@ pub(crate) fn apply(state: &mut State, change: Change, now: u64) -> Outcome {
             state.change(change, now)
         }
         Change::Takeover(step) => return take_over(state, *step, now),
-        change => apply_single(state, change, now),
+        change if state.predates(V0_6) => apply_single(state, change, now),
+
+        // A rolling upgrade writes many entries of 0.6, so only those that need it get a copy of
+        // the state.
+        Change::CreateJob(_) | Change::RunGroup { .. } => jobs::create(state, change, now),
+        Change::Finish { .. } | Change::TakeOverRestore { .. } | Change::Standby(_) => {
+            apply_single(state, change, now)
+        }
+        change => state.change(change, now),
     };
 
     if state.predates(V0_1) {

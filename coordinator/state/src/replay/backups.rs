@@ -1,9 +1,9 @@
-//! The ways in which a recovery point enters the catalogue.
+//! The ways in which a recovery point enters the catalogue, before 0.6.
 
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::workload::PointContent;
 
-use super::{V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, missing_disks};
+use super::{V0_1, V0_2, V0_3, V0_4, V0_5, missing_disks};
 use crate::points::imports::{ImportChange, job_of};
 use crate::points::unusual_change::ChangeAssessment;
 use crate::points::{CommitProposal, Point};
@@ -15,10 +15,6 @@ pub(super) fn commit(
     mut proposal: CommitProposal,
     now: u64,
 ) -> Outcome {
-    if !state.predates(V0_6) {
-        return state.commit(proposal, now);
-    }
-
     let (job, id) = (proposal.job, proposal.point);
     let outcome = state.clone().commit(proposal.clone(), now);
     let is_new = outcome == Outcome::Committed(id) && state.jobs.committed(job).is_none();

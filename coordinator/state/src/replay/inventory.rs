@@ -1,9 +1,9 @@
-//! Hosts and VMs.
+//! Hosts and VMs, before 0.6.
 
 use outrider_proto::ids::{VmIncarnation, VmKey};
 use outrider_proto::model::{Capabilities, HostFeature};
 
-use super::{V0_1, V0_3, V0_4, V0_5, V0_6};
+use super::{V0_1, V0_3, V0_4, V0_5};
 use crate::inventory::forget::{ORPHANS_REASON, kept};
 use crate::jobs::Work;
 use crate::parts::Handover;
@@ -71,9 +71,7 @@ fn drop_later_facts(state: &mut State, before: &State, key: &VmKey) {
     if before.predates(V0_1) && earlier.is_none() {
         vm.incarnation = VmIncarnation(1);
     }
-    if before.predates(V0_6) {
-        vm.started_ms = earlier.and_then(|earlier| earlier.started_ms);
-    }
+    vm.started_ms = earlier.and_then(|earlier| earlier.started_ms);
 }
 
 /// No return is recorded, no restore follows the VM, and no group follows a reversed replication.
@@ -110,12 +108,10 @@ fn relocate(state: &mut State, before: &State, change: Change, now: u64) -> Outc
     };
 
     // The VM that has moved away stays paused.
-    if state.predates(V0_6) {
-        let paused_vms = before.vms.iter().filter(|(_, vm)| vm.paused.is_some());
-        for (key, earlier) in paused_vms.filter(|(_, vm)| vm.relocated_to.is_none()) {
-            if let Some(vm) = state.vms.get_mut(key).filter(|vm| vm.relocated_to.is_some()) {
-                vm.paused.clone_from(&earlier.paused);
-            }
+    let paused_vms = before.vms.iter().filter(|(_, vm)| vm.paused.is_some());
+    for (key, earlier) in paused_vms.filter(|(_, vm)| vm.relocated_to.is_none()) {
+        if let Some(vm) = state.vms.get_mut(key).filter(|vm| vm.relocated_to.is_some()) {
+            vm.paused.clone_from(&earlier.paused);
         }
     }
     outcome

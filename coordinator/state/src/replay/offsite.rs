@@ -1,8 +1,8 @@
-//! Targets and their copies.
+//! Targets and their copies, before 0.6.
 
 use outrider_proto::ids::{PointId, TargetId};
 
-use super::{V0_3, V0_4, V0_5, V0_6};
+use super::{V0_3, V0_4, V0_5};
 use crate::offsite::{CopyUpdate, OffsiteChange, OffsiteCopy, TargetChange};
 use crate::{Outcome, State};
 
@@ -30,9 +30,7 @@ pub(super) fn apply(
 
     match original {
         // The history of a target stays at its first address.
-        TargetChange::Set { .. }
-            if state.predates(V0_6) && before.offsite.targets.contains_key(&id) =>
-        {
+        TargetChange::Set { .. } if before.offsite.targets.contains_key(&id) => {
             state.offsite.histories.clone_from(&before.offsite.histories);
         }
         TargetChange::Update { repository, update: CopyUpdate::Stored(copies) }
