@@ -12,6 +12,7 @@ mod help;
 pub(crate) mod quantities;
 mod shell;
 pub(crate) mod spellings;
+mod tips;
 
 use clap::{Parser, Subcommand};
 

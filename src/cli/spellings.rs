@@ -11,6 +11,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
+use super::tips::without_unlikely_tips;
 
 /// Long names of options, and ids of positional arguments, that refer to a VM or group.
 const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "remove-vm"];
@@ -42,7 +43,8 @@ pub(crate) fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error>
             Err(error) if wants_help && error.kind() == ErrorKind::DisplayHelp => Err(error),
             Err(error) => {
                 let cause = refuse_powershell_option(line, &rewritten);
-                Err(cause.or_else(|| refuse_unknown_command(line)).unwrap_or(error))
+                let error = cause.or_else(|| refuse_unknown_command(line)).unwrap_or(error);
+                Err(without_unlikely_tips(error))
             }
         }
     })?;

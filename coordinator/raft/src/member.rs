@@ -447,7 +447,13 @@ impl Member {
         self.may_lead()?;
         self.require_floor()?;
         if !self.replica.read(|state| state.members.knows(&change)) {
-            upgrade::check(levels::level_of(&change), &self.views())?;
+            let level = levels::level_of(&change);
+            upgrade::check(level, &self.views())?;
+
+            // No entry is above the level of its log, which decides who may read that log.
+            if !matches!(change, Change::RaiseLevel { .. }) {
+                self.write(Change::RaiseLevel { level }).await?;
+            }
         }
         self.write(change).await
     }

@@ -329,7 +329,8 @@ impl fmt::Display for Suggestion<'_> {
 
 /// The most similar known name, if its edit distance is at most a third of the word's length,
 /// rounded up.
-fn nearest(unknown: &str, known: &[String]) -> Option<String> {
+#[must_use]
+pub fn nearest(unknown: &str, known: &[String]) -> Option<String> {
     let bound = unknown.chars().count().div_ceil(3);
     known
         .iter()
