@@ -12,7 +12,7 @@ use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{Alarm, BackupKind, Point};
 use outrider_state::levels::LEVEL;
 use outrider_tests::binary::Program;
-use outrider_tests::command::done;
+use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -163,13 +163,41 @@ async fn enable_standby(fabric: &Fabric) {
     done(fabric, &["standby", "enable", "gold", "--to-host", "beta"]);
 }
 
-/// Each member computes the steps of a switch from the log. The original loses no write.
-async fn fail_over_and_back(fabric: &Fabric, seed: u64) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
+async fn the_command_line_is_upgraded_before_the_coordinators() {
+    let fabric = Fabric::start(Plan { earlier: true, ..Plan::default() }).await;
+    let folder = tempfile::tempdir().expect("a folder");
+
+    enable_standby(&fabric).await;
+    standby_is_ready(&fabric).await;
+    done(&fabric, &["standby", "failover", "--vm", SHOP, "--planned", "--dry-run"]);
+
+    done(&fabric, &["user", "token", "create", "script", "--role", "viewer"]);
+    done(&fabric, &["user", "token", "remove", "script"]);
+
+    let settings = folder.path().join("settings.json");
+    std::fs::write(&settings, cli(&fabric, &["settings", "export"]).stdout).expect("written");
+    done(&fabric, &["settings", "apply", text(&settings)]);
+
+    let address = folder.path().join("nas");
+    done(&fabric, &["target", "add", "nas", text(&address), "--allow-local"]);
+    done(&fabric, &["target", "edit", "nas", "--bandwidth-limit", "0"]);
+    let target = done(&fabric, &["target", "list"])["targets"][0].take();
+    assert_eq!(target["bandwidth"], serde_json::json!([]), "{target}");
+}
+
+async fn standby_is_ready(fabric: &Fabric) {
     eventually("the standby is ready", async || {
         let standby = done(fabric, &["standby", "list"])["standbys"][0].take();
         if standby["state"] == "ready" { Ok(()) } else { Err(standby.to_string()) }
     })
     .await;
+}
+
+/// The original loses no write.
+async fn fail_over_and_back(fabric: &Fabric, seed: u64) {
+    standby_is_ready(fabric).await;
     done(fabric, &["standby", "failover", "--vm", SHOP, "--planned"]);
 
     fabric.write(&running_shop(fabric, "beta").await, MIB / 4, seed).await;
