@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn flags_and_json_keys_make_the_same_changes() {
-        let flags = "--vm web --cluster c* --move --backup-window sat --minimum file-system --no-quiesce=false --pre-hook dump \
+        let flags = "--vm web --cluster c* --move --backup-window sat --minimum file-system \
+                     --no-quiesce=false --pre-hook dump \
                      --checkpoints flat --checkpoint-space 1KiB --test-restore-every 2s --test-restore-check disks --lock-for 1m";
         let json = r#"{"add_vms": ["web"], "cluster_patterns": ["c*"], "move": true, "schedule": {"hours": ["sat"]},
             "policy": {"minimum": "file system", "no_quiesce": false, "before_command": "dump", "checkpoints": "flat",

@@ -33,7 +33,13 @@ pub struct Connection {
     #[arg(long, env = "OUTRIDER_CONFIG", global = true, value_name = "FILE")]
     operator_config: Option<PathBuf>,
     /// Timeout for reaching the leading coordinator
-    #[arg(long, default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
+    #[arg(
+        long,
+        default_value = "15s",
+        value_parser = outrider_terminal::duration,
+        global = true,
+        value_name = "TIME"
+    )]
     connect_timeout: Duration,
 }
 

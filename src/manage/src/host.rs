@@ -108,7 +108,13 @@ pub(super) struct Retire {
     #[arg(long)]
     cancel: bool,
     /// How long to wait until it is clean; 0s only begins
-    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME", conflicts_with = "cancel")]
+    #[arg(
+        long,
+        default_value = "10m",
+        value_parser = duration,
+        value_name = "TIME",
+        conflicts_with = "cancel"
+    )]
     timeout: Duration,
     #[command(flatten)]
     connection: Connection,

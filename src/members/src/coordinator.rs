@@ -62,7 +62,12 @@ pub(crate) struct Add {
     /// host:port under which the other coordinators reach it
     address: String,
     /// How long to wait until it votes; afterwards it continues by itself and the command can be repeated
-    #[arg(long, default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
+    #[arg(
+        long,
+        default_value = "10m",
+        value_parser = outrider_terminal::duration,
+        value_name = "TIME"
+    )]
     timeout: Duration,
     #[command(flatten)]
     connection: Connection,

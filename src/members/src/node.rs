@@ -72,7 +72,12 @@ pub(crate) struct InstallArgs {
     #[arg(long = "timeout", default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     /// How long to wait until the agent is connected; exits with 4 if it is not
-    #[arg(long = "connect-timeout", default_value = "60s", value_parser = duration, value_name = "TIME")]
+    #[arg(
+        long = "connect-timeout",
+        default_value = "60s",
+        value_parser = duration,
+        value_name = "TIME"
+    )]
     connect: Duration,
     /// Print errors only
     #[arg(long)]

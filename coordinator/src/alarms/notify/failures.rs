@@ -150,10 +150,16 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         attempt(&mut s.w, job, AttemptReport::default(), None);
     }),
     ("another product forgets a checkpoint", CheckpointOld, |s| s.survey(1, Some(DAY_MS), false)),
-    ("a checkpoint without a date stays", CheckpointOld, |s| { s.survey(1, Some(0), false); s.w.now += 25 * HOUR_MS; }),
+    ("a checkpoint without a date stays", CheckpointOld, |s| {
+        s.survey(1, Some(0), false);
+        s.w.now += 25 * HOUR_MS;
+    }),
     ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR_MS; }),
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
-    ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR_MS; }),
+    ("child files stay without a checkpoint", ChainGrows, |s| {
+        s.survey(2, None, false);
+        s.w.now += 5 * HOUR_MS;
+    }),
     ("a rollback cannot finish its write", WriteUnfinished, Scene::hide_disks),
     ("a guest encrypts its files", UnusualChange, |s| {
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };

@@ -18,7 +18,11 @@ pub(super) struct Remote {
     #[arg(long)]
     into_vm: bool,
     /// DIR is on this host, or a share that it reaches; the files go into a new folder below it
-    #[arg(long, value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(
+        long,
+        value_name = "HOST",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
     to_host: Option<String>,
 }
 
