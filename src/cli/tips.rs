@@ -40,7 +40,7 @@ mod tests {
 
     fn error_of(line: &str) -> String {
         let words = Vec::from_iter(line.split(' ').map(Into::into));
-        spellings::parse(&words).err().expect("it is refused").to_string()
+        spellings::parse(&words).map(drop).expect_err("it is refused").to_string()
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use outrider_lab::{Fault, FaultKind, GuestWrite, When};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused};
+use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
@@ -284,11 +285,30 @@ async fn a_way_back_stays_one_when_only_its_root_record_is_left() {
         backed_up_vm_in(Plan { coordinator_settings, ..Plan::default() }).await;
     spoil(&fabric, 2).await;
     let discarded = content_after_restart(&fabric, VM).await;
+
+    let places = 0..fabric.storage.len();
+    let state_backups = |fabric: &Fabric, place| fabric.storage_dir(place).join("state-copies");
+    let saved = |fabric: &Fabric, place| fabric.dir().join(format!("saved-{place}"));
+    for place in places.clone() {
+        fabric.storage[place].kill();
+        copy_folder(&state_backups(&fabric, place), &saved(&fabric, place));
+    }
+    fabric.start_storage(places.clone()).await;
+    fabric.settled().await;
+
     let job = run(&fabric, &format!("rollback --vm {VM} --keep-replaced --power-on")).await;
     let id = job.way_back.as_ref().expect("a way back").point_id.clone();
 
-    let kit = fabric.recovery_kit().await;
+    // The rollback makes a state backup due, which may have been written by now.
     fabric.lose_coordinator(0);
+    for place in places.clone() {
+        fabric.storage[place].kill();
+        std::fs::remove_dir_all(state_backups(&fabric, place)).expect("removed");
+        copy_folder(&saved(&fabric, place), &state_backups(&fabric, place));
+    }
+    fabric.start_storage(places).await;
+
+    let kit = fabric.recovery_kit().await;
     let recovered = fabric.recover(&kit, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     fabric.start_coordinator(0).await;
