@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use outrider_api::settings::{
+use outrider_api::{
     CopyPolicyDefinition, DiskDefinition, FabricSettings, GroupDefinition, HostDefinition,
     ReceiverDefinition, TargetDefinition, VmDefinition,
 };
@@ -162,7 +162,7 @@ fn group(
             stop_at_end: Some(calendar.stops),
             blackouts: Some(calendar.blackouts),
         },
-        policy: (&policy_view(&group.policy)).into(),
+        policy: policy_view(&group.policy).into(),
         keep: Some(state.retention.rules.get(&id).copied().unwrap_or_default().into()),
         lock_for_ms: Some(group.lock_for_ms),
         own_keys: Some(group.domain.is_some()),
@@ -176,7 +176,7 @@ fn group(
                 vm_name(vm),
                 PolicyChanges {
                     prove: TestRestoreChanges::default(),
-                    ..(&policy_view(policy)).into()
+                    ..policy_view(policy).into()
                 },
             )
         },

@@ -6,11 +6,11 @@ use utoipa::ToSchema;
 use crate::call::calls;
 
 calls! {
-    confirmations::confirmation_calls;
+    confirmation_calls;
 
     /// what an action that an alarm proposes would do, and whether it can be undone; changes nothing
     preview: POST "/confirmations/preview" (ConfirmationRequest) -> ConfirmationPreview, Admin,
-        unaudited, leader_only, example(r#"{"action": "accept_retention", "group": "nightly"}"#);
+        unaudited, leader_only, idempotent, example(r#"{"action": "accept_retention", "group": "nightly"}"#);
 }
 
 /// An action with the objects that its own call takes.
@@ -50,7 +50,7 @@ pub enum ConfirmedAction {
     AcceptIncomplete,
 }
 
-#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfirmationPreview {
     /// What happens, in sentences.
     pub effects: Vec<String>,
@@ -63,7 +63,7 @@ pub struct ConfirmationPreview {
 }
 
 /// The recovery points of one VM that are lost in one place.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LostPoints {
     pub vm_name: String,
     /// The off-site target; empty for the storage nodes.

@@ -1,6 +1,5 @@
 //! Protection groups. Their settings are in `outrider_settings`.
 
-use outrider_proto::rpc;
 use outrider_settings::group::GroupSettings;
 use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupPolicy;
@@ -10,108 +9,93 @@ use utoipa::ToSchema;
 
 use crate::call::calls;
 use crate::copy_loss::CopyLoss;
-use crate::text;
-use crate::view::view;
-
-/// The members of a group without the WAL archives of databases.
-pub fn workloads(members: &[rpc::VmKey]) -> impl Iterator<Item = &rpc::VmKey> {
-    let key = |vm| outrider_proto::model::vm_key("Group", Some(vm));
-    members.iter().filter(move |vm| !key(*vm).is_ok_and(|key| key.is_log()))
-}
+use crate::retention::RetentionEffect;
 
 calls! {
-    groups::group_calls;
+    group_calls;
 
     /// protection groups
-    list: GET "/groups" () -> GroupList, Viewer, cached, grpc(&["Operator.ListGroups"]);
+    list: GET "/groups" () -> GroupList, Viewer, cached;
     /// create a group
     create: POST "/groups" (GroupSettings) -> SavedGroup, Admin,
-        grpc(&["Groups.ChangeGroup", "Operator.CreateGroup"]),
         example(concat!(
             r#"{"name": "nightly", "name_patterns": ["*"], "schedule": {"rules": ["daily at "#,
             r#"22:00"], "zone": "Europe/Berlin"}, "keep": {"daily": 14}}"#,
         ));
     /// the members, runs and expiring recovery points that these settings would lead to
-    preview: POST "/groups/preview" (GroupSettings) -> GroupPreview, Admin, unaudited,
-        grpc(&["Groups.ChangeGroup"]);
+    preview: POST "/groups/preview" (GroupSettings) -> GroupPreview, Admin, unaudited, idempotent;
     /// one group with its members and next runs
     show: GET "/groups/{group}" () -> GroupDetails, Viewer, cached;
     /// change a group; omitted fields keep their values
     edit: PATCH "/groups/{group}" (GroupSettings) -> SavedGroup, Admin,
-        grpc(&["Groups.ChangeGroup", "Operator.EditGroup"]),
         example(r#"{"only_for": "db1", "policy": {"minimum": "application"}}"#);
     /// delete a group, and keep or delete its recovery points
-    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin,
-        grpc(&["Groups.ChangeGroup"]), example(r#"{"points": "keep"}"#);
+    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin, example(r#"{"points": "keep"}"#);
     /// pause or resume the schedule
-    pause: POST "/groups/{group}/pause" (PauseRequest) -> GroupAnswer, Operator,
-        grpc(&["Groups.ChangeGroup"]);
+    pause: POST "/groups/{group}/pause" (PauseRequest) -> SavedGroup, Operator;
 }
 
-view! {
-    /// A protection group. `GroupSettings` describes the keys that can be set.
-    Group from |group: rpc::Group| {
-        group_id: String,
-        name: String,
-        /// Ids of its members.
-        vms: Vec<String> = group.vms.iter().map(|vm| text::vm_key(Some(vm))).collect(),
-        /// The same without the WAL archives of databases.
-        workloads: Vec<String> = workloads(&group.vms).map(|vm| text::vm_key(Some(vm))).collect(),
-        name_patterns: Vec<String>,
-        host_patterns: Vec<String>,
-        cluster_patterns: Vec<String> = group.realm_patterns.clone(),
-        label_patterns: Vec<String>,
-        folder_patterns: Vec<String>,
-        cluster_group_patterns: Vec<String>,
-        except_patterns: Vec<String>,
-        except_label_patterns: Vec<String>,
-        order: u32 = group.rank,
-        remarks: String,
-        /// Null: every `policy.every_ms`, or on request only.
-        schedule: Option<Schedule>,
-        /// In which the days of retention begin; empty: UTC.
-        zone: String,
-        next_run_unix_ms: u64,
-        skipped_runs: u64,
-        /// Empty unless it is paused.
-        paused_by: String,
-        paused_unix_ms: u64,
-        policy: Option<BackupPolicy>,
-        own_policies: Vec<VmPolicy>,
-        lock_for_ms: u64,
-        own_keys: bool,
-        objectives: RecoveryObjectives = RecoveryObjectives::default().with(group.objectives),
-    }
+/// A protection group. `GroupSettings` describes the keys that can be set.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Group {
+    pub group_id: String,
+    pub name: String,
+    /// Ids of its members.
+    pub vms: Vec<String>,
+    /// The same without the WAL archives of databases.
+    pub workloads: Vec<String>,
+    pub name_patterns: Vec<String>,
+    pub host_patterns: Vec<String>,
+    pub cluster_patterns: Vec<String>,
+    pub label_patterns: Vec<String>,
+    pub folder_patterns: Vec<String>,
+    pub cluster_group_patterns: Vec<String>,
+    pub except_patterns: Vec<String>,
+    pub except_label_patterns: Vec<String>,
+    pub order: u32,
+    pub remarks: String,
+    /// Null: every `policy.every_ms`, or on request only.
+    pub schedule: Option<Schedule>,
+    /// In which the days of retention begin; empty: UTC.
+    pub zone: String,
+    pub next_run_unix_ms: u64,
+    pub skipped_runs: u64,
+    /// Empty unless it is paused.
+    pub paused_by: String,
+    pub paused_unix_ms: u64,
+    pub policy: BackupPolicy,
+    pub own_policies: Vec<VmPolicy>,
+    pub lock_for_ms: u64,
+    pub own_keys: bool,
+    pub objectives: RecoveryObjectives,
 }
 
-view! {
-    Schedule from |schedule: rpc::Schedule| {
-        rules: Vec<String>,
-        zone: String,
-        /// The backup window; empty: always.
-        hours: Vec<String>,
-        blackouts: Vec<String>,
-        first_full_hours: Vec<String>,
-        stop_at_end: bool,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Schedule {
+    pub rules: Vec<String>,
+    pub zone: String,
+    /// The backup window; empty: always.
+    pub hours: Vec<String>,
+    pub blackouts: Vec<String>,
+    pub first_full_hours: Vec<String>,
+    pub stop_at_end: bool,
 }
 
-view! {
-    /// The backup policy of a member that differs from the group's.
-    VmPolicy from |own: rpc::OwnPolicy| {
-        vm: String,
-        policy: Option<BackupPolicy>,
-    }
+/// The backup policy of a member that differs from the group's.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct VmPolicy {
+    pub vm: String,
+    pub policy: BackupPolicy,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GroupWithRetention {
     #[serde(flatten)]
     pub group: Group,
     pub keep: RetentionRule,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct GroupList {
     pub groups: Vec<GroupWithRetention>,
     /// The latest run of each group that has one.
@@ -120,29 +104,40 @@ pub struct GroupList {
     pub at_risk: Vec<GroupRisk>,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GroupRisk {
     pub group_id: String,
     pub unprotected_members: usize,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct GroupAnswer {
-    pub group: GroupWithRetention,
-}
-
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SavedGroup {
     pub group: GroupWithRetention,
     /// Recovery points that expire now.
+    #[serde(default)]
+    #[schema(required = true)]
     pub expiring: u64,
     pub copy_loss: Option<CopyLoss>,
     /// Why no state backup on the storage nodes contains the change yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_durable: Option<String>,
+    #[serde(default)]
+    #[schema(required = true)]
+    pub effect: GroupChangeEffect,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+/// What a change of a group does, or would do.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GroupChangeEffect {
+    /// The group has all these settings already.
+    pub unchanged: bool,
+    /// All VMs that come into another group, or into none.
+    pub moves: Vec<GroupMove>,
+    /// For the VMs whose group or time zone changes. A saved retention policy counts for all members.
+    pub retention: RetentionEffect,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GroupDetails {
     pub group: GroupWithRetention,
     /// The first 200 by name.
@@ -153,19 +148,23 @@ pub struct GroupDetails {
     pub retention: ExpiryCount,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GroupPreview {
     /// The first 200 by name.
     pub members: Vec<GroupMember>,
     pub total: usize,
     pub moved: Vec<PreviewedMove>,
     pub copy_loss: Option<CopyLoss>,
+    /// The first 1,000 within `days`.
     pub runs: Vec<PlannedRun>,
     pub zone: String,
     pub retention: ExpiryCount,
+    /// The group as it would be.
+    pub group: GroupWithRetention,
+    pub effect: GroupChangeEffect,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct GroupMember {
     pub vm: String,
     pub name: String,
@@ -174,7 +173,7 @@ pub struct GroupMember {
 }
 
 /// The recovery points of the members, and how many of them the retention policy would remove now.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ExpiryCount {
     pub points: usize,
     pub expire: usize,
@@ -182,24 +181,22 @@ pub struct ExpiryCount {
     pub already_due: usize,
 }
 
-view! {
-    PlannedRun from |run: rpc::PlannedRun| {
-        at_unix_ms: u64,
-        kind: &'static str = text::backup_kind(run.kind()),
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedRun {
+    pub at_unix_ms: u64,
+    pub kind: String,
 }
 
-view! {
-    /// A VM that changes its group. An empty name stands for no group.
-    GroupMove from |moved: rpc::GroupMove| {
-        vm: String,
-        name: String,
-        from: String,
-        to: String,
-    }
+/// A VM that changes its group. An empty name stands for no group.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GroupMove {
+    pub vm: String,
+    pub name: String,
+    pub from: String,
+    pub to: String,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PreviewedMove {
     #[serde(flatten)]
     pub moved: GroupMove,
@@ -207,7 +204,7 @@ pub struct PreviewedMove {
     pub joins: bool,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PauseRequest {
     pub paused: bool,
@@ -217,6 +214,9 @@ pub struct PauseRequest {
 #[serde(default, deny_unknown_fields)]
 pub struct DeleteGroupRequest {
     pub points: PointDisposal,
+    /// Show what would happen, and change nothing. `points` may then be omitted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// What becomes of the recovery points of a deleted group's VMs. It must be given if there are any.
@@ -230,9 +230,12 @@ pub enum PointDisposal {
     Delete,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DeletedGroup {
     pub points_deleted: usize,
     pub points_kept: usize,
     pub copy_loss: Option<CopyLoss>,
+    /// The group as it was.
+    pub group: GroupWithRetention,
+    pub effect: GroupChangeEffect,
 }

@@ -3,6 +3,7 @@
 //! It may hold secrets, so it does not implement `Debug`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use outrider_settings::alerts::ReceiverSettings;
 use outrider_settings::group::GroupSettings;
@@ -16,13 +17,16 @@ use crate::alerts::ReceiverSecrets;
 use crate::call::calls;
 use crate::standbys::StandbyPolicy;
 
+/// Each object of a document is a change of its own, and each target is tested.
+const MAX_APPLY_TIME: Duration = Duration::from_mins(10);
+
 calls! {
-    settings::settings_calls;
+    settings_calls;
 
     /// the settings of the fabric, without secrets
     export: GET "/settings" () -> FabricSettings, Admin;
-    /// create and change what differs from such a document, of up to 1 MiB
-    apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin,
+    /// create and change what differs from such a document, of up to 4 MiB
+    apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin, waits(MAX_APPLY_TIME),
         example(concat!(
             r#"{"settings": {"groups": [{"name": "nightly", "settings": {"keep": {"daily": "#,
             r#"30}}}]}, "dry_run": true}"#,
@@ -161,6 +165,9 @@ pub struct AppliedSettings {
     pub dry_run: bool,
     /// One for each object of the document. A refused one does not stop the others.
     pub objects: Vec<AppliedObject>,
+    /// A warning, if no state backup on the storage nodes contains the changes of groups yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_durable: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -175,6 +182,9 @@ pub struct AppliedObject {
     pub warnings: Vec<String>,
     /// Why it is refused, and what to do.
     pub error: Option<String>,
+    /// The key of the request that settles `error`, such as `long_lock`.
+    #[serde(default)]
+    pub option: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

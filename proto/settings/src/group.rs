@@ -1,7 +1,6 @@
 //! The settings of a protection group.
 
 use clap::Args;
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -9,12 +8,12 @@ use crate::objectives::ObjectiveChanges;
 use crate::policy::PolicyChanges;
 use crate::retention::RetentionChanges;
 use crate::schedule::ScheduleChanges;
-use crate::value::{millis, null_as_default, texts};
+use crate::value::{millis, null_as_default};
 
 /// A new protection group, or changes of one; omitted fields keep their values. An empty text empties
 /// a list of patterns.
 // The fields that clap skips are arguments of single commands.
-#[derive(Debug, Clone, Default, Args, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GroupSettings {
     /// For previews only: the group to change, by name or id; empty for a new one
@@ -118,49 +117,6 @@ impl GroupSettings {
         ];
         !self.add_vms.is_empty() || patterns.iter().any(|list| list.is_some())
     }
-
-    /// The changes for the call `ChangeGroup`. `policy` is the one in effect now: the group's, or
-    /// that of the VM in `only_for`. Retention has a call of its own.
-    #[must_use]
-    pub fn into_changes(self, policy: Option<rpc::Policy>) -> rpc::GroupChanges {
-        let changes_policy = !self.policy.is_empty();
-        let policy = policy.unwrap_or_else(crate::policy::initial_policy);
-
-        rpc::GroupChanges {
-            name: self.name,
-            add_vms: self.add_vms,
-            remove_vms: self.remove_vms,
-            name_patterns: texts(self.name_patterns),
-            host_patterns: texts(self.host_patterns),
-            realm_patterns: texts(self.cluster_patterns),
-            label_patterns: texts(self.label_patterns),
-            folder_patterns: texts(self.folder_patterns),
-            cluster_group_patterns: texts(self.cluster_group_patterns),
-            except_patterns: texts(self.except_patterns),
-            except_label_patterns: texts(self.except_label_patterns),
-            take: self.take_vms,
-            rank: self.order,
-            remarks: self.remarks,
-            policy_of_vm: self.only_for,
-            policy: changes_policy.then(|| self.policy.applied_to(policy)),
-            lock_for_ms: self.lock_for_ms,
-            own_keys: self.own_keys,
-            objectives: self.objectives.into(),
-            reduce_protection: self.reduce_protection,
-            long_lock: self.long_lock,
-            ..self.schedule.into()
-        }
-    }
-}
-
-/// The backup policy of a member of the group: its own, or else the group's.
-#[must_use]
-pub fn policy_of_member(
-    group: rpc::Group,
-    is_member: impl Fn(&rpc::VmKey) -> bool,
-) -> Option<rpc::Policy> {
-    let own = group.own_policies.into_iter().find(|own| own.vm.as_ref().is_some_and(&is_member));
-    own.and_then(|own| own.policy).or(group.policy)
 }
 
 #[cfg(test)]
@@ -168,6 +124,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+    use crate::policy::BackupOptions;
 
     #[derive(Parser)]
     struct Command {
@@ -188,35 +145,32 @@ mod tests {
             "policy": {"minimum": "file system", "no_quiesce": false, "before_command": "dump", "checkpoints": "flat",
                        "checkpoint_space": 1024, "prove": {"every_ms": 2000, "how": "disks"}},
             "lock_for_ms": 60000}"#;
-        let now = rpc::Policy { no_quiesce: true, truncate_logs: true, ..Default::default() };
-        let changes = from_flags(flags).into_changes(Some(now.clone()));
-        let settings: GroupSettings = serde_json::from_str(json).expect("valid settings");
-        assert_eq!(changes, settings.into_changes(Some(now)));
+        let settings = from_flags(flags);
+        assert_eq!(settings, serde_json::from_str(json).expect("valid settings"));
 
-        let policy = changes.policy.expect("a changed policy");
-        assert!(policy.truncate_logs, "omitted settings keep their values");
-        assert!(!policy.no_quiesce && policy.flat_checkpoints);
-        assert_eq!((changes.name_patterns, changes.lock_for_ms), (None, Some(60_000)));
+        let now = BackupOptions { no_quiesce: true, truncate_logs: true, ..Default::default() };
+        let options = now.with(&settings.policy);
+        assert!(options.truncate_logs, "omitted settings keep their values");
+        assert!(!options.no_quiesce && options.flat_checkpoints);
+        assert_eq!((settings.name_patterns, settings.lock_for_ms), (None, Some(60_000)));
     }
 
     #[test]
     fn a_new_group_keeps_the_keys_of_tpms_and_an_existing_one_keeps_its_choice() {
-        let keeps_keys = |flags: &str, now: Option<rpc::Policy>| {
-            from_flags(flags).into_changes(now).policy.expect("a changed policy").keep_guardians
-        };
+        let keeps_keys =
+            |flags: &str, now: BackupOptions| now.with(&from_flags(flags).policy).keep_guardians;
 
-        assert!(keeps_keys("--no-quiesce", None));
-        assert!(!keeps_keys("--keep-guardians=false", None));
-        assert!(!keeps_keys("--no-quiesce", Some(rpc::Policy::default())));
+        assert!(keeps_keys("--no-quiesce", BackupOptions::initial()));
+        assert!(!keeps_keys("--keep-guardians=false", BackupOptions::initial()));
+        assert!(!keeps_keys("--no-quiesce", BackupOptions::default()));
     }
 
     #[test]
-    fn the_policy_is_not_sent_unless_it_changes() {
-        let now = Some(rpc::Policy::default());
-        assert_eq!(from_flags("--remarks new").into_changes(now.clone()).policy, None);
+    fn a_policy_that_is_omitted_or_null_changes_nothing() {
+        assert!(from_flags("--remarks new").policy.is_empty());
         for json in [r#"{"policy": null}"#, r#"{"policy": {"prove": null}}"#] {
             let settings: GroupSettings = serde_json::from_str(json).expect("valid settings");
-            assert_eq!(settings.into_changes(now.clone()).policy, None, "{json}");
+            assert!(settings.policy.is_empty(), "{json}");
         }
     }
 }

@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_proto::quantity::duration_words;
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::value::millis;
 
-/// Each line is `key, flag`. The key is also the stored name, and the field of `Objectives` in
-/// `groups.proto`.
+/// Each line is `key, flag`. The key is also the stored name.
 macro_rules! objectives {
     ($($(#[doc = $doc:tt])* $key:ident, $flag:tt;)*) => {
         /// What each VM of a group has to meet, milliseconds.
@@ -29,24 +27,17 @@ macro_rules! objectives {
             $($(#[doc = $doc])* #[arg(long = $flag, value_parser = millis, value_name = "TIME")] pub $key: Option<u64>,)*
         }
 
-        impl RecoveryObjectives {
-            /// These objectives, with the values that a message has.
+        impl ObjectiveChanges {
+            /// The objectives with these changes.
             #[must_use]
-            pub fn with(self, changes: Option<rpc::Objectives>) -> Self {
-                let changes = changes.unwrap_or_default();
-                Self { $($key: changes.$key.unwrap_or(self.$key),)* }
+            pub fn applied_to(self, objectives: RecoveryObjectives) -> RecoveryObjectives {
+                RecoveryObjectives { $($key: self.$key.unwrap_or(objectives.$key),)* }
             }
         }
 
         impl From<RecoveryObjectives> for ObjectiveChanges {
             fn from(objectives: RecoveryObjectives) -> Self {
                 Self { $($key: Some(objectives.$key),)* }
-            }
-        }
-
-        impl From<ObjectiveChanges> for Option<rpc::Objectives> {
-            fn from(changes: ObjectiveChanges) -> Self {
-                (changes != ObjectiveChanges::default()).then_some(rpc::Objectives { $($key: changes.$key,)* })
             }
         }
     };

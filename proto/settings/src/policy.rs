@@ -16,9 +16,9 @@ use utoipa::ToSchema;
 
 use crate::value::{millis, null_as_default, set};
 
-/// An option's name is its stored name, its JSON key, and the name of its field in the messages
-/// `Policy` (`groups.proto`) and `BackupWork` (`agent.proto`). The settings that are written out
-/// in this macro have different names or types in these places, or do not concern agents.
+/// An option's name is its stored name, its JSON key, and the name of its field in the message
+/// `BackupWork` (`agent.proto`). The settings that are written out in this macro have different
+/// names or types in these places, or do not concern agents.
 macro_rules! backup_options {
     (
         switches { $($(#[doc = $switch_doc:tt])* $switch:ident,)* }
@@ -39,17 +39,28 @@ macro_rules! backup_options {
             pub compare_within_ms: Option<u64>,
         }
 
-        backup_options!(@convert [$($switch)* $($value)* flat_checkpoints command_failure_fails compare_within_ms]);
+        impl From<&BackupOptions> for rpc::BackupWork {
+            fn from(options: &BackupOptions) -> Self {
+                Self {
+                    $($switch: options.$switch,)*
+                    $($value: options.$value.clone(),)*
+                    flat_checkpoints: options.flat_checkpoints,
+                    command_failure_fails: options.command_failure_fails,
+                    compare_within_ms: options.compare_within_ms,
+                    ..Self::default()
+                }
+            }
+        }
 
         /// How the VMs of a group are backed up.
-        #[derive(Debug, Clone, Serialize, ToSchema)]
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
         pub struct BackupPolicy {
             /// Interval between runs of a group without a schedule; 0: on request only.
             pub every_ms: u64,
             /// The consistency level to try for.
-            pub wanted: &'static str,
+            pub wanted: ConsistencyLevel,
             /// The minimum consistency level.
-            pub minimum: &'static str,
+            pub minimum: ConsistencyLevel,
             $($(#[doc = $switch_doc])* pub $switch: bool,)*
             $($(#[doc = $doc])* pub $value: $type,)*
             /// Whether a failed pre-backup hook fails the backup.
@@ -70,23 +81,24 @@ macro_rules! backup_options {
             pub prove: Option<TestRestorePolicy>,
         }
 
-        impl From<&rpc::Policy> for BackupPolicy {
-            fn from(policy: &rpc::Policy) -> Self {
-                let is_flat = policy.flat_checkpoints;
+        /// A policy that has nothing but these options.
+        impl From<&BackupOptions> for BackupPolicy {
+            fn from(options: &BackupOptions) -> Self {
+                let is_flat = options.flat_checkpoints;
                 Self {
-                    every_ms: policy.every_ms,
-                    wanted: consistency_name(policy.wanted()),
-                    minimum: consistency_name(policy.minimum()),
-                    $($switch: policy.$switch,)*
-                    $($value: policy.$value.clone(),)*
-                    before_must_succeed: policy.command_failure_fails,
-                    accept_incomplete: policy.accept_incomplete,
-                    bandwidth_limit: policy.bandwidth_limit,
-                    check_within_ms: policy.check_within_ms,
-                    compare_within_ms: policy.compare_within_ms.unwrap_or(DEFAULT_COMPARE_WITHIN_MS),
-                    chunk_size: policy.chunk_size,
+                    every_ms: 0,
+                    wanted: ConsistencyLevel::Application,
+                    minimum: ConsistencyLevel::Crash,
+                    $($switch: options.$switch,)*
+                    $($value: options.$value.clone(),)*
+                    before_must_succeed: options.command_failure_fails,
+                    accept_incomplete: false,
+                    bandwidth_limit: 0,
+                    check_within_ms: None,
+                    compare_within_ms: options.compare_within_ms.unwrap_or(DEFAULT_COMPARE_WITHIN_MS),
+                    chunk_size: 0,
                     checkpoints: if is_flat { CheckpointMode::Flat } else { CheckpointMode::Tree },
-                    prove: policy.proof.as_ref().filter(|rule| rule.every_ms > 0).map(Into::into),
+                    prove: None,
                 }
             }
         }
@@ -139,62 +151,35 @@ macro_rules! backup_options {
         }
 
         /// The changes that turn any policy into this one.
-        impl From<&rpc::Policy> for PolicyChanges {
-            fn from(policy: &rpc::Policy) -> Self {
-                let shown = BackupPolicy::from(policy);
+        impl From<BackupPolicy> for PolicyChanges {
+            fn from(policy: BackupPolicy) -> Self {
                 Self {
-                    wanted: ConsistencyLevel::of(policy.wanted),
-                    minimum: ConsistencyLevel::of(policy.minimum),
-                    $($switch: Some(shown.$switch),)*
-                    $($value: Some(shown.$value),)*
-                    before_must_succeed: Some(shown.before_must_succeed),
-                    accept_incomplete: Some(shown.accept_incomplete),
-                    bandwidth_limit: Some(shown.bandwidth_limit),
-                    check_within_ms: shown.check_within_ms,
-                    compare_within_ms: Some(shown.compare_within_ms),
-                    chunk_size: Some(shown.chunk_size),
-                    checkpoints: Some(shown.checkpoints),
-                    prove: TestRestorePolicy::from(&policy.proof.clone().unwrap_or_default()).into(),
+                    wanted: Some(policy.wanted),
+                    minimum: Some(policy.minimum),
+                    $($switch: Some(policy.$switch),)*
+                    $($value: Some(policy.$value),)*
+                    before_must_succeed: Some(policy.before_must_succeed),
+                    accept_incomplete: Some(policy.accept_incomplete),
+                    bandwidth_limit: Some(policy.bandwidth_limit),
+                    check_within_ms: policy.check_within_ms,
+                    compare_within_ms: Some(policy.compare_within_ms),
+                    chunk_size: Some(policy.chunk_size),
+                    checkpoints: Some(policy.checkpoints),
+                    prove: policy.prove.unwrap_or_default().into(),
                 }
             }
         }
 
-        impl PolicyChanges {
-            /// The policy with these changes.
+        impl BackupOptions {
+            /// These options, with those of the changes that concern them.
             #[must_use]
-            pub fn applied_to(self, mut policy: rpc::Policy) -> rpc::Policy {
-                set(&mut policy.wanted, self.wanted.map(Into::into));
-                set(&mut policy.minimum, self.minimum.map(Into::into));
-                $(set(&mut policy.$switch, self.$switch);)*
-                $(set(&mut policy.$value, self.$value);)*
-                set(&mut policy.command_failure_fails, self.before_must_succeed);
-                set(&mut policy.accept_incomplete, self.accept_incomplete);
-                set(&mut policy.bandwidth_limit, self.bandwidth_limit);
-                set(&mut policy.check_within_ms, self.check_within_ms.map(Some));
-                set(&mut policy.compare_within_ms, self.compare_within_ms.map(unless_default_period));
-                set(&mut policy.chunk_size, self.chunk_size);
-                set(&mut policy.flat_checkpoints, self.checkpoints.map(|mode| mode == CheckpointMode::Flat));
-                policy.proof = self.prove.applied_to(policy.proof);
-                policy
-            }
-        }
-    };
-    (@convert [$($field:ident)*]) => {
-        impl From<&rpc::Policy> for BackupOptions {
-            fn from(policy: &rpc::Policy) -> Self {
-                Self { $($field: policy.$field.clone(),)* }
-            }
-        }
-
-        impl From<&BackupOptions> for rpc::Policy {
-            fn from(options: &BackupOptions) -> Self {
-                Self { $($field: options.$field.clone(),)* ..Self::default() }
-            }
-        }
-
-        impl From<&BackupOptions> for rpc::BackupWork {
-            fn from(options: &BackupOptions) -> Self {
-                Self { $($field: options.$field.clone(),)* ..Self::default() }
+            pub fn with(mut self, changes: &PolicyChanges) -> Self {
+                $(set(&mut self.$switch, changes.$switch);)*
+                $(set(&mut self.$value, changes.$value.clone());)*
+                set(&mut self.flat_checkpoints, changes.checkpoints.map(|mode| mode == CheckpointMode::Flat));
+                set(&mut self.command_failure_fails, changes.before_must_succeed);
+                set(&mut self.compare_within_ms, changes.compare_within_ms.map(unless_default_period));
+                self
             }
         }
     };
@@ -208,11 +193,19 @@ impl PolicyChanges {
     }
 }
 
-/// The policy of a new group. It is not the default of the type, because an omitted field of a stored
-/// policy means "off".
-#[must_use]
-pub fn initial_policy() -> rpc::Policy {
-    rpc::Policy { keep_guardians: true, ..rpc::Policy::default() }
+impl BackupOptions {
+    /// The options of a new group. They are not the default of the type, because an omitted field of
+    /// a stored policy means "off".
+    #[must_use]
+    pub fn initial() -> Self {
+        Self { keep_guardians: true, ..Self::default() }
+    }
+}
+
+impl Default for BackupPolicy {
+    fn default() -> Self {
+        Self::from(&BackupOptions::default())
+    }
 }
 
 /// The default period is stored as `None`, so that setting it does not count as a change.

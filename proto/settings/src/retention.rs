@@ -3,12 +3,10 @@
 use std::fmt;
 
 use clap::Args;
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Each line is `key, flag, words in a description`. The key is also the stored name, and the name
-/// of the field in `RetentionRule` of `retention.proto`.
+/// Each line is `key, flag, words in a description`. The key is also the stored name.
 macro_rules! counts {
     ($($(#[doc = $doc:tt])* $count:ident, $flag:tt, $words:tt;)*) => {
         /// How many recovery points of each VM are kept. All 0: everything is kept.
@@ -55,18 +53,6 @@ macro_rules! counts {
         impl From<RetentionRule> for RetentionChanges {
             fn from(rule: RetentionRule) -> Self {
                 Self { $($count: Some(rule.$count),)* }
-            }
-        }
-
-        impl From<rpc::RetentionRule> for RetentionRule {
-            fn from(rule: rpc::RetentionRule) -> Self {
-                Self { $($count: rule.$count,)* }
-            }
-        }
-
-        impl From<RetentionRule> for rpc::RetentionRule {
-            fn from(rule: RetentionRule) -> Self {
-                Self { $($count: rule.$count,)* }
             }
         }
     };

@@ -1,14 +1,11 @@
 //! When a group runs.
 
 use clap::Args;
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::value::texts;
-
 /// Changes of a schedule; omitted fields keep their values. An empty text empties a list.
-#[derive(Debug, Clone, Default, Args, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScheduleChanges {
     /// When to back up, such as `daily at 22:00`, `mon-fri at 12:00,20:00`, `monthly on last fri at 23:00` or
@@ -30,20 +27,4 @@ pub struct ScheduleChanges {
     /// Days without runs: `2026-12-24`, `12-25` in every year, or `12-24..01-02`
     #[arg(long = "blackout", value_name = "DAYS")]
     pub blackouts: Option<Vec<String>>,
-}
-
-impl From<ScheduleChanges> for rpc::GroupChanges {
-    fn from(changes: ScheduleChanges) -> Self {
-        let ScheduleChanges { rules, zone, hours, first_full_hours, stop_at_end, blackouts } =
-            changes;
-        Self {
-            rules: texts(rules),
-            zone,
-            hours: texts(hours),
-            first_full_hours: texts(first_full_hours),
-            stop_at_end,
-            blackouts: texts(blackouts),
-            ..Self::default()
-        }
-    }
 }

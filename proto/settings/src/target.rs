@@ -4,11 +4,11 @@ use std::fmt;
 
 use clap::{Args, ValueEnum};
 use outrider_proto::rpc;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use crate::retention::{RetentionChanges, RetentionRule};
-use crate::value::{millis, texts};
+use crate::retention::RetentionChanges;
+use crate::value::millis;
 
 /// Changes of a target; omitted fields keep their values.
 // The fields that clap skips are read from files.
@@ -22,6 +22,7 @@ pub struct TargetChanges {
     pub address: Option<String>,
     /// The access key of a bucket. It is stored encrypted, and never returned
     #[arg(skip)]
+    #[serde(deserialize_with = "unquoted_credentials")]
     pub credentials: Option<TargetCredentials>,
     /// Certificates (PEM) of a private CA that has signed the server's
     #[arg(skip)]
@@ -135,46 +136,12 @@ pub enum CopySelection {
 }
 
 impl CopySelection {
-    /// The name in JSON, in gRPC and on the command line.
+    /// The name in JSON and on the command line.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::All => "all",
             Self::Latest => "latest",
-        }
-    }
-
-    /// The reverse of [`Self::as_str`].
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::from_str(text, false).ok()
-    }
-}
-
-impl From<TargetChanges> for rpc::TargetChanges {
-    fn from(changes: TargetChanges) -> Self {
-        let pulls = changes.pull_identity.is_some() || !changes.pull_from.is_empty();
-        let pull = pulls.then(|| rpc::PullSource {
-            coordinators: changes.pull_from,
-            identity_dir: changes.pull_identity.unwrap_or_default(),
-        });
-        Self {
-            credentials: changes.credentials.map(Into::into),
-            ca_pem: changes.ca_pem,
-            proxy: changes.proxy,
-            node: changes.node,
-            immutable_for_ms: changes.immutable_for_ms,
-            min_billed_age_ms: changes.min_billed_age_ms,
-            bandwidth: texts(changes.bandwidth),
-            zone: changes.zone,
-            verify_every_ms: changes.verify_every_ms,
-            verify_percent: changes.verify_percent,
-            add_disk: changes.add_disk.unwrap_or_default(),
-            disk_label: changes.disk_label.unwrap_or_default(),
-            allow_local: changes.allow_local.then_some(true),
-            forget_disk: changes.forget_disk.unwrap_or_default(),
-            pull,
-            address: changes.address.unwrap_or_default(),
         }
     }
 }
@@ -193,18 +160,34 @@ impl fmt::Debug for TargetCredentials {
     }
 }
 
-impl CopyPolicyChanges {
-    /// The changes for the call `ChangeCopyPolicy`. `keep` is the policy's retention now.
-    #[must_use]
-    pub fn into_request(self, keep: RetentionRule) -> rpc::CopyPolicyChanges {
-        rpc::CopyPolicyChanges {
-            group: self.group,
-            schedule: texts(self.schedule),
-            select: self.select.map(|select| select.as_str().to_owned()),
-            keep: self.keep.map(|changes| changes.applied_to(keep).into()),
-            alarm_after_ms: self.alarm_after_ms,
-            hold_for_ms: self.hold_for_ms,
-            reduce_protection: self.reduce_protection,
+/// serde's own error would quote the value that it does not understand, which may be the secret.
+fn unquoted_credentials<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<TargetCredentials>, D::Error> {
+    Option::deserialize(deserializer).map_err(|_| {
+        serde::de::Error::custom(
+            "`credentials` takes only the texts `key_id`, `secret`, `session_token` and `identity`",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn neither_debug_output_nor_an_error_has_the_secret() {
+        let valid = json!({"credentials": {"key_id": "id", "secret": "4711"}});
+        let changes: TargetChanges = from_value(valid).expect("valid");
+        assert!(!format!("{changes:?}").contains("4711"));
+        assert_eq!(changes.credentials.expect("given").secret, "4711");
+
+        for credentials in [json!("id:4711"), json!({"secret": 4711}), json!({"id": "4711"})] {
+            let error = from_value::<TargetChanges>(json!({"credentials": credentials}));
+            let message = error.expect_err("malformed").to_string();
+            assert!(message.contains("`secret`") && !message.contains("4711"), "{message}");
         }
     }
 }

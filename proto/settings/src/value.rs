@@ -1,7 +1,6 @@
 //! Reads the values of settings, from the command line and from JSON.
 
 use outrider_proto::quantity::{self, QuantityError};
-use outrider_proto::rpc;
 use outrider_proto::time::DAY_MS;
 use serde::{Deserialize, Deserializer};
 
@@ -24,10 +23,6 @@ pub(crate) fn set<T>(field: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *field = value;
     }
-}
-
-pub(crate) fn texts(list: Option<Vec<String>>) -> Option<rpc::Texts> {
-    list.map(|texts| rpc::Texts { texts })
 }
 
 /// Formats a setting that is a duration, such as `30d` or `1h 30m`.

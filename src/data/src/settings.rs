@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::settings::{
+use outrider_api::{
     AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction, settings_calls,
 };
 use outrider_offsite::Repository;
@@ -188,6 +188,7 @@ fn show(applied: &AppliedSettings) {
         }
     }
 
+    applied.not_durable.iter().for_each(output::note);
     if applied.dry_run && applied.reduces_protection {
         eprintln!("applying these settings needs --reduce-protection");
     }

@@ -10,18 +10,17 @@ mod shown;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_api::groups::Group;
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
-use outrider_settings::group::policy_of_member;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::retention::{RetentionChanges, RetentionRule};
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
 use super::targets::losses;
 use options::GroupOptions;
-use shown::changed;
 
 const PREVIEW_DAYS: u32 = 30;
 const MAX_NAMED_VMS: usize = 10;
@@ -124,7 +123,7 @@ pub(super) enum Command {
 
 #[derive(Serialize)]
 struct GroupListOutput {
-    groups: Vec<Group>,
+    groups: Vec<api::Group>,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
@@ -137,24 +136,24 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 .hint("Name its VMs with --vm, or a pattern with --match '*'."));
             }
             options.settings.name = Some(name.clone());
-            let changes = options.into_changes(None, None)?;
-            let rule = keep.rule(None)?;
-            let request = rpc::ChangeGroupRequest { changes: Some(changes), ..Default::default() };
+            let settings = options.into_settings(None)?;
+            let rule = keep.rule(RetentionRule::default())?;
             let operator = connection.open()?;
             if !json {
                 warn_of_similar_name(&operator, &name, "").await?;
             }
             if dry_run {
-                return preview(&operator, request, PREVIEW_DAYS, rule, json).await;
+                preview(&operator, settings, rule, json).await?;
+                return Ok(ExitCode::SUCCESS);
             }
-            let reply = operator.change_group(request).await?;
-            losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
-            let group = reply.group.clone().unwrap_or_default();
+
+            let saved = operator.call(api::group_calls::create(), &settings).await?;
+            losses::warn(saved.copy_loss.as_ref().filter(|_| !json));
+            let group = &saved.group.group;
             let name = &group.name;
-            if rule.is_some() {
-                let request = rpc::SetRetentionRequest { group: group.group_id.clone(), rule };
-                operator.set_retention(request).await.map_err(|error| {
-                    CommandError::from(error)
+            if let Some(rule) = rule {
+                set_rule(&operator, &group.group_id, rule).await.map_err(|error| {
+                    error
                         .during(format!(
                             "the group {name:?} is created, but keeps all its recovery points"
                         ))
@@ -164,10 +163,11 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                         ))
                 })?;
             }
-            changed(&reply, json);
+
+            shown::saved(&saved, json);
             if !json {
-                shown::runs(&group);
-                eprintln!("it keeps {}", retention::describe(rule));
+                shown::runs(group);
+                eprintln!("it keeps {}", rule.unwrap_or_default());
                 if rule.is_none() {
                     output::note(format_args!(
                         "without a retention policy, its recovery points will fill the storage. \
@@ -177,7 +177,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 }
             }
             if !json && group.vms.is_empty() {
-                explain_empty_group(&operator, &group).await;
+                explain_empty_group(&operator, group).await;
             } else if !json {
                 eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
             }
@@ -195,27 +195,26 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             connection,
         } => {
             let operator = connection.open()?;
-            let known = known(&operator, &group).await?;
-            if keep.is_given() && (only_for.is_some() || like_group.is_some()) {
+            let api::GroupWithRetention { group: known, keep: old_rule } =
+                known(&operator, &group).await?;
+            if keep.changes().is_some() && (only_for.is_some() || like_group.is_some()) {
                 return Err(CommandError::usage("retention is set for the whole group")
                     .hint("Change it in a command of its own, or give the VM its own group."));
             }
-            let rule = keep.change_of(&operator, &known.group_id).await?;
-            let mut policy = known.policy.clone();
+            let rule = keep.rule(old_rule)?.filter(|rule| *rule != old_rule);
+            let mut policy = &known.policy;
             if let Some(vm) = &only_for {
                 options.check_for_one_vm()?;
                 let vms = operator.vms(vm).await?;
-                policy = policy_of_member(known.clone(), |key| {
-                    vms.iter().any(|vm| vm.key.as_ref() == Some(key))
-                });
+                let is_named = |own: &&api::VmPolicy| vms.iter().any(|vm| vm.vm == own.vm);
+                policy = known.own_policies.iter().find(is_named).map_or(policy, |own| &own.policy);
             }
             if like_group.is_some() && !options.settings.policy.is_empty() {
                 return Err(CommandError::usage("--like-group takes no options of the policy")
                     .hint("Change the policy of the group in a command of its own."));
             }
             let chunk_size = options.settings.policy.chunk_size;
-            if !json && chunk_size.is_some_and(|new| policy.iter().any(|old| old.chunk_size != new))
-            {
+            if !json && chunk_size.is_some_and(|new| policy.chunk_size != new) {
                 eprintln!(
                     "note: a VM whose chunk size changes is read and stored in full by its next backup, and shares no data with recovery points of another size"
                 );
@@ -229,86 +228,89 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 replace: replace || dry_run,
                 reduce_protection: options.settings.reduce_protection || dry_run,
             };
-            let changes = options.into_changes(Some(&known), policy)?;
-            let request =
-                rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-            let trial = rpc::ChangeGroupRequest { preview: true, ..request.clone() };
+            let settings = options.into_settings(Some(&known))?;
+            let trial = GroupSettings { group: known.group_id.clone(), ..settings.clone() };
             if dry_run {
-                let code = preview(&operator, request, PREVIEW_DAYS, rule, json).await?;
-                let planned_group = operator.change_group(trial).await?.group;
-                lists::accept_dropped(&known, &planned_group.unwrap_or_default(), consent)?;
-                if rule.is_some() && !json {
+                let planned = preview(&operator, trial, rule, json).await?;
+                lists::accept_dropped(&known, &planned, consent)?;
+                if !json && let Some(rule) = rule {
                     retention::count_expiring(&operator, known.group_id, rule).await?;
                 }
-                return Ok(code);
+                return Ok(ExitCode::SUCCESS);
             }
-            let mut reply = operator.change_group(trial).await?;
+
+            let api::GroupPreview { group, copy_loss, effect, .. } =
+                operator.call(api::group_calls::preview(), &trial).await?;
+            let mut saved = api::SavedGroup { group, copy_loss, effect, ..Default::default() };
             // A change of retention alone leaves one audit entry.
-            if rule.is_none() || !reply.unchanged {
-                lists::accept_dropped(&known, &reply.group.unwrap_or_default(), consent)?;
-                reply = operator.change_group(request).await?;
-                losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
+            if rule.is_none() || !saved.effect.unchanged {
+                lists::accept_dropped(&known, &saved.group.group, consent)?;
+                let call = api::group_calls::edit().of(&known.group_id);
+                saved = operator.call(call, &settings).await?;
+                losses::warn(saved.copy_loss.as_ref().filter(|_| !json));
             }
-            if !json && reply.group.as_ref().is_some_and(|it| it.policy != known.policy) {
-                let own = |vm: &&rpc::Vm| known.own_policies.iter().any(|it| it.vm == vm.key);
-                for rpc::Vm { name, .. } in operator.vms("").await?.iter().filter(own) {
+            if !json && saved.group.group.policy != known.policy {
+                let own = |vm: &&api::Vm| known.own_policies.iter().any(|it| it.vm == vm.vm);
+                for api::Vm { name, .. } in operator.vms("").await?.iter().filter(own) {
                     eprintln!("note: {name:?} keeps its own policy, which --like-group removes");
                 }
             }
-            if rule.is_some() {
-                let request = rpc::SetRetentionRequest { group: known.group_id, rule };
-                let set = operator.set_retention(request).await.map_err(|error| {
-                    CommandError::from(error).during("all but the retention policy is changed")
-                })?;
-                (reply.unchanged, reply.retention) = (false, set.effect);
+            if let Some(rule) = rule {
+                saved.effect.retention = set_rule(&operator, &known.group_id, rule)
+                    .await
+                    .map_err(|error| error.during("all but the retention policy is changed"))?;
+                saved.effect.unchanged = false;
             }
-            changed(&reply, json);
-            if !json && let Some(group) = &reply.group {
-                shown::runs(group);
+
+            shown::saved(&saved, json);
+            if !json {
+                shown::runs(&saved.group.group);
             }
-            if rule.is_some() && !json {
-                eprintln!("it keeps {}", retention::describe(rule));
+            if !json && let Some(rule) = rule {
+                eprintln!("it keeps {rule}");
             }
-            if !json && reply.unchanged {
+            if !json && saved.effect.unchanged {
                 eprintln!("unchanged; the group has these settings already");
             } else if !json {
                 eprintln!("changed; this applies to runs that begin from now on");
             }
         }
         Command::Show { group, days, connection } => {
-            let changes = Some(rpc::GroupChanges::default());
-            let request = rpc::ChangeGroupRequest { group, changes, ..Default::default() };
-            return preview(&connection.open()?, request, days, None, json).await;
+            let group = not_empty(&group)?.to_owned();
+            let settings = GroupSettings { group, days: Some(days), ..Default::default() };
+            preview(&connection.open()?, settings, None, json).await?;
         }
         Command::Retention(command) => return retention::run(command, json).await,
-        Command::Pause { group, connection } => pause(&connection, group, true, json).await?,
-        Command::Resume { group, connection } => pause(&connection, group, false, json).await?,
+        Command::Pause { group, connection } => pause(&connection, &group, true, json).await?,
+        Command::Resume { group, connection } => pause(&connection, &group, false, json).await?,
         Command::Remove { group, keep_points, delete_points, dry_run, connection } => {
             let operator = connection.open()?;
-            let request = |preview| rpc::ChangeGroupRequest {
-                group: group.clone(),
-                delete: true,
-                preview,
-                ..Default::default()
-            };
-            let plan = operator.change_group(request(true)).await?;
+            let id = known(&operator, &group).await?.group.group_id;
+            let call = || api::group_calls::delete().of(&id);
+            let trial = api::DeleteGroupRequest { dry_run: true, ..Default::default() };
+            let plan = operator.call(call(), &trial).await?;
             losses::warn(plan.copy_loss.as_ref().filter(|_| !json));
             if dry_run {
                 shown::planned_deletion(&plan, json);
                 return Ok(ExitCode::SUCCESS);
             }
-            let points = plan.points;
+            let points = plan.points_kept;
             if points > 0 && !keep_points && !delete_points {
                 return Err(CommandError::refused(format!(
                     "there are recovery points ({points}) of the VMs of protection group {group:?}"
                 ))
                 .hint("Use --keep-points to delete the group and keep them, or --delete-points to delete them, too."));
             }
-            if delete_points {
-                delete_points_of(&operator, known(&operator, &group).await?).await?;
-            }
-            let reply = operator.change_group(request(false)).await?;
-            changed(&reply, json);
+
+            let disposal = match delete_points {
+                true => api::PointDisposal::Delete,
+                false => api::PointDisposal::Keep,
+            };
+            let request = api::DeleteGroupRequest { points: disposal, dry_run: false };
+            let deleted = operator.call(call(), &request).await?;
+
+            shown::changed(&deleted.group.group, deleted.copy_loss.as_ref(), &deleted.effect, json);
+            let points = deleted.points_deleted + deleted.points_kept;
             if !json && delete_points {
                 eprintln!(
                     "deleted with {points} recovery points of its VMs; bring them back with `outrider point undelete`"
@@ -321,7 +323,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::List(connection) => {
             let groups = connection.open()?.groups().await?;
             if json {
-                output::result(true, &GroupListOutput { groups: outrider_api::list(&groups) });
+                output::result(true, &GroupListOutput { groups });
             } else {
                 shown::list(&groups);
             }
@@ -348,23 +350,21 @@ async fn warn_of_similar_name(
 
 /// Names the matching VMs that other groups keep, by previewing the command that would move them.
 /// The group exists by now, so a failed preview does not fail the command.
-async fn explain_empty_group(operator: &Operator, group: &rpc::Group) {
+async fn explain_empty_group(operator: &Operator, group: &api::Group) {
     eprintln!("created, but it has no VM now; it takes each matching VM that no earlier group has");
 
-    let later_rank = group.rank.saturating_add(1);
+    let later_rank = group.order.saturating_add(1);
     for other in operator.groups().await.unwrap_or_default() {
-        if other.vms.is_empty() || other.rank > group.rank {
+        if other.vms.is_empty() || other.order > group.order {
             continue;
         }
 
-        let request = rpc::ChangeGroupRequest {
-            group: other.group_id,
-            changes: Some(rpc::GroupChanges { rank: Some(later_rank), ..Default::default() }),
-            preview: true,
-            ..Default::default()
+        let order = Some(later_rank);
+        let settings = GroupSettings { group: other.group_id, order, ..Default::default() };
+        let Ok(preview) = operator.call(api::group_calls::preview(), &settings).await else {
+            continue;
         };
-        let Ok(preview) = operator.change_group(request).await else { continue };
-        let matching = preview.moves.iter().filter(|vm| vm.to == group.name);
+        let matching = preview.effect.moves.iter().filter(|vm| vm.to == group.name);
         let mut names = Vec::from_iter(matching.map(|vm| vm.name.as_str()));
         if names.len() > MAX_NAMED_VMS {
             names.truncate(MAX_NAMED_VMS);
@@ -383,39 +383,49 @@ async fn explain_empty_group(operator: &Operator, group: &rpc::Group) {
     }
 }
 
-/// Shows a group as it would be after `request`. `rule`: its retention policy, if that is to change.
+/// Shows and returns a group as it would be with these settings. `rule`: its retention policy, if
+/// that is to change.
 async fn preview(
     operator: &Operator,
-    request: rpc::ChangeGroupRequest,
-    days: u32,
-    rule: Option<rpc::RetentionRule>,
+    settings: GroupSettings,
+    rule: Option<RetentionRule>,
     json: bool,
-) -> CommandResult {
-    let reply =
-        operator.change_group(rpc::ChangeGroupRequest { preview: true, days, ..request }).await?;
-    shown::preview(&reply, &operator.vms("").await?, json);
-    if !json {
-        losses::warn(reply.copy_loss.as_ref());
-        let id = reply.group.unwrap_or_default().group_id;
-        let stored =
-            operator.retention_rules().await?.into_iter().find(|group| group.group_id == id);
-        println!("\nkeeps {}", retention::describe(rule.or_else(|| stored?.rule)));
+) -> Result<api::Group, CommandError> {
+    let preview = operator.call(api::group_calls::preview(), &settings).await?;
+
+    if json {
+        shown::preview_as_json(&preview);
+    } else {
+        shown::preview(&preview, &operator.vms("").await?);
+        losses::warn(preview.copy_loss.as_ref());
+        println!("\nkeeps {}", rule.unwrap_or(preview.group.keep));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(preview.group.group)
+}
+
+/// It is a call of its own, so that a refusal can say which part of the command is done.
+async fn set_rule(
+    operator: &Operator,
+    group_id: &str,
+    rule: RetentionRule,
+) -> Result<api::RetentionEffect, CommandError> {
+    let call = api::retention_calls::change().of(group_id);
+
+    Ok(operator.call(call, &RetentionChanges::from(rule)).await?.effect)
 }
 
 async fn pause(
     connection: &Connection,
-    group: String,
+    group: &str,
     paused: bool,
     json: bool,
 ) -> Result<(), CommandError> {
-    let changes = rpc::GroupChanges { paused: Some(paused), ..Default::default() };
-    let request = rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-    let reply = connection.open()?.change_group(request).await?;
-    changed(&reply, json);
+    let call = api::group_calls::pause().of(not_empty(group)?);
+    let saved = connection.open()?.call(call, &api::PauseRequest { paused }).await?;
+
+    shown::saved(&saved, json);
     if !json {
-        let next = reply.group.map_or(0, |group| group.next_run_unix_ms);
+        let next = saved.group.group.next_run_unix_ms;
         match (paused, next) {
             (true, _) => eprintln!("paused; it runs only when asked until `outrider group resume`"),
             (false, 0) => eprintln!("resumed; it has no schedule and runs when asked"),
@@ -425,27 +435,20 @@ async fn pause(
     Ok(())
 }
 
-/// Deletes all recovery points of a group's VMs, or none if one of them has to stay.
-async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), CommandError> {
-    let points = operator.points("").await?.into_iter();
-    let own = points.filter(|point| point.vm.as_ref().is_some_and(|vm| group.vms.contains(vm)));
-    let request = rpc::PointsRequest {
-        point_ids: own.map(|point| point.point_id).collect(),
-        why: format!("deleted with protection group {:?}", group.name),
-        last: true,
-        ..rpc::PointsRequest::default()
-    };
-    if !request.point_ids.is_empty() {
-        operator.delete_points(request).await?;
-    }
-    Ok(())
+async fn known(operator: &Operator, group: &str) -> Result<api::GroupWithRetention, CommandError> {
+    let groups = operator.call(api::group_calls::list(), &()).await?.groups;
+    let name = crate::show::spelling(group, groups.iter().map(|known| &known.group.name))?;
+
+    let is_wanted = |known: &api::Group| known.name == name || known.group_id == group;
+    groups.into_iter().find(|known| is_wanted(&known.group)).ok_or_else(|| unknown(group))
 }
 
-async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, CommandError> {
-    let found = operator.groups().await?;
-    let name = crate::show::spelling(group, found.iter().map(|known| &known.name))?;
-    found.into_iter().find(|g| g.name == name || g.group_id == group).ok_or_else(|| {
-        CommandError::refused(format!("no protection group {group:?} is known"))
-            .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
-    })
+/// An empty name would stand for another call, or for a new group.
+fn not_empty(group: &str) -> Result<&str, CommandError> {
+    if group.is_empty() { Err(unknown(group)) } else { Ok(group) }
+}
+
+fn unknown(group: &str) -> CommandError {
+    CommandError::refused(format!("no protection group {group:?} is known"))
+        .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
 }

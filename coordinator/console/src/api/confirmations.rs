@@ -1,6 +1,6 @@
 //! Previews of the actions that alarms propose.
 
-use outrider_api::confirmations::{ConfirmationPreview, ConfirmationRequest};
+use outrider_api::{ConfirmationPreview, ConfirmationRequest};
 
 use crate::error::ApiResult;
 use crate::http::call::Call;
@@ -11,5 +11,5 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn preview(call: Call, request: ConfirmationRequest) -> ApiResult<ConfirmationPreview> {
-    Ok(call.operator().preview_confirmation(&request).await?)
+    Ok(call.operator().preview_confirmation(&request)?)
 }

@@ -1,8 +1,6 @@
 //! The settings of the fabric as one document, and the meaning of their values.
 
-use outrider_api::settings::{
-    AppliedSettings, ApplySettingsRequest, FabricSettings, QuantityQuery,
-};
+use outrider_api::{AppliedSettings, ApplySettingsRequest, FabricSettings, QuantityQuery};
 use outrider_settings::ranges::{PlausibleRange, QuantityReading};
 
 use crate::error::{ApiError, ApiResult};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api::{LostProtection, ProtectionKind};
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::rpc::{LostProtection, ProtectionKind};
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
@@ -59,7 +59,7 @@ pub fn of_workloads(
     let losses = names_by_loss.into_iter().map(|((kind, from_group, to_group), mut names)| {
         names.sort();
         LostProtection {
-            kind: kind.into(),
+            kind,
             from_group: from_group.clone(),
             to_group: to_group.to_owned(),
             vm_count: names.len() as u64,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     fn lost_kinds(before: &State, after: &State) -> Vec<ProtectionKind> {
-        between(before, after).iter().map(LostProtection::kind).collect()
+        between(before, after).iter().map(|loss| loss.kind).collect()
     }
 
     fn weaken(group: &mut Group) {

@@ -5,10 +5,10 @@ mod expiry;
 use std::collections::BTreeSet;
 
 use expiry::Expiry;
-use outrider_api::confirmations::{ConfirmationPreview, ConfirmationRequest, ConfirmedAction};
+use outrider_api as api;
+use outrider_api::{ConfirmationPreview, ConfirmationRequest, ConfirmedAction};
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::{PointId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::retention::{RetentionChange, moment};
@@ -27,10 +27,10 @@ type PreviewResult = Result<ConfirmationPreview, Status>;
 
 impl OperatorService {
     /// Changes nothing. Fails if the action's objects are unknown.
-    pub async fn preview_confirmation(&self, request: &ConfirmationRequest) -> PreviewResult {
+    pub fn preview_confirmation(&self, request: &ConfirmationRequest) -> PreviewResult {
         let state = &self.read(State::clone);
         match request.action {
-            ConfirmedAction::AcceptRetention => self.preview_retention(state, request),
+            ConfirmedAction::AcceptRetention => self.preview_acceptance(state, request),
             ConfirmedAction::ReleasePoints => self.preview_release(state, &request.point_ids),
             ConfirmedAction::InheritHistory => self.preview_heir(state, request),
             ConfirmedAction::SettleCleanup => settlement(state, &request.vm),
@@ -38,7 +38,7 @@ impl OperatorService {
             ConfirmedAction::ConfirmClock => self.preview_clock(state),
             ConfirmedAction::ConfirmRecovery => Ok(self.preview_recovery(state)),
             ConfirmedAction::ConfirmGarbageCollection => {
-                Ok(garbage_collection(&self.leader.gc_status(false).await))
+                Ok(garbage_collection(&self.leader.gc_status()))
             }
             ConfirmedAction::AcceptEmptyNode => empty_node(state, &request.node),
             ConfirmedAction::ConfirmCopyStop => self.preview_copy_stop(request),
@@ -58,10 +58,8 @@ impl OperatorService {
         Expiry::of(after, is_affected, self.now()).preview(effect, name_to_type, delete_delay)
     }
 
-    fn preview_retention(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
-        let accept =
-            rpc::AcceptRetentionRequest { group: request.group.clone(), vm: request.vm.clone() };
-        let (group, vms) = retention::unaccepted_vms(state, &accept)?;
+    fn preview_acceptance(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
+        let (group, vms) = retention::unaccepted_vms(state, &request.group, &request.vm)?;
         let affected_vms = BTreeSet::from_iter(vms.iter().cloned());
         let after = self.check(&RetentionChange::AcceptPolicy { group, vms })?;
 
@@ -101,12 +99,9 @@ impl OperatorService {
     }
 
     fn preview_heir(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
-        let inherit = rpc::InheritVmRequest {
-            vm: request.vm.clone(),
-            from: request.from.clone(),
-            ..Default::default()
-        };
-        let heir = self.preview_inheritance(&inherit)?;
+        let inherit = api::InheritRequest { from: request.from.clone(), reduce_protection: false };
+        let api::InheritancePreview { inheritance: heir, former_policy } =
+            self.preview_inheritance(&request.vm, &inherit)?;
         let former = names::former_vm(state, &request.from).map_err(named)?;
         let former_name = state.vms.get(&former).map_or(&request.from, |vm| &vm.name);
 
@@ -120,7 +115,7 @@ impl OperatorService {
             effects.push(format!(
                 "The inherited points and off-site copies are kept until you accept the retention \
                  policy for them. That policy would delete {}.",
-                counted(heir.former_policy, "recovery point", "recovery points")
+                counted(former_policy, "recovery point", "recovery points")
             ));
         }
         Ok(described(effects, "This cannot be undone: the two histories become one."))
@@ -151,8 +146,7 @@ impl OperatorService {
 
     fn preview_copy_stop(&self, request: &ConfirmationRequest) -> PreviewResult {
         let vms = if request.vm.is_empty() { Vec::new() } else { vec![request.vm.clone()] };
-        let confirm = rpc::ConfirmCopyStopRequest { target: request.target.clone(), vms };
-        let (stopped, _) = self.stops_to_confirm(&confirm)?;
+        let (stopped, _) = self.stops_to_confirm(&request.target, &vms)?;
         let Some(first) = stopped.first() else {
             return Err(Status::failed_precondition(format!(
                 "no stopped copies to target {:?} wait for a confirmation",
@@ -189,8 +183,7 @@ fn settlement(state: &State, vm: &str) -> PreviewResult {
 }
 
 fn guardians(state: &State, vm: &str) -> PreviewResult {
-    let request = rpc::ConfirmGuardiansRequest { vm: vm.to_owned(), withdraw: false };
-    vm_settings::confirmation(state, &request)?;
+    vm_settings::confirmation(state, vm, true)?;
 
     let (_, name) = find_vm(state, vm)?;
     let effects = vec![
@@ -205,7 +198,7 @@ fn guardians(state: &State, vm: &str) -> PreviewResult {
     Ok(described(effects, "You can withdraw this with `outrider vm confirm-guardians --withdraw`."))
 }
 
-fn garbage_collection(status: &rpc::CollectionReply) -> ConfirmationPreview {
+fn garbage_collection(status: &api::GarbageCollection) -> ConfirmationPreview {
     let bytes = status.nodes.iter().map(|node| node.reclaimable_bytes).sum();
     let mut effects = vec![format!(
         "The storage nodes erase about {} that no recovery point in the catalogue uses.",

@@ -1,35 +1,193 @@
-//! Protection groups. One call creates, changes and deletes them, and can preview the effect.
-//!
-//! Each request is first applied to a clone of the state. The clone shows which VMs would move to
-//! another group, so that none changes its group unnoticed. A preview returns the result from the
-//! clone.
+//! Creates, changes, pauses and deletes protection groups, and previews that.
 
 pub(super) mod changes;
 mod schedules;
+mod transition;
+pub(super) mod view;
 
-use outrider_control::schedule::timing;
-use outrider_control::wire;
+use outrider_api as api;
+use outrider_proto::error_code::{self, BAD_REQUEST};
 use outrider_proto::ids::GroupId;
-use outrider_proto::rpc;
-use outrider_proto::time::DAY_MS;
+use outrider_proto::rpc::ErrorDetail;
+use outrider_proto::status::{detail, detailed, status};
+use outrider_settings::group::GroupSettings;
 use outrider_settings::ranges::check_lock;
+use outrider_settings::retention::RetentionChanges;
 use outrider_state::access::keys::GroupKeys;
-use outrider_state::groups::Group;
-use outrider_state::groups::roster::MembershipIndex;
-use outrider_state::{Change, Command, Outcome, State};
+use outrider_state::groups::change::GroupChange;
+use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::{Change, Outcome, State};
 use tonic::Status;
+use transition::GroupTransition;
 
-use super::names::NameError;
-use super::refusals::named;
-use super::retention::effects;
+use super::retention::{effects, rule_of};
 use super::targets::losses;
-use super::{OperatorService, names, no_keys, view};
-use crate::api::refused;
+use super::{OperatorService, group_named, no_keys};
 
-/// Maximum number of runs in a preview.
+/// Days of runs that are listed unless a request says otherwise.
+const DEFAULT_DAYS: u32 = 30;
+const MAX_SHOWN_RUNS: usize = 200;
 const MAX_PREVIEWED_RUNS: usize = 1_000;
 
 impl OperatorService {
+    /// The groups that the caller may see.
+    pub fn list_groups(&self) -> Vec<api::GroupWithRetention> {
+        self.read_copy(view::groups)
+    }
+
+    pub fn show_group(&self, group: &str) -> Result<api::GroupDetails, Status> {
+        let id = self.visible_group(group)?;
+        let state = &self.read(State::clone);
+        let stored = changes::stored(state, id)?;
+        let members = state.members(id);
+        let rule = rule_of(state, id);
+        let policy = RetentionPolicy { group: Some(id), rule, zone: stored.zone_name().to_owned() };
+        let now_ms = self.now();
+
+        Ok(api::GroupDetails {
+            group: view::group(state, id, stored, &members),
+            members: view::members(state, &members),
+            listed: view::members(state, &stored.vms),
+            runs: view::runs(stored, now_ms, DEFAULT_DAYS, MAX_SHOWN_RUNS),
+            retention: effects::under_policy(state, &members, &policy, now_ms),
+        })
+    }
+
+    pub fn preview_group(&self, mut settings: GroupSettings) -> Result<api::GroupPreview, Status> {
+        let group = std::mem::take(&mut settings.group);
+        let id = (!group.is_empty()).then(|| self.visible_group(&group)).transpose()?;
+        if id.is_none() && settings.name.as_ref().is_none_or(|name| name.trim().is_empty()) {
+            // A group that has no name yet has members and runs all the same.
+            settings.name = Some(GroupId::random().to_string());
+        }
+        let days = settings.days.unwrap_or(DEFAULT_DAYS);
+        let keep = settings.keep;
+        let transition = self.try_settings(id, settings)?;
+        let GroupTransition { before, after, id, now_ms, .. } = &transition;
+
+        let stored = changes::stored(after, *id)?;
+        let members = after.members(*id);
+        let mut group = view::group(after, *id, stored, &members);
+        group.keep = keep.map_or(group.keep, |keep| keep.applied_to(group.keep));
+        let zone = group.group.zone.clone();
+        let policy = RetentionPolicy { group: Some(*id), rule: group.keep, zone: zone.clone() };
+
+        let mut effect = transition.effect();
+        effect.unchanged &= group.keep == rule_of(before, *id);
+
+        Ok(api::GroupPreview {
+            members: view::members(before, &members),
+            total: members.len(),
+            moved: view::previewed_moves(&effect.moves, &stored.name),
+            copy_loss: Some(losses::between(before, after)),
+            runs: view::runs(stored, *now_ms, days, MAX_PREVIEWED_RUNS),
+            zone,
+            retention: effects::under_policy(before, &members, &policy, *now_ms),
+            group,
+            effect,
+        })
+    }
+
+    pub async fn create_group(&self, settings: GroupSettings) -> Result<api::SavedGroup, Status> {
+        self.save_settings(None, settings).await
+    }
+
+    pub async fn edit_group(
+        &self,
+        group: &str,
+        settings: GroupSettings,
+    ) -> Result<api::SavedGroup, Status> {
+        self.save_settings(Some(self.visible_group(group)?), settings).await
+    }
+
+    pub async fn pause_group(
+        &self,
+        group: &str,
+        request: api::PauseRequest,
+    ) -> Result<api::SavedGroup, Status> {
+        let id = self.visible_group(group)?;
+        let state = self.read(State::clone);
+        let change = changes::pause(&state, id, request.paused, &self.caller.name, self.now())?;
+
+        self.save(GroupTransition::new(state, change, self.now())?, None).await
+    }
+
+    /// Deletes all recovery points of its VMs if that is asked for, or nothing if one has to stay.
+    pub async fn delete_group(
+        &self,
+        group: &str,
+        request: api::DeleteGroupRequest,
+    ) -> Result<api::DeletedGroup, Status> {
+        let id = self.visible_group(group)?;
+        let state = self.read(State::clone);
+        let name = &changes::stored(&state, id)?.name;
+
+        // A WAL archive goes with its base backups, and cannot be deleted before them.
+        let mut vms = state.with_logs(state.members(id));
+        vms.retain(|vm| vm.base_backups().is_none_or(|database| state.latest(&database).is_none()));
+        let points = || vms.iter().flat_map(|vm| state.points.of(vm));
+        let point_count = points().count();
+
+        match request.points {
+            _ if request.dry_run || point_count == 0 => {}
+            api::PointDisposal::Keep => {}
+            api::PointDisposal::Delete => {
+                self.leader.wait_for_locks().await;
+                let ids = Vec::from_iter(points().map(|point| point.id));
+                let why = format!("deleted with protection group {name:?}");
+                self.delete_listed_points(&ids, &why, true).await?;
+            }
+            api::PointDisposal::Unspecified => {
+                return Err(Status::failed_precondition(format!(
+                    "there are recovery points ({point_count}) of the VMs of protection group \
+                     {name:?}; send `points`: `keep` or `delete`"
+                )));
+            }
+        }
+
+        let change = Change::Group(Box::new(GroupChange::Delete { id }));
+        let transition = GroupTransition::new(self.read(State::clone), change, self.now())?;
+        let api::SavedGroup { group, copy_loss, effect, .. } = match request.dry_run {
+            true => transition.answer()?,
+            false => self.save(transition, None).await?,
+        };
+
+        let deletes_points = request.points == api::PointDisposal::Delete;
+        let points_deleted = if deletes_points { point_count } else { 0 };
+        let points_kept = point_count - points_deleted;
+        Ok(api::DeletedGroup { points_deleted, points_kept, copy_loss, group, effect })
+    }
+
+    /// The command that gives a group these settings, apart from its retention policy. Without an
+    /// id, the group is new.
+    pub(super) fn plan_settings(
+        &self,
+        state: &State,
+        id: Option<GroupId>,
+        settings: GroupSettings,
+    ) -> Result<Change, Status> {
+        let keys = settings.own_keys.map(|own| self.keys_of_group(own)).transpose()?;
+
+        match id {
+            Some(id) => changes::edit(state, id, settings, keys, self.now()),
+            None => changes::create(state, settings, keys, self.now()),
+        }
+    }
+
+    /// Makes a change of a group, without waiting for a state backup.
+    pub(super) async fn propose_group_change(&self, change: Change) -> Result<(), Status> {
+        if let Outcome::Group(id) = self.propose(change).await? {
+            let operator = &self.caller.name;
+            tracing::info!(operator, group = %id, "a protection group was changed");
+        }
+        Ok(())
+    }
+
+    /// The group of this name or id, if the caller may see it.
+    pub(super) fn visible_group(&self, group: &str) -> Result<GroupId, Status> {
+        self.read_copy(|state| group_named(state, group))
+    }
+
     fn keys_of_group(&self, own: bool) -> Result<GroupKeys, Status> {
         if !own {
             return Ok(GroupKeys::Shared);
@@ -40,132 +198,86 @@ impl OperatorService {
         Ok(GroupKeys::Own(id, Box::new(domain)))
     }
 
-    /// The group with the requested name or id.
-    pub fn find_group(&self, wanted: String) -> Result<(GroupId, rpc::Group), Status> {
-        self.read(|state| {
-            let id = names::group(state, &wanted).map_err(named)?;
-            let group = view::group(state, id);
-            group.map(|group| (id, group)).ok_or_else(|| named(NameError::UnknownGroup(wanted)))
-        })
+    fn try_settings(
+        &self,
+        id: Option<GroupId>,
+        settings: GroupSettings,
+    ) -> Result<GroupTransition, Status> {
+        let is_for_one_vm = !settings.only_for.is_empty();
+        if is_for_one_vm && id.is_none() {
+            return Err(status(&BAD_REQUEST, "`only_for` is for a member of an existing group"));
+        }
+        if is_for_one_vm && !settings.policy.prove.is_empty() {
+            let message = "test restores are set for the whole group; omit `only_for`";
+            return Err(status(&BAD_REQUEST, message));
+        }
+
+        let state = self.read(State::clone);
+        let change = self.plan_settings(&state, id, settings)?;
+        GroupTransition::new(state, change, self.now())
     }
 
-    pub async fn change_group(
+    async fn save_settings(
         &self,
-        request: rpc::ChangeGroupRequest,
-    ) -> Result<rpc::ChangeGroupReply, Status> {
-        let peer = self.caller.clone();
-        let (preview, days) = (request.preview, request.days);
-        let now_ms = self.leader.member().clock().unix_millis();
-        let own_keys = request.changes.as_ref().and_then(|changes| changes.own_keys);
-        let keys = own_keys.map(|own| self.keys_of_group(own)).transpose()?;
-        let before = self.read(State::clone);
-        let changes = request.changes.clone().unwrap_or_default();
-        let may_reduce_protection = changes.reduce_protection || request.delete;
-        let change = changes::plan(&before, request, keys, &peer.name, now_ms)?;
-        let mut after = before.clone();
-        let id = match after.apply(Command { at_ms: now_ms, change: change.clone() }) {
-            Outcome::Group(id) => id,
-            Outcome::Refused(refusal) => return Err(refused(&refusal)),
-            other => return Err(Status::internal(format!("the state answered {other:?}"))),
-        };
-        let mut retention = effects::of_group_change(&before, &after, id, now_ms);
-        if !preview {
-            check_lock_period(&before, id, &changes)?;
-            if !may_reduce_protection {
-                losses::check_moves(&before, &after, &changes.remove_vms)?;
-            }
-
-            self.propose(change).await?;
-            tracing::info!(operator = peer.name, group = %id, "a protection group was changed");
-            if effects::concerns_retention(&before, &after, id) {
-                retention = self.made_durable(retention).await;
-            }
+        id: Option<GroupId>,
+        settings: GroupSettings,
+    ) -> Result<api::SavedGroup, Status> {
+        if !settings.group.is_empty() || settings.days.is_some() {
+            return Err(status(&BAD_REQUEST, "`group` and `days` are for previews"));
         }
-        let until_ms = now_ms.saturating_add(u64::from(days).saturating_mul(DAY_MS));
-        let (shown, runs) = match after.groups.get(&id) {
-            Some(group) => (
-                view::group(&after, id),
-                timing::planned(group, now_ms, until_ms, MAX_PREVIEWED_RUNS),
-            ),
-            None => (view::group(&before, id), Vec::new()),
-        };
-        let holder = if after.groups.contains_key(&id) { &after } else { &before };
-        let points = holder.members(id).iter().map(|vm| holder.points.of(vm).count() as u64).sum();
-        Ok(rpc::ChangeGroupReply {
-            group: shown,
-            unchanged: before.groups == after.groups,
-            moves: moves(&before, &after),
-            runs: runs
-                .into_iter()
-                .map(|run| rpc::PlannedRun {
-                    at_unix_ms: run.at_ms,
-                    kind: wire::backup_kind(run.kind).into(),
-                })
-                .collect(),
-            points,
-            retention: Some(retention),
-            copy_loss: Some(losses::between(&before, &after)),
-        })
+        let transition = self.try_settings(id, settings.clone())?;
+        let GroupTransition { before, after, id, .. } = &transition;
+
+        let [old_lock_ms, lock_ms] =
+            [before, after].map(|state| state.groups.get(id).map_or(0, |group| group.lock_for_ms));
+        check_lock(lock_ms, settings.long_lock || lock_ms <= old_lock_ms)?;
+        if !settings.reduce_protection {
+            losses::check_moves(before, after, &settings.remove_vms)?;
+        }
+
+        self.save(transition, settings.keep).await
     }
 
-    pub async fn forget_vm(
+    /// Makes the change, sets the retention policy, and waits for a state backup if either of them
+    /// concerns retention.
+    async fn save(
         &self,
-        request: rpc::ForgetVmRequest,
-    ) -> Result<rpc::ForgetVmReply, Status> {
-        let wanted = request.vm;
-        // A former instance has left the list by itself, and its id must not forget the workload.
-        let passed_on = self.read(|state| {
-            let (key, vm) = state.vms.get_key_value(names::successor(state, &wanted)?)?;
-            let (name, successor) = (vm.name.clone(), Some(key.into()));
-            Some(rpc::ForgetVmReply { name, successor, ..Default::default() })
-        });
-        if let Some(reply) = passed_on {
-            return Ok(reply);
+        transition: GroupTransition,
+        keep: Option<RetentionChanges>,
+    ) -> Result<api::SavedGroup, Status> {
+        let GroupTransition { before, after, id, change, .. } = &transition;
+        let mut saved = transition.answer()?;
+        self.propose_group_change(change.clone()).await?;
+
+        let old_rule = saved.group.keep;
+        let new_rule = keep.map(|keep| keep.applied_to(old_rule)).filter(|rule| *rule != old_rule);
+        if let Some(rule) = new_rule {
+            let name = &saved.group.group.name;
+            saved.effect.retention = self.set_rule(*id, rule).await.map_err(|failure| {
+                let step = format!("the group {name:?} is saved, but not its retention policy");
+                during(&step, &failure)
+            })?;
+            saved.effect.unchanged = false;
+            saved.group.keep = rule;
         }
-        let (vm, name, points, successor) = self
-            .read(|state| {
-                let vm = names::vm_to_forget(state, &wanted)?;
-                let name = state.vms.get(&vm).map(|vm| vm.name.clone()).unwrap_or_default();
-                let points = state.points.of(&vm).count() as u64;
-                let successor = state.successor(&vm);
-                Ok((vm, name, points, successor))
-            })
-            .map_err(named)?;
-        self.read(|state| state.check_no_clone_follows(&vm)).map_err(|why| refused(&why))?;
-        let change = Change::ForgetVm { vm: vm.clone() };
-        let copy_loss = self.copy_loss(change.clone()).ok();
-        self.propose(change).await?;
-        tracing::info!(operator = self.caller.name, %vm, name, "a VM that is gone was forgotten");
-        let successor = successor.as_ref().map(Into::into);
-        Ok(rpc::ForgetVmReply { name, points, successor, copy_loss })
+        saved.expiring = saved.effect.retention.expiring.unwrap_or(0);
+
+        if new_rule.is_some() || effects::concerns_retention(before, after, *id) {
+            let reason = self.leader.await_durability().await;
+            saved.effect.retention.not_durable = effects::durability_warning(&reason);
+            saved.not_durable = (!reason.is_empty()).then_some(reason);
+        }
+        Ok(saved)
     }
 }
 
-/// Refuses to lengthen the locks of a group to an unusual time, unless that is accepted.
-fn check_lock_period(
-    state: &State,
-    id: GroupId,
-    changes: &rpc::GroupChanges,
-) -> Result<(), Status> {
-    let old_ms = state.groups.get(&id).map_or(0, |group| group.lock_for_ms);
-    let new_ms = changes.lock_for_ms.unwrap_or(old_ms);
+/// Puts what was being done before the message of a failure.
+fn during(step: &str, failure: &Status) -> Status {
+    let message = format!("{step}: {}", failure.message());
+    let coded = detail(failure).and_then(|detail| Some((error_code::find(&detail.code)?, detail)));
 
-    Ok(check_lock(new_ms, changes.long_lock || new_ms <= old_ms)?)
-}
-
-/// VMs that are in different groups in the two states.
-fn moves(before: &State, after: &State) -> Vec<rpc::GroupMove> {
-    let (old, new) = (MembershipIndex::of(before), MembershipIndex::of(after));
-    let name = |group: Option<(GroupId, &Group)>| group.map_or("", |(_, g)| &g.name).to_owned();
-    let moved = after.vms.iter().filter_map(|(key, vm)| {
-        let (from, to) = (old.group_of(key, vm), new.group_of(key, vm));
-        let same = from.map(|(id, _)| id) == to.map(|(id, _)| id);
-        (!same && !key.is_log()).then(|| rpc::GroupMove {
-            vm: Some(key.into()),
-            name: vm.name.clone(),
-            from: name(from),
-            to: name(to),
-        })
-    });
-    moved.collect()
+    match coded {
+        Some((code, detail)) => detailed(code, ErrorDetail { message, ..detail }),
+        None => Status::new(failure.code(), message),
+    }
 }

@@ -5,21 +5,22 @@ pub(super) mod difference;
 mod groups;
 mod inventory;
 
-use outrider_api::alerts::SetReceiverRequest;
-use outrider_api::copy_loss::{check_losses, describe_losses, protection_warning};
-use outrider_api::settings::{
+use outrider_api as api;
+use outrider_api::{
     AppliedObject, AppliedSettings, ApplySettingsRequest, CopyPolicyDefinition, FabricSettings,
-    ReceiverDefinition, SettingsAction, TargetDefinition,
+    ReceiverDefinition, SetReceiverRequest, SettingsAction, TargetDefinition, check_losses,
+    describe_losses, protection_warning,
 };
 use outrider_control::protection;
-use outrider_proto::model::vm_key;
-use outrider_proto::rpc;
+use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
+use outrider_settings::target::CopyPolicyChanges;
 use outrider_state::State;
 use serde::Serialize;
 use tonic::Status;
 
 use super::OperatorService;
+use super::retention::effects;
 use crate::settings::export;
 use crate::spellings;
 
@@ -30,10 +31,12 @@ struct Application<'s> {
     /// A dry run that only looks for losses, and so tests no target.
     is_survey: bool,
     long_lock: bool,
+    /// Whether a group has changed in a way that concerns retention.
+    needs_state_backup: bool,
     /// What the document takes away, as sentences.
     losses: Vec<String>,
     /// The copies that stop, unless a policy of the document continues them.
-    stopped_copies: Vec<rpc::StoppedCopy>,
+    stopped_copies: Vec<api::StoppedCopy>,
     /// The settings before it.
     current: FabricSettings,
     /// In a dry run, the state with the groups that were previewed so far.
@@ -63,6 +66,7 @@ impl OperatorService {
             dry_run: dry_run || is_survey,
             is_survey,
             long_lock,
+            needs_state_backup: false,
             losses: Vec::new(),
             stopped_copies: Vec::new(),
             current: current.clone(),
@@ -75,10 +79,18 @@ impl OperatorService {
         }
 
         let run = Box::pin(application(false).run(settings, &initial)).await;
+
+        // One state backup serves all groups.
+        let mut not_durable = None;
+        if run.needs_state_backup && !dry_run {
+            not_durable = effects::durability_warning(&self.leader.await_durability().await);
+        }
+
         Ok(AppliedSettings {
             reduces_protection: !run.losses.is_empty(),
             dry_run,
             objects: run.done,
+            not_durable,
         })
     }
 }
@@ -179,14 +191,8 @@ impl Application<'_> {
         };
         // The document comes from other machines, on which the folder was mounted.
         let allow_local = Some(settings.allow_local);
-        let request = rpc::ChangeTargetRequest {
-            target: name,
-            url,
-            changes: Some(rpc::TargetChanges { allow_local, ..settings.into() }),
-            dry_run: self.dry_run,
-            remove: false,
-        };
-        match self.service.change_target(request).await {
+        let request = api::NewTarget { name, url, settings, dry_run: self.dry_run };
+        match self.service.set_target(request, allow_local).await {
             Err(error) if action == SettingsAction::Create => Err(Status::failed_precondition(
                 format!("add it with `{add}`, and apply the settings again: {}", error.message()),
             )),
@@ -230,19 +236,16 @@ impl Application<'_> {
             }
             return if group.is_empty() { Ok(()) } else { has_group.map(drop) };
         }
-        let keep = self.planned.offsite.find_policy(&name).map(|(.., policy)| policy.settings.keep);
-        let request = rpc::ChangeCopyPolicyRequest {
-            policy: name,
-            target: if action == SettingsAction::Create { target } else { String::new() },
-            // The losses of the whole document have been accepted.
-            changes: Some(rpc::CopyPolicyChanges {
-                reduce_protection: true,
-                ..settings.into_request(keep.unwrap_or_default())
-            }),
-            dry_run: self.dry_run,
-            ..Default::default()
+
+        // The losses of the whole document have been accepted.
+        let settings = CopyPolicyChanges { reduce_protection: true, ..settings };
+        let dry_run = self.dry_run;
+        let reply = if action == SettingsAction::Create {
+            let request = api::NewCopyPolicy { name, target, group, settings, dry_run };
+            self.service.add_copy_policy(request).await?
+        } else {
+            self.service.edit_copy_policy(&name, settings, dry_run).await?
         };
-        let reply = self.service.change_copy_policy(request).await?;
         self.warn_of_losses(
             (reply.expiring, "off-site copies"),
             reply.copy_loss.unwrap_or_default(),
@@ -301,6 +304,7 @@ impl Application<'_> {
             changes,
             warnings: Vec::new(),
             error: None,
+            option: None,
         });
         if is_repeated {
             Err(Status::invalid_argument("the settings have it twice; remove one"))
@@ -311,6 +315,7 @@ impl Application<'_> {
 
     fn end(&mut self, result: Result<(), Status>) {
         if let Some(object) = self.done.last_mut() {
+            object.option = result.as_ref().err().and_then(api::settling_key);
             object.error = result.err().map(|error| error.message().to_owned());
         }
     }
@@ -329,7 +334,7 @@ impl Application<'_> {
         }
     }
 
-    fn warn_of_losses(&mut self, (expiring, what): (u64, &str), loss: rpc::CopyLoss) {
+    fn warn_of_losses(&mut self, (expiring, what): (u64, &str), loss: api::CopyLoss) {
         if expiring > 0 {
             self.lose(format!("{expiring} {what} expire"));
         }
@@ -345,7 +350,7 @@ impl Application<'_> {
     fn count_stopped_copies(&mut self, policies: &[CopyPolicyDefinition]) {
         let mut vms = std::mem::take(&mut self.stopped_copies);
         vms.retain(|copy| {
-            let key = vm_key("StoppedCopy", copy.vm.as_ref()).ok();
+            let key = copy.vm.parse::<VmKey>().ok();
             let group = key.and_then(|key| self.planned.group_of(&key)).map(|(_, it)| &it.name);
 
             !policies.iter().any(|policy| {
@@ -355,7 +360,7 @@ impl Application<'_> {
             })
         });
 
-        self.losses.extend(describe_losses(&rpc::CopyLoss { vms, ..Default::default() }));
+        self.losses.extend(describe_losses(&api::CopyLoss { vms, ..Default::default() }));
     }
 
     /// Compares the whole document, because a later object may give back what an earlier one took.

@@ -19,20 +19,14 @@ pub enum ConsistencyLevel {
     Crash,
 }
 
-impl ConsistencyLevel {
-    pub(super) fn of(number: i32) -> Option<Self> {
-        Self::value_variants().iter().copied().find(|level| i32::from(*level) == number)
-    }
-}
-
-impl From<ConsistencyLevel> for i32 {
+impl From<ConsistencyLevel> for rpc::Consistency {
     fn from(level: ConsistencyLevel) -> Self {
-        Self::from(match level {
-            ConsistencyLevel::Application => rpc::Consistency::Application,
-            ConsistencyLevel::FileSystem => rpc::Consistency::FileSystem,
-            ConsistencyLevel::SavedState => rpc::Consistency::SavedState,
-            ConsistencyLevel::Crash => rpc::Consistency::Crash,
-        })
+        match level {
+            ConsistencyLevel::Application => Self::Application,
+            ConsistencyLevel::FileSystem => Self::FileSystem,
+            ConsistencyLevel::SavedState => Self::SavedState,
+            ConsistencyLevel::Crash => Self::Crash,
+        }
     }
 }
 
@@ -60,15 +54,18 @@ pub enum CheckpointMode {
 
 /// Whether a test restore boots the VM, or only restores its disks and its definition.
 #[allow(missing_docs, reason = "clap would list each value on a line of its own")]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum TestRestoreMode {
+    #[default]
     Boot,
     Disks,
 }
 
 impl TestRestoreMode {
-    /// From the flag of the gRPC messages.
+    /// The mode that does not boot the VM if `disks_only`.
     #[must_use]
     pub fn from_disks_only(disks_only: bool) -> Self {
         if disks_only { Self::Disks } else { Self::Boot }

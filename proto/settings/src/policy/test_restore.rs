@@ -1,7 +1,6 @@
 //! Scheduled test restores of a group's VMs.
 
 use clap::Args;
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -12,7 +11,7 @@ use crate::value::{millis, set};
 const DEFAULT_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
 
 /// How often and where the VMs are restored as a test.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TestRestorePolicy {
     /// Longest time between two test restores of a VM.
     pub every_ms: u64,
@@ -26,15 +25,15 @@ pub struct TestRestorePolicy {
     pub how: TestRestoreMode,
 }
 
-impl From<&rpc::ProofRule> for TestRestorePolicy {
-    fn from(rule: &rpc::ProofRule) -> Self {
-        let rpc::ProofRule { every_ms, host, folder, disks_only, .. } = rule.clone();
+/// No test restores.
+impl Default for TestRestorePolicy {
+    fn default() -> Self {
         Self {
-            every_ms,
-            after_backup: rule.after_backup(),
-            host,
-            folder,
-            how: TestRestoreMode::from_disks_only(disks_only),
+            every_ms: 0,
+            after_backup: false,
+            host: String::new(),
+            folder: String::new(),
+            how: TestRestoreMode::Boot,
         }
     }
 }
@@ -84,19 +83,19 @@ impl TestRestoreChanges {
         *self == Self::default()
     }
 
-    pub(super) fn applied_to(self, rule: Option<rpc::ProofRule>) -> Option<rpc::ProofRule> {
-        if self.is_empty() {
-            return rule;
+    /// The test restores with these changes. `None`: there are none.
+    #[must_use]
+    pub fn applied_to(self, policy: Option<TestRestorePolicy>) -> Option<TestRestorePolicy> {
+        let mut policy = policy.unwrap_or_default();
+        set(&mut policy.every_ms, self.every_ms);
+        set(&mut policy.after_backup, self.after_backup);
+        set(&mut policy.host, self.host);
+        set(&mut policy.folder, self.folder);
+        set(&mut policy.how, self.how);
+
+        if self.after_backup == Some(true) && policy.every_ms == 0 {
+            policy.every_ms = DEFAULT_INTERVAL_MS;
         }
-        let mut rule = rule.unwrap_or_default();
-        set(&mut rule.every_ms, self.every_ms);
-        set(&mut rule.after_backup, self.after_backup.map(Some));
-        if self.after_backup == Some(true) && rule.every_ms == 0 {
-            rule.every_ms = DEFAULT_INTERVAL_MS;
-        }
-        set(&mut rule.host, self.host);
-        set(&mut rule.folder, self.folder);
-        set(&mut rule.disks_only, self.how.map(|how| how == TestRestoreMode::Disks));
-        Some(rule)
+        (policy.every_ms > 0).then_some(policy)
     }
 }

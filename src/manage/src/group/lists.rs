@@ -1,6 +1,6 @@
 //! Checks the entries that an edit drops from the lists of a group.
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_settings::value::period;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::ListEdit;
@@ -14,8 +14,8 @@ pub(super) struct Consent {
 
 /// `new` is the group as the coordinators preview it, so both are in the stored spelling.
 pub(super) fn accept_dropped(
-    old: &rpc::Group,
-    new: &rpc::Group,
+    old: &api::Group,
+    new: &api::Group,
     consent: Consent,
 ) -> Result<(), CommandError> {
     // A dropped pattern leaves VMs unprotected, now or later, and one option accepts both.
@@ -48,11 +48,11 @@ pub(super) fn accept_dropped(
     edits.into_iter().try_for_each(|edit| edit.accept("--replace", consent.replace))
 }
 
-fn patterns(group: &rpc::Group) -> [(&'static str, &[String]); 6] {
+fn patterns(group: &api::Group) -> [(&'static str, &[String]); 6] {
     [
         ("--match", &group.name_patterns),
         ("--host", &group.host_patterns),
-        ("--cluster", &group.realm_patterns),
+        ("--cluster", &group.cluster_patterns),
         ("--label", &group.label_patterns),
         ("--folder", &group.folder_patterns),
         ("--cluster-group", &group.cluster_group_patterns),
@@ -65,12 +65,12 @@ fn kind_of_rule(rule: &str) -> &str {
 }
 
 /// The rules of the group's calendar, or its interval as a rule.
-fn rules(group: &rpc::Group) -> Vec<String> {
+fn rules(group: &api::Group) -> Vec<String> {
     if let Some(schedule) = &group.schedule {
         return schedule.rules.clone();
     }
 
-    match group.policy.as_ref().map_or(0, |policy| policy.every_ms) {
+    match group.policy.every_ms {
         0 => Vec::new(),
         every_ms => vec![format!("every {}", period(every_ms))],
     }

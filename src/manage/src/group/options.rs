@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::BackupPolicy;
 use outrider_terminal::CommandError;
 
 #[derive(Debug, Args)]
@@ -19,13 +20,12 @@ pub(crate) struct GroupOptions {
 }
 
 impl GroupOptions {
-    /// `group`: the group as it is; `None` for a new one. `policy`: the one that is to be changed.
-    pub(super) fn into_changes(
+    /// `group`: the group as it is; `None` for a new one.
+    pub(super) fn into_settings(
         mut self,
-        group: Option<&rpc::Group>,
-        policy: Option<rpc::Policy>,
-    ) -> Result<rpc::GroupChanges, CommandError> {
-        self.check_test_restores(policy.as_ref())?;
+        group: Option<&api::Group>,
+    ) -> Result<GroupSettings, CommandError> {
+        self.check_test_restores(group.map(|group| &group.policy))?;
 
         if self.settings.schedule.zone.is_none() && self.needs_zone(group) {
             self.settings.schedule.zone = TimeZone::system().iana_name().map(str::to_owned);
@@ -35,7 +35,7 @@ impl GroupOptions {
                 (!every.is_zero()).then(|| format!("every {}", humantime::format_duration(every)));
             self.settings.schedule.rules = Some(vec![rule.unwrap_or_default()]);
         }
-        Ok(self.settings.into_changes(policy))
+        Ok(self.settings)
     }
 
     /// Checks that the options can apply to one VM of a group alone.
@@ -53,11 +53,11 @@ impl GroupOptions {
     }
 
     /// Refuses details of test restores that would never run.
-    fn check_test_restores(&self, policy: Option<&rpc::Policy>) -> Result<(), CommandError> {
+    fn check_test_restores(&self, policy: Option<&BackupPolicy>) -> Result<(), CommandError> {
         let changes = &self.settings.policy.prove;
         let has_details =
             changes.host.is_some() || changes.folder.is_some() || changes.how.is_some();
-        let every_ms = changes.every_ms.or_else(|| Some(policy?.proof.as_ref()?.every_ms));
+        let every_ms = changes.every_ms.or_else(|| Some(policy?.prove.as_ref()?.every_ms));
         if has_details && changes.after_backup != Some(true) && every_ms.unwrap_or(0) == 0 {
             return Err(CommandError::usage("the group makes no test restores").hint(
                 "Set how often with --test-restore-every, for example --test-restore-every 30d.",
@@ -68,7 +68,7 @@ impl GroupOptions {
 
     /// Whether the group gets this machine's time zone. The zone also decides where the days of
     /// retention begin, so an existing group gets it only with its first local times.
-    fn needs_zone(&self, group: Option<&rpc::Group>) -> bool {
+    fn needs_zone(&self, group: Option<&api::Group>) -> bool {
         let schedule = &self.settings.schedule;
         let lists = [&schedule.hours, &schedule.blackouts, &schedule.first_full_hours];
         let is_local = lists.into_iter().flatten().flatten().any(|text| !text.is_empty())

@@ -1,18 +1,18 @@
 //! `outrider group retention`
 
-use std::collections::{BTreeSet, HashMap};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::retention::{GroupRetentionList, RetentionChange, RetentionPreview};
-use outrider_api::text;
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_settings::retention::{RetentionChanges, RetentionRule};
 use outrider_terminal::{CommandError, CommandResult, output};
 
-use super::effect;
+use super::{effect, not_empty};
 use crate::connect::Connection;
+
+/// Recovery points in one answer.
+const PAGE_POINTS: usize = 1_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -69,188 +69,165 @@ pub(crate) struct KeepArgs {
 }
 
 impl KeepArgs {
-    pub(super) fn is_given(&self) -> bool {
-        self.keep_all || !self.changes.is_empty()
-    }
-
-    /// The new rule of a group, if the options change it.
-    pub(super) async fn change_of(
-        &self,
-        operator: &Operator,
-        group_id: &str,
-    ) -> Result<Option<rpc::RetentionRule>, CommandError> {
-        let mut rules = operator.retention_rules().await?.into_iter();
-        let now = rules.find(|group| group.group_id == group_id).and_then(|group| group.rule);
-        Ok(self.rule(now)?.filter(|rule| *rule != now.unwrap_or_default()))
+    /// `None` if no option was given.
+    pub(super) fn changes(&self) -> Option<RetentionChanges> {
+        (self.keep_all || !self.changes.is_empty()).then_some(self.changes)
     }
 
     /// Applies the options to the rule `now`. `None` if no option was given.
-    pub(super) fn rule(
-        &self,
-        now: Option<rpc::RetentionRule>,
-    ) -> Result<Option<rpc::RetentionRule>, CommandError> {
-        let rule = self.changes.applied_to(now.unwrap_or_default().into());
-        if rule.keeps_all() && !self.changes.is_empty() {
+    pub(super) fn rule(&self, now: RetentionRule) -> Result<Option<RetentionRule>, CommandError> {
+        let rule = self.changes().map(|changes| changes.applied_to(now));
+
+        if rule.is_some_and(RetentionRule::keeps_all) && !self.keep_all {
             return Err(CommandError::usage("this retention policy would keep nothing")
                 .hint("Give at least one number above 0, or --keep-all to keep every point."));
         }
-        Ok(self.is_given().then(|| rule.into()))
+        Ok(rule)
+    }
+
+    /// Checks the options against the rule of a group, or against all rules if it is empty.
+    async fn check(&self, operator: &Operator, group: &str) -> Result<(), CommandError> {
+        // Only zeros can empty a rule.
+        if self.rule(RetentionRule::default()).is_ok() {
+            return Ok(());
+        }
+
+        let rules = operator.retention_rules().await?;
+        let name = crate::show::spelling(group, rules.iter().map(|rule| &rule.name))?;
+        for rule in &rules {
+            if group.is_empty() || rule.name == name || rule.group_id == group {
+                self.rule(rule.keep)?;
+            }
+        }
+        Ok(())
     }
 }
 
 pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Set { group, keep, dry_run: true, connection } => {
-            let show =
-                Command::Show { vm: None, group: Some(group), expiring: false, keep, connection };
-            return Box::pin(run(show, json)).await;
+            let request = api::RetentionPreviewRequest { group, ..Default::default() };
+            show(&connection.open()?, request, &keep, json).await?;
         }
         Command::Show { vm, group, expiring, keep, connection } => {
-            let request = rpc::ExplainRetentionRequest {
-                point_id: String::new(),
+            let request = api::RetentionPreviewRequest {
                 vm: vm.unwrap_or_default(),
                 group: group.unwrap_or_default(),
-                rule: None,
+                list: if expiring { api::ListedPoints::Expiring } else { api::ListedPoints::All },
+                ..Default::default()
             };
-            let mut points = preview(&connection.open()?, request, &keep).await?;
-            let gone = points.iter().filter(|point| point.state == "expires").count();
-            let all = points.len();
-            points.retain(|point| !expiring || point.state == "expires");
-            if json {
-                output::result(true, &RetentionPreview::new(&points));
-                return Ok(ExitCode::SUCCESS);
-            }
-            print(&points);
-            eprintln!("{gone} of {all} recovery points expire");
+            show(&connection.open()?, request, &keep, json).await?;
         }
         Command::Set { group, keep, connection, .. } => {
             let operator = connection.open()?;
-            let group = set(&operator, &group, &keep).await?.ok_or_else(|| {
+            let changes = keep.changes().ok_or_else(|| {
                 CommandError::usage("no number is given")
                     .hint("For example --keep-daily 14, or --keep-all.")
             })?;
-            changed(&group, json);
+            keep.check(&operator, not_empty(&group)?).await?;
+
+            let call = api::retention_calls::change().of(&group);
+            changed(&operator.call(call, &changes).await?, json);
         }
         Command::Accept { group, vm, connection } => {
-            let request = rpc::AcceptRetentionRequest { group, vm: vm.unwrap_or_default() };
-            changed(&connection.open()?.accept_retention(request).await?, json);
+            let call = api::retention_calls::accept().of(not_empty(&group)?);
+            let request = api::AcceptRetentionRequest { vm: vm.unwrap_or_default() };
+            changed(&connection.open()?.call(call, &request).await?, json);
         }
         Command::List(connection) => {
             let groups = connection.open()?.retention_rules().await?;
             if json {
-                output::result(true, &GroupRetentionList { groups: outrider_api::list(&groups) });
+                output::result(true, &api::GroupRetentionList { groups });
                 return Ok(ExitCode::SUCCESS);
             }
-            let rows = groups.into_iter().map(|g| {
-                let keeps = describe(g.rule);
-                [g.group_name, keeps, g.group_id]
-            });
+            let rows = groups.into_iter().map(|it| [it.name, it.keep.to_string(), it.group_id]);
             println!("{}", output::table(["group", "keeps", "id"], rows.collect()));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The points that `request` asks for, as they would be after `set` with these options for their groups.
-async fn preview(
+/// Prints the points that `request` asks for, as they would be after `set` with these options for
+/// their groups.
+async fn show(
     operator: &Operator,
-    request: rpc::ExplainRetentionRequest,
+    mut request: api::RetentionPreviewRequest,
     keep: &KeepArgs,
-) -> Result<Vec<rpc::KeptPoint>, CommandError> {
-    let points = operator.explain_retention(request.clone()).await?.points;
-    if !keep.is_given() {
-        return Ok(points);
+    json: bool,
+) -> Result<(), CommandError> {
+    if request.vm.is_empty() {
+        keep.check(operator, &request.group).await?;
+    } else if keep.rule(RetentionRule::default()).is_err() {
+        for vm in operator.vms(&request.vm).await? {
+            keep.check(operator, &vm.group_id).await?;
+        }
     }
-    let vm = |kept: &rpc::KeptPoint| text::vm_key(kept.point.as_ref().and_then(|p| p.vm.as_ref()));
-    let mut group_of = HashMap::new();
-    for group in operator.groups().await? {
-        group_of
-            .extend(group.vms.iter().map(|vm| (text::vm_key(Some(vm)), group.group_id.clone())));
+
+    request.keep = keep.changes();
+    request.limit = Some(PAGE_POINTS);
+    let mut preview = api::RetentionPreview::default();
+    loop {
+        preview.append(operator.call(api::retention_calls::preview(), &request).await?);
+        if preview.next_vm.is_empty() {
+            break;
+        }
+        request.from_vm.clone_from(&preview.next_vm);
     }
-    let rules = operator.retention_rules().await?;
-    let groups: BTreeSet<_> = points.iter().map(|kept| group_of.get(&vm(kept))).collect();
-    let id = |kept: &rpc::KeptPoint| kept.point.as_ref().map(|point| point.point_id.clone());
-    let mut judged = HashMap::new();
-    for group in groups {
-        let now = rules.iter().find(|rule| Some(&rule.group_id) == group);
-        let request = rpc::ExplainRetentionRequest {
-            group: group.cloned().unwrap_or_default(),
-            rule: keep.rule(now.and_then(|now| now.rule))?,
-            ..request.clone()
-        };
-        // For VMs without a group the request covers other VMs, too.
-        let answer = operator.explain_retention(request).await?.points.into_iter();
-        let own = answer.filter(|kept| group_of.get(&vm(kept)) == group);
-        judged.extend(own.map(|kept| (id(&kept), kept)));
+
+    if json {
+        output::result(true, &preview);
+    } else {
+        print(&preview.points);
+        eprintln!("{} of {} recovery points expire", preview.expiring, preview.total);
     }
-    Ok(points.iter().filter_map(|kept| judged.remove(&id(kept))).collect())
+    Ok(())
 }
 
+/// Says how many points of a group's present members a new rule would let expire.
 pub(super) async fn count_expiring(
     operator: &Operator,
     group: String,
-    rule: Option<rpc::RetentionRule>,
+    rule: RetentionRule,
 ) -> Result<(), CommandError> {
-    let request = rpc::ExplainRetentionRequest { group, ..Default::default() };
-    let before = operator.explain_retention(request.clone()).await?.points;
-    let after =
-        operator.explain_retention(rpc::ExplainRetentionRequest { rule, ..request }).await?.points;
-    let [due, gone] = [&before, &after].map(|points| {
-        let expiring = points.iter().filter(|it| it.state == "expires");
-        BTreeSet::from_iter(expiring.filter_map(|it| Some(&it.point.as_ref()?.point_id)))
-    });
-    let caused = gone.difference(&due).count();
-    eprintln!("{caused} of {} recovery points would expire because of this change", after.len());
-    let already_due = (gone.len() - caused) as u64;
-    effect::print(Some(&rpc::RetentionEffect { already_due, ..Default::default() }));
+    let keep = Some(rule.into());
+    let list = api::ListedPoints::None;
+    let request = api::RetentionPreviewRequest { group, keep, list, ..Default::default() };
+    let api::RetentionPreview { expiring, already_due, total, .. } =
+        operator.call(api::retention_calls::preview(), &request).await?;
+
+    let caused = expiring - already_due;
+    eprintln!("{caused} of {total} recovery points would expire because of this change");
+    let already_due = Some(already_due as u64);
+    effect::print(&api::RetentionEffect { already_due, ..Default::default() });
     Ok(())
 }
 
 /// Shows a group's rule, and what its change does to the recovery points.
-fn changed(group: &rpc::GroupRetention, json: bool) {
-    let effect = group.effect.as_ref();
+fn changed(change: &api::RetentionChange, json: bool) {
     if json {
-        output::result(true, &RetentionChange::from(group));
-        return;
+        return output::result(true, change);
     }
-    println!("{}  keeps {}", group.group_name, describe(group.rule));
-    if effect.is_some_and(|effect| effect.expiring == 0) {
+
+    println!("{}  keeps {}", change.group.name, change.group.keep);
+    if change.effect.expiring == Some(0) {
         eprintln!("0 recovery points expire now");
     }
-    effect::print(effect);
-}
-
-/// Changes a group's rule according to the given options. Returns `None` if no option was given.
-async fn set(
-    operator: &Operator,
-    group: &str,
-    keep: &KeepArgs,
-) -> Result<Option<rpc::GroupRetention>, CommandError> {
-    let rules = operator.retention_rules().await?;
-    let name = crate::show::spelling(group, rules.iter().map(|rule| &rule.group_name))?;
-    let now = rules.into_iter().find(|g| g.group_name == name || g.group_id == group);
-    let Some(rule) = keep.rule(now.and_then(|g| g.rule))? else { return Ok(None) };
-    let request = rpc::SetRetentionRequest { group: group.to_owned(), rule: Some(rule) };
-    Ok(Some(operator.set_retention(request).await?))
-}
-
-pub(super) fn describe(rule: Option<rpc::RetentionRule>) -> String {
-    RetentionRule::from(rule.unwrap_or_default()).to_string()
+    effect::print(&change.effect);
 }
 
 /// A table of points with their states.
-pub fn print(points: &[rpc::KeptPoint]) {
+pub fn print(points: &[api::RetainedPoint]) {
     let rows = points.iter().map(|kept| {
-        let point = kept.point.clone().unwrap_or_default();
-        let until = match kept.state.as_str() {
-            "deleted" => {
+        let point = &kept.point;
+        let until = match kept.state {
+            api::RetentionState::Deleted => {
                 format!(", can come back until {}", output::time(kept.removed_after_unix_ms))
             }
             _ => String::new(),
         };
         [
-            point.point_id,
-            point.vm_name,
+            point.point_id.clone(),
+            point.vm_name.clone(),
             output::time(point.taken_unix_ms),
             format!("{}{until}", kept.state),
             kept.reasons.join("; "),
@@ -265,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_rule_of_zeros_is_refused_and_only_keep_all_keeps_everything() {
-        let now = Some(rpc::RetentionRule { last: 5, ..Default::default() });
+        let now = RetentionRule { last: 5, ..Default::default() };
         let rule = |last, keep_all| {
             KeepArgs { changes: RetentionChanges { last, ..Default::default() }, keep_all }
                 .rule(now)
@@ -273,6 +250,6 @@ mod tests {
         };
         assert_eq!(rule(None, false), Some(None));
         assert_eq!(rule(Some(0), false), None);
-        assert_eq!(rule(None, true), Some(Some(rpc::RetentionRule::default())));
+        assert_eq!(rule(None, true), Some(Some(RetentionRule::default())));
     }
 }

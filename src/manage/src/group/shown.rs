@@ -1,61 +1,68 @@
 //! Formats groups, their members and their runs as tables and JSON.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use outrider_api::copy_loss::CopyLoss;
-use outrider_api::groups::workloads;
-use outrider_api::groups::{Group, GroupMove, PlannedRun};
-use outrider_api::retention::RetentionEffect;
-use outrider_api::text;
+use outrider_api as api;
 use outrider_proto::quantity::{duration_words, rate_words};
-use outrider_proto::rpc;
-use outrider_settings::objectives::RecoveryObjectives;
 use outrider_terminal::output;
 use serde::Serialize;
 
 /// Maximum number of runs in a printed preview; JSON has all.
 const MAX_PRINTED_RUNS: usize = 40;
 
+/// What a command prints about a change of a group.
 #[derive(Serialize)]
-struct GroupOutput {
-    group: Group,
-    moved: Vec<GroupMove>,
-    copy_loss: Option<CopyLoss>,
+struct GroupOutput<'a> {
+    group: &'a api::Group,
+    moved: &'a [api::GroupMove],
+    copy_loss: Option<&'a api::CopyLoss>,
     #[serde(skip_serializing_if = "Option::is_none")]
     changed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    runs: Option<Vec<PlannedRun>>,
+    runs: Option<&'a [api::PlannedRun]>,
     #[serde(flatten)]
-    effect: RetentionEffect,
+    effect: &'a api::RetentionEffect,
 }
 
-impl GroupOutput {
-    fn new(group: &rpc::Group, reply: &rpc::ChangeGroupReply) -> Self {
-        let (moved, effect) = (outrider_api::list(&reply.moves), reply.retention.as_ref().into());
-        let copy_loss = reply.copy_loss.as_ref().map(Into::into);
-        Self { group: group.into(), moved, copy_loss, changed: None, runs: None, effect }
+impl<'a> GroupOutput<'a> {
+    fn new(
+        group: &'a api::Group,
+        copy_loss: Option<&'a api::CopyLoss>,
+        effect: &'a api::GroupChangeEffect,
+    ) -> Self {
+        let api::GroupChangeEffect { moves, retention, .. } = effect;
+
+        Self { group, moved: moves, copy_loss, changed: None, runs: None, effect: retention }
     }
+}
+
+pub(super) fn saved(saved: &api::SavedGroup, json: bool) {
+    changed(&saved.group.group, saved.copy_loss.as_ref(), &saved.effect, json);
 }
 
 /// Shows the changed group, and the VMs that moved to another group as a result.
-pub(super) fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
-    let Some(group) = &reply.group else { return };
+pub(super) fn changed(
+    group: &api::Group,
+    copy_loss: Option<&api::CopyLoss>,
+    effect: &api::GroupChangeEffect,
+    json: bool,
+) {
     if json {
-        output::result(
-            true,
-            &GroupOutput { changed: Some(!reply.unchanged), ..GroupOutput::new(group, reply) },
-        );
-        return;
+        let changed = Some(!effect.unchanged);
+        let result = GroupOutput { changed, ..GroupOutput::new(group, copy_loss, effect) };
+        return output::result(true, &result);
     }
+
     println!("{}  {}", group.group_id, group.name);
-    for vm in reply.moves.iter().filter(|vm| !vm.from.is_empty()) {
+    for vm in effect.moves.iter().filter(|vm| !vm.from.is_empty()) {
         eprintln!("{}", moved(vm));
     }
-    super::effect::print(reply.retention.as_ref());
+    super::effect::print(&effect.retention);
 }
 
 /// Shows the schedule with its time zone, and the next run.
-pub(super) fn runs(group: &rpc::Group) {
+pub(super) fn runs(group: &api::Group) {
     let next = match (group.paused_by.as_str(), group.next_run_unix_ms) {
         ("", 0) => String::new(),
         ("", next_ms) => format!("; its next run is at {}", output::time(next_ms)),
@@ -64,21 +71,22 @@ pub(super) fn runs(group: &rpc::Group) {
     eprintln!("it runs {}{next}", schedule(group));
 }
 
-pub(super) fn planned_deletion(reply: &rpc::ChangeGroupReply, json: bool) {
-    let Some(group) = &reply.group else { return };
+pub(super) fn planned_deletion(plan: &api::DeletedGroup, json: bool) {
     if json {
-        return output::result(true, &GroupOutput::new(group, reply));
+        let result = GroupOutput::new(&plan.group.group, plan.copy_loss.as_ref(), &plan.effect);
+        return output::result(true, &result);
     }
-    for vm in &reply.moves {
+
+    for vm in &plan.effect.moves {
         match vm.to.as_str() {
             "" => println!("{:?} would be in no group", vm.name),
             to => println!("{:?} would move to group {to:?}", vm.name),
         }
     }
-    eprintln!("nothing was changed; its VMs have {} recovery points", reply.points);
+    eprintln!("nothing was changed; its VMs have {} recovery points", plan.points_kept);
 }
 
-pub(super) fn list(groups: &[rpc::Group]) {
+pub(super) fn list(groups: &[api::Group]) {
     let rows = groups.iter().map(|g| {
         let next = match g.paused_by.as_str() {
             "" => output::time(g.next_run_unix_ms),
@@ -86,7 +94,7 @@ pub(super) fn list(groups: &[rpc::Group]) {
         };
         [
             g.name.clone(),
-            workloads(&g.vms).count().to_string(),
+            g.workloads.len().to_string(),
             output::or_dash(&patterns(g)),
             schedule(g),
             next,
@@ -99,11 +107,11 @@ pub(super) fn list(groups: &[rpc::Group]) {
 }
 
 /// The patterns that choose the group's VMs, in addition to names.
-fn patterns(g: &rpc::Group) -> String {
+fn patterns(g: &api::Group) -> String {
     let parts = [
         ("", &g.name_patterns),
         ("on ", &g.host_patterns),
-        ("in ", &g.realm_patterns),
+        ("in ", &g.cluster_patterns),
         ("with label ", &g.label_patterns),
         ("in folder ", &g.folder_patterns),
         ("in cluster group ", &g.cluster_group_patterns),
@@ -117,9 +125,9 @@ fn patterns(g: &rpc::Group) -> String {
 }
 
 /// Describes in words when a group runs.
-fn schedule(g: &rpc::Group) -> String {
+fn schedule(g: &api::Group) -> String {
     let Some(schedule) = &g.schedule else {
-        return match g.policy.as_ref().map_or(0, |p| p.every_ms) {
+        return match g.policy.every_ms {
             0 => "when asked".to_owned(),
             ms => format!("every {}", humantime::format_duration(Duration::from_millis(ms))),
         };
@@ -141,7 +149,7 @@ fn schedule(g: &rpc::Group) -> String {
 }
 
 /// Describes in a sentence how a VM changes its group.
-fn moved(m: &rpc::GroupMove) -> String {
+fn moved(m: &api::GroupMove) -> String {
     match (m.from.as_str(), m.to.as_str()) {
         ("", to) => format!("{} comes into group {to:?}", m.name),
         (from, "") => format!(
@@ -152,29 +160,29 @@ fn moved(m: &rpc::GroupMove) -> String {
     }
 }
 
-pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool) {
-    let Some(group) = &reply.group else { return };
-    if json {
-        output::result(
-            true,
-            &GroupOutput {
-                runs: Some(outrider_api::list(&reply.runs)),
-                ..GroupOutput::new(group, reply)
-            },
-        );
-        return;
-    }
-    let members = workloads(&group.vms).map(|key| {
-        let vm = vms.iter().find(|vm| vm.key.as_ref() == Some(key));
-        let moved = reply.moves.iter().find(|moved| moved.vm.as_ref() == Some(key));
+pub(super) fn preview_as_json(preview: &api::GroupPreview) {
+    let result =
+        GroupOutput::new(&preview.group.group, preview.copy_loss.as_ref(), &preview.effect);
+
+    output::result(true, &GroupOutput { runs: Some(&preview.runs), ..result });
+}
+
+pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
+    let api::GroupPreview { effect, runs, .. } = preview;
+    let group = &preview.group.group;
+
+    let vms_by_key: HashMap<_, _> = vms.iter().map(|vm| (&vm.vm, vm)).collect();
+    let former_groups: HashMap<_, _> = effect.moves.iter().map(|it| (&it.vm, &it.from)).collect();
+    let members = group.workloads.iter().map(|key| {
+        let vm = vms_by_key.get(key);
         [
             vm.map(|vm| vm.name.clone()).unwrap_or_default(),
             vm.map(|vm| output::or_dash(&vm.host)).unwrap_or_default(),
-            moved.map_or_else(|| "-".to_owned(), |moved| output::or_dash(&moved.from)),
-            text::vm_key(Some(key)),
+            former_groups.get(key).map_or_else(|| "-".to_owned(), |from| output::or_dash(from)),
+            key.clone(),
         ]
     });
-    match workloads(&group.vms).count() {
+    match group.workloads.len() {
         0 => println!("no VM matches now, except any that an earlier group has (see --order)"),
         count => println!(
             "{count} {}\n\n{}",
@@ -182,15 +190,15 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
             output::table(["vm", "host", "leaves group", "id"], members.collect())
         ),
     }
-    for moved in reply.moves.iter().filter(|moved| moved.to != group.name) {
+    for moved in effect.moves.iter().filter(|moved| moved.to != group.name) {
         println!("{}", self::moved(moved));
     }
-    super::effect::print(reply.retention.as_ref());
+    super::effect::print(&effect.retention);
     if !group.remarks.is_empty() {
         println!("\nremarks: {}", group.remarks);
     }
     if !group.own_policies.is_empty() {
-        let own = |vm: &&rpc::Vm| group.own_policies.iter().any(|own| own.vm == vm.key);
+        let own = |vm: &&api::Vm| group.own_policies.iter().any(|own| own.vm == vm.vm);
         let names: Vec<_> = vms.iter().filter(own).map(|vm| vm.name.as_str()).collect();
         println!("\nwith a policy of their own: {}", names.join(", "));
     }
@@ -198,22 +206,21 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
         let time = duration_words(Duration::from_millis(group.lock_for_ms));
         println!("\nnew recovery points are locked for {time}");
     }
-    if let Some(policy) = group.policy.as_ref().filter(|policy| policy.bandwidth_limit > 0) {
-        println!("\nits backups share at most {}", rate_words(policy.bandwidth_limit));
+    if group.policy.bandwidth_limit > 0 {
+        println!("\nits backups share at most {}", rate_words(group.policy.bandwidth_limit));
     }
-    let objectives = RecoveryObjectives::default().with(group.objectives);
-    if !objectives.is_empty() {
-        println!("\nobjectives: {}", objectives.describe().join(", "));
+    if !group.objectives.is_empty() {
+        println!("\nobjectives: {}", group.objectives.describe().join(", "));
     }
     if group.own_keys {
         println!("\nencrypted with keys of its own");
     }
     println!("\nruns: {}", schedule(group));
-    for run in reply.runs.iter().take(MAX_PRINTED_RUNS) {
-        println!("  {}  {}", output::time(run.at_unix_ms), text::backup_kind(run.kind()));
+    for run in runs.iter().take(MAX_PRINTED_RUNS) {
+        println!("  {}  {}", output::time(run.at_unix_ms), run.kind);
     }
-    if reply.runs.len() > MAX_PRINTED_RUNS {
-        println!("  ... {} in all; --json lists them", reply.runs.len());
+    if runs.len() > MAX_PRINTED_RUNS {
+        println!("  ... {} in all; --json lists them", runs.len());
     }
     if !group.paused_by.is_empty() {
         println!("  none: paused by {}", group.paused_by);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_api::confirmations::{ConfirmationPreview, LostPoints};
+use outrider_api::{ConfirmationPreview, LostPoints};
 use outrider_control::schedule::timing::span;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_state::State;

@@ -3,9 +3,10 @@
 use outrider_control::schedule::timing;
 use outrider_control::wire;
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::rpc;
-use outrider_settings::policy::BackupOptions;
-use outrider_settings::policy::initial_policy;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::{
+    BackupOptions, ConsistencyLevel, PolicyChanges, TestRestoreChanges, TestRestoreMode,
+};
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::facts::Consistency;
 use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
@@ -14,7 +15,7 @@ use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::{Change, State};
 use tonic::Status;
 
-use super::schedules::{self, ScheduleChanges};
+use super::{schedules, view};
 use crate::api::operator::names;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named, refuse_replica};
@@ -30,48 +31,24 @@ const MAX_PATTERNS: usize = 1_000;
 /// Chunk sizes that the format allows, bytes.
 const CHUNK_SIZES: std::ops::RangeInclusive<u32> = 64 << 10..=4 << 20;
 
-/// The command that carries out the request.
-pub(crate) fn plan(
-    state: &State,
-    request: rpc::ChangeGroupRequest,
-    keys: Option<GroupKeys>,
-    by: &str,
-    now_ms: u64,
-) -> Result<Change, Status> {
-    let changes = request.changes.unwrap_or_default();
-    // An export spells minutes as `m`, so only a capital `M` is ambiguous here.
-    for rule in changes.rules.iter().flat_map(|it| &it.texts).filter(|rule| rule.ends_with('M')) {
-        outrider_settings::ranges::read_interval(rule)
-            .map_err(|error| Status::invalid_argument(format!("{rule:?}: {error}")))?;
-    }
-
-    if request.group.is_empty() {
-        return create(state, changes, keys, now_ms);
-    }
-    let id = names::group(state, &request.group).map_err(named)?;
-    if request.delete {
-        return Ok(Change::Group(Box::new(GroupChange::Delete { id })));
-    }
-    let group =
-        state.groups.get(&id).ok_or_else(|| named(NameError::UnknownGroup(request.group)))?;
-    // Keys that the group has already stay.
-    let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)) != group.domain.is_some());
-    edit(state, id, group, changes, keys, by, now_ms)
+/// The group with this id.
+pub(super) fn stored(state: &State, id: GroupId) -> Result<&Group, Status> {
+    state.groups.get(&id).ok_or_else(|| named(NameError::UnknownGroup(id.to_string())))
 }
 
 /// The command that creates a group.
-pub(crate) fn create(
+pub(super) fn create(
     state: &State,
-    changes: rpc::GroupChanges,
+    settings: GroupSettings,
     keys: Option<GroupKeys>,
     now_ms: u64,
 ) -> Result<Change, Status> {
     let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)));
-    let requested = changes.policy.clone().unwrap_or_else(initial_policy);
-    let wanted = policy(state, requested, None, now_ms)?;
-    let empty = Group::new(String::new(), wanted, now_ms);
-    let take = changes.take;
-    let edit = validated_edit(state, &empty, changes, now_ms)?;
+    let policy = BackupPolicy { options: BackupOptions::initial(), ..BackupPolicy::default() };
+    let empty = Group::new(String::new(), policy, now_ms);
+    let edit = validated_edit(state, &empty, settings, now_ms)?;
+    let take = edit.take;
+
     let mut group = Group {
         name: edit.name.unwrap_or_default(),
         vms: edit.add,
@@ -95,17 +72,19 @@ pub(crate) fn create(
     Ok(Change::Group(Box::new(GroupChange::Create { id, group: Box::new(group), take, keys })))
 }
 
-fn edit(
+/// The command that changes a group.
+pub(super) fn edit(
     state: &State,
     id: GroupId,
-    group: &Group,
-    changes: rpc::GroupChanges,
+    settings: GroupSettings,
     keys: Option<GroupKeys>,
-    by: &str,
     now_ms: u64,
 ) -> Result<Change, Status> {
-    let paused = changes.paused;
-    let mut edit = GroupEdit { keys, ..validated_edit(state, group, changes, now_ms)? };
+    let group = stored(state, id)?;
+    // Keys that the group has already stay.
+    let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)) != group.domain.is_some());
+    let edit = GroupEdit { keys, ..validated_edit(state, group, settings, now_ms)? };
+
     let mut after = group.clone();
     after.vms.retain(|vm| !edit.remove.contains(vm));
     after.vms.extend(edit.add.iter().cloned());
@@ -114,19 +93,26 @@ fn edit(
     if after != *group {
         protects_something(&after)?;
     }
-    edit.pause = match paused.filter(|paused| *paused != group.paused.is_some()) {
-        None => None,
-        Some(true) => Some(PauseChange::Begin { by: by.to_owned() }),
-        Some(false) => {
-            if let Some(timing) = &edit.timing {
-                after.schedule.clone_from(&timing.schedule);
-                after.next_run_ms = timing.next_run_ms;
-            }
-            after.policy = edit.policy.clone().unwrap_or(after.policy);
-            Some(PauseChange::End { next_run_ms: timing::resumed(&after, now_ms) })
-        }
-    };
     Ok(Change::Group(Box::new(GroupChange::Edit { id, edit: Box::new(edit) })))
+}
+
+/// The command that pauses or resumes the schedule of a group.
+pub(crate) fn pause(
+    state: &State,
+    id: GroupId,
+    paused: bool,
+    by: &str,
+    now_ms: u64,
+) -> Result<Change, Status> {
+    let group = stored(state, id)?;
+    let pause = match (group.paused.is_some(), paused) {
+        (false, true) => Some(PauseChange::Begin { by: by.to_owned() }),
+        (true, false) => Some(PauseChange::End { next_run_ms: timing::resumed(group, now_ms) }),
+        _ => None,
+    };
+
+    let edit = Box::new(GroupEdit { pause, ..GroupEdit::default() });
+    Ok(Change::Group(Box::new(GroupChange::Edit { id, edit })))
 }
 
 fn protects_something(group: &Group) -> Result<(), Status> {
@@ -143,13 +129,19 @@ fn protects_something(group: &Group) -> Result<(), Status> {
 fn validated_edit(
     state: &State,
     group: &Group,
-    mut changes: rpc::GroupChanges,
+    mut changes: GroupSettings,
     now_ms: u64,
 ) -> Result<GroupEdit, Status> {
-    for list in [&mut changes.rules, &mut changes.hours, &mut changes.first_full_hours] {
-        spellings::convert_times(list.iter_mut().flat_map(|list| &mut list.texts));
+    let schedule = &mut changes.schedule;
+    // An export spells minutes as `m`, so only a capital `M` is ambiguous here.
+    for rule in schedule.rules.iter().flatten().filter(|rule| rule.ends_with('M')) {
+        outrider_settings::ranges::read_interval(rule)
+            .map_err(|error| Status::invalid_argument(format!("{rule:?}: {error}")))?;
     }
-    spellings::convert_zone(&mut changes.zone);
+    for list in [&mut schedule.rules, &mut schedule.hours, &mut schedule.first_full_hours] {
+        spellings::convert_times(list.iter_mut().flatten());
+    }
+    spellings::convert_zone(&mut schedule.zone);
 
     let vm = |text: &String| -> Result<VmKey, Status> {
         let key = names::vm_at_work(state, text).map_err(named)?;
@@ -166,7 +158,7 @@ fn validated_edit(
     }
     let only = MemberFilters {
         hosts: texts(changes.host_patterns, &group.only.hosts)?,
-        realms: texts(changes.realm_patterns, &group.only.realms)?,
+        realms: texts(changes.cluster_patterns, &group.only.realms)?,
         labels: texts(changes.label_patterns, &group.only.labels)?,
         folders: texts(changes.folder_patterns, &group.only.folders)?,
         cluster_groups: texts(changes.cluster_group_patterns, &group.only.cluster_groups)?,
@@ -174,13 +166,15 @@ fn validated_edit(
         except_labels: texts(changes.except_label_patterns, &group.only.except_labels)?,
     };
     let patterns = texts(changes.name_patterns, &group.patterns)?;
-    let rule = group.policy.test_restore.as_ref();
-    let policy =
-        changes.policy.map(|requested| policy(state, requested, rule, now_ms)).transpose()?;
-    let (policy, own_policy) = match changes.policy_of_vm.as_str() {
-        "" => (policy, None),
+    let changed_policy = |current: &BackupPolicy| {
+        let is_given = !changes.policy.is_empty();
+        is_given.then(|| policy(state, group, current, &changes.policy, now_ms)).transpose()
+    };
+    let (policy, own_policy) = match changes.only_for.as_str() {
+        "" => (changed_policy(&group.policy)?, None),
         vm => {
             let key = names::vm(state, vm).map_err(named)?;
+            let policy = changed_policy(group.own_policies.get(&key).unwrap_or(&group.policy))?;
             let holds = state.group_of(&key).is_some_and(|(_, holder)| holder.name == group.name);
             if policy.is_some() && !holds {
                 return Err(Status::failed_precondition(format!(
@@ -196,45 +190,33 @@ fn validated_edit(
             "a lock cannot be lifted, so it lasts for ten years at most: choose a shorter --lock-for",
         ));
     }
-    let zone = changes.zone.clone();
-    let (policy, timing) = schedules::timing(
-        group,
-        policy,
-        ScheduleChanges {
-            rules: changes.rules.map(|texts| texts.texts),
-            zone: changes.zone,
-            hours: changes.hours.map(|texts| texts.texts),
-            blackouts: changes.blackouts.map(|texts| texts.texts),
-            first_full_hours: changes.first_full_hours.map(|texts| texts.texts),
-            stops: changes.stop_at_end,
-        },
-        now_ms,
-    )?;
+    let zone = changes.schedule.zone.clone();
+    let (policy, timing) = schedules::timing(group, policy, changes.schedule, now_ms)?;
     Ok(GroupEdit {
         name: changes.name.filter(|name| *name != group.name),
         add: changes.add_vms.iter().map(vm).collect::<Result<_, _>>()?,
         remove: changes.remove_vms.iter().map(member).collect::<Result<_, _>>()?,
-        take: changes.take,
+        take: changes.take_vms,
         patterns: (patterns != group.patterns).then_some(patterns),
         only: (only != group.only).then_some(only),
         policy,
         timing,
         remarks: changes.remarks.filter(|text| *text != group.remarks),
-        rank: changes.rank.filter(|rank| *rank != group.rank),
+        rank: changes.order.filter(|rank| *rank != group.rank),
         pause: None,
         zone: zone.filter(|zone| *zone != group.zone),
         lock_for_ms: changes.lock_for_ms.filter(|time| *time != group.lock_for_ms),
         own_policy,
         keys: None,
-        objectives: Some(group.objectives.with(changes.objectives))
+        objectives: Some(changes.objectives.applied_to(group.objectives))
             .filter(|new| *new != group.objectives),
     })
 }
 
 /// The new patterns. Empty texts are dropped.
-fn texts(requested: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status> {
+fn texts(requested: Option<Vec<String>>, now: &[String]) -> Result<Vec<String>, Status> {
     let Some(requested) = requested else { return Ok(now.to_vec()) };
-    let texts: Vec<String> = requested.texts.into_iter().filter(|text| !text.is_empty()).collect();
+    let texts: Vec<String> = requested.into_iter().filter(|text| !text.is_empty()).collect();
     if texts.len() > MAX_PATTERNS && texts != now {
         return Err(Status::invalid_argument(format!(
             "a group has at most {MAX_PATTERNS} patterns of each kind, not {}: use wildcards or labels, or add VMs with --vm",
@@ -247,66 +229,65 @@ fn texts(requested: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, S
     Ok(texts)
 }
 
-/// The test restore policy. `now` is the group's rule, which stays if the request
-/// has none.
+/// The test restores with these changes. `now` is the group's rule.
 fn test_restore_rule(
     state: &State,
-    requested: Option<rpc::ProofRule>,
+    changes: TestRestoreChanges,
     now: Option<&TestRestorePolicy>,
     now_ms: u64,
 ) -> Result<Option<TestRestorePolicy>, Status> {
-    let Some(rpc::ProofRule { every_ms, host, folder, disks_only, after_backup }) = requested
-    else {
-        return Ok(now.cloned());
-    };
-    if every_ms == 0 {
-        return Ok(None);
-    }
-    let host = names::host_spelling(state, &host).map_err(named)?;
+    let Some(wanted) = changes.applied_to(now.map(view::test_restores)) else { return Ok(None) };
+
+    let host = names::host_spelling(state, &wanted.host).map_err(named)?;
     // A host that was removed since must not block edits of other settings.
     let is_new = now.is_none_or(|rule| rule.host != host);
     if is_new && !host.is_empty() && !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
     }
-    let folder = names::host_folder(folder)?;
-    let since_ms = now.map_or(now_ms, |rule| rule.since_ms);
-    let after_backup = after_backup.unwrap_or(now.is_some_and(|rule| rule.after_backup));
+
     Ok(Some(TestRestorePolicy {
-        every_ms,
-        after_backup,
+        every_ms: wanted.every_ms,
+        after_backup: wanted.after_backup,
         host,
-        folder,
-        boot: !disks_only,
-        since_ms,
+        folder: names::host_folder(wanted.folder)?,
+        boot: wanted.how == TestRestoreMode::Boot,
+        since_ms: now.map_or(now_ms, |rule| rule.since_ms),
     }))
 }
 
-/// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are verified
-/// as restorable now.
+/// The `current` policy of the group, or of one of its VMs, with these changes.
 fn policy(
     state: &State,
-    p: rpc::Policy,
-    rule: Option<&TestRestorePolicy>,
+    group: &Group,
+    current: &BackupPolicy,
+    changes: &PolicyChanges,
     now_ms: u64,
 ) -> Result<BackupPolicy, Status> {
-    let default = BackupPolicy::default();
-    let chunk_size = p.chunk_size;
+    let chunk_size = changes.chunk_size.unwrap_or(current.chunk_size);
     if chunk_size != 0 && !(chunk_size.is_power_of_two() && CHUNK_SIZES.contains(&chunk_size)) {
         return Err(Status::invalid_argument(format!(
             "chunk size {chunk_size} is not a power of two from 64 KiB to 4 MiB"
         )));
     }
-    let policy = BackupPolicy {
-        options: BackupOptions::from(&p),
-        every_ms: p.every_ms,
-        wanted: wire::to_consistency(p.wanted()).unwrap_or(default.wanted),
-        minimum: wire::to_consistency(p.minimum()).unwrap_or(default.minimum),
-        chunk_size,
-        accept_incomplete: p.accept_incomplete,
-        bandwidth_limit: p.bandwidth_limit,
-        check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
-        test_restore: test_restore_rule(state, p.proof, rule, now_ms)?,
+
+    let group_rule = group.policy.test_restore.as_ref();
+    let test_restore = match changes.prove.is_empty() {
+        true => current.test_restore.as_ref().or(group_rule).cloned(),
+        false => test_restore_rule(state, changes.prove.clone(), group_rule, now_ms)?,
     };
+    let level = |level: Option<ConsistencyLevel>| wire::to_consistency(level?.into());
+    let policy = BackupPolicy {
+        options: current.options.clone().with(changes),
+        every_ms: current.every_ms,
+        wanted: level(changes.wanted).unwrap_or(current.wanted),
+        minimum: level(changes.minimum).unwrap_or(current.minimum),
+        chunk_size,
+        accept_incomplete: changes.accept_incomplete.unwrap_or(current.accept_incomplete),
+        bandwidth_limit: changes.bandwidth_limit.unwrap_or(current.bandwidth_limit),
+        check_within_ms: changes.check_within_ms.unwrap_or(current.check_within_ms),
+        test_restore,
+    };
+
     check_bandwidth_limit(policy.bandwidth_limit)?;
     for command in [&policy.options.before_command, &policy.options.after_command] {
         if !command.is_empty() {
@@ -320,11 +301,6 @@ fn policy(
              or accept crash consistency as the minimum",
         ));
     }
-    if policy.minimum == Consistency::Off {
-        return Err(Status::invalid_argument(
-            "\"off\" is what a VM that is off gives, no minimum: choose application, file-system, saved-state or crash",
-        ));
-    }
     Ok(policy)
 }
 
@@ -333,9 +309,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_change_of_a_policy_keeps_what_it_omits() {
+        let state = State::default();
+        let mut group = Group::new("g".into(), BackupPolicy::default(), 0);
+        let mut change = |json: &str, now_ms| {
+            let changes = serde_json::from_str(json).expect("valid changes");
+            group.policy = policy(&state, &group, &group.policy, &changes, now_ms).expect(json);
+            group.policy.clone()
+        };
+
+        let first = change(r#"{"minimum": "saved state", "prove": {"every_ms": 5000}}"#, 1);
+        assert_eq!(first.minimum, Consistency::SavedState);
+
+        let mut expected = first.clone();
+        expected.options.skip_secrets = true;
+        assert_eq!(change(r#"{"skip_secrets": true}"#, 2), expected);
+
+        let rule = change(r#"{"prove": {"how": "disks"}}"#, 3).test_restore.expect("kept");
+        assert_eq!((rule.every_ms, rule.boot, rule.since_ms), (5000, false, 1));
+        assert_eq!(change(r#"{"prove": {"every_ms": 0}}"#, 4).test_restore, None);
+
+        let exported = PolicyChanges::from(view::policy(&first));
+        let json = serde_json::to_string(&exported).expect("its keys are text");
+        assert_eq!(change(&json, 1), first);
+    }
+
+    #[test]
     fn more_than_a_thousand_patterns_are_refused_unless_the_group_has_them_already() {
         let patterns = |count: usize| (0..count).map(|n| format!("vm{n}-*")).collect::<Vec<_>>();
-        let set = |new: Vec<String>, now: &[String]| texts(Some(rpc::Texts { texts: new }), now);
+        let set = |new: Vec<String>, now: &[String]| texts(Some(new), now);
         assert_eq!(set(patterns(1_000), &[]).expect("at the limit"), patterns(1_000));
         let refused = set(patterns(1_001), &[]).expect_err("above the limit");
         assert_eq!(refused.code(), tonic::Code::InvalidArgument);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use outrider_control::schedule::timing::next_interval;
+use outrider_settings::schedule::ScheduleChanges;
 use outrider_state::groups::calendar::{
     Calendar, Schedule, ScheduleError, counts_from_start, interval, same_rule,
 };
@@ -17,23 +18,6 @@ use tonic::Status;
 /// runs is computed separately.
 const MIN_INTERVAL_MS: u64 = 60_000;
 
-/// Requested changes. Omitted fields keep their values.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScheduleChanges {
-    pub(crate) rules: Option<Vec<String>>,
-    pub(crate) zone: Option<String>,
-    pub(crate) hours: Option<Vec<String>>,
-    pub(crate) blackouts: Option<Vec<String>>,
-    pub(crate) first_full_hours: Option<Vec<String>>,
-    pub(crate) stops: Option<bool>,
-}
-
-impl ScheduleChanges {
-    fn are_none(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// The resulting policy and run times. `None` if they do not change. A plain interval is stored in
 /// the policy only.
 pub(crate) fn timing(
@@ -42,17 +26,11 @@ pub(crate) fn timing(
     wishes: ScheduleChanges,
     now_ms: u64,
 ) -> Result<(Option<BackupPolicy>, Option<GroupTiming>), Status> {
-    let every = policy.as_ref().map_or(group.policy.every_ms, |policy| policy.every_ms);
-    if wishes.are_none() {
-        // A new interval in the policy replaces the calendar.
-        let timing = (every != group.policy.every_ms).then(|| GroupTiming {
-            schedule: None,
-            next_run_ms: (every > 0).then(|| now_ms.saturating_add(every)),
-        });
-        return Ok((policy, timing));
+    if wishes == ScheduleChanges::default() {
+        return Ok((policy, None));
     }
-    let ScheduleChanges { rules, zone, hours, blackouts, first_full_hours, stops } = wishes;
-    let was = current(group, every, now_ms);
+    let ScheduleChanges { rules, zone, hours, blackouts, first_full_hours, stop_at_end } = wishes;
+    let was = current(group, now_ms);
     let given = |wish: Option<Vec<String>>, was: &[String]| -> Vec<String> {
         match wish {
             Some(texts) => texts.into_iter().filter(|text| !text.trim().is_empty()).collect(),
@@ -73,7 +51,7 @@ pub(crate) fn timing(
         blackouts: given(blackouts, &was.blackouts),
         from_ms: if keeps_start && was.from_ms > 0 { was.from_ms } else { now_ms },
         first_full_window: given(first_full_hours, &was.first_full_window),
-        stops: stops.unwrap_or(was.stops),
+        stops: stop_at_end.unwrap_or(was.stops),
     };
     let calendar = Calendar::new(&schedule).map_err(invalid)?;
     let mut policy = policy.unwrap_or_else(|| group.policy.clone());
@@ -128,16 +106,16 @@ pub(crate) fn timing(
 }
 
 /// The group's calendar, or its plain interval as a calendar with the same run times.
-fn current(group: &Group, every_ms: u64, now_ms: u64) -> Schedule {
+fn current(group: &Group, now_ms: u64) -> Schedule {
     if let Some(schedule) = &group.schedule {
         return schedule.clone();
     }
+    let every_ms = group.policy.every_ms;
     let every = humantime::format_duration(Duration::from_millis(every_ms));
-    let next = group.next_run_ms.filter(|_| every_ms == group.policy.every_ms);
     Schedule {
         rules: Vec::from_iter((every_ms > 0).then(|| format!("every {every}"))),
         zone: group.zone.clone(),
-        from_ms: next.map_or(0, |next| next.saturating_sub(every_ms).min(now_ms)),
+        from_ms: group.next_run_ms.map_or(0, |next| next.saturating_sub(every_ms).min(now_ms)),
         ..Schedule::default()
     }
 }

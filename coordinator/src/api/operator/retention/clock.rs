@@ -1,8 +1,9 @@
 //! The commands' checks of the leader's clock, and its confirmation by an operator.
 
+use outrider_api as api;
 use outrider_control::Controllers;
+use outrider_proto::error_code;
 use outrider_proto::status::status;
-use outrider_proto::{error_code, rpc};
 use outrider_state::retention::RetentionChange;
 use tonic::Status;
 
@@ -13,7 +14,7 @@ const MAX_BATCH: usize = 500;
 
 impl OperatorService {
     /// Refuses unless most machines agree with the leader's clock.
-    pub(super) async fn check_clock(&self) -> Result<(), Status> {
+    pub(in crate::api::operator) async fn check_clock(&self) -> Result<(), Status> {
         self.leader.wait_for_clocks().await;
         let clocks = self.leader.ask(Controllers::clocks);
         let why = if clocks.is_trusted() {
@@ -29,10 +30,7 @@ impl OperatorService {
     }
 
     /// Marks the points that are dated in the future as misdated.
-    pub async fn confirm_clock(
-        &self,
-        _: rpc::ConfirmClockRequest,
-    ) -> Result<rpc::ConfirmClockReply, Status> {
+    pub async fn confirm_clock(&self) -> Result<api::ClockConfirmation, Status> {
         self.check_clock().await?;
         let now_unix_ms = self.now();
         let future = self.read_copy(|state| state.date_conflicts(now_unix_ms).future);
@@ -40,6 +38,6 @@ impl OperatorService {
         for batch in points.chunks(MAX_BATCH) {
             self.keep(RetentionChange::MarkMisdated { points: batch.to_vec() }).await?;
         }
-        Ok(rpc::ConfirmClockReply { now_unix_ms, misdated_points: points.len() as u64 })
+        Ok(api::ClockConfirmation { now_unix_ms, misdated_points: points.len() as u64 })
     }
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api::{ExpiryCount, RetentionEffect};
 use outrider_proto::ids::{GroupId, PointId, VmKey};
-use outrider_proto::rpc::RetentionEffect;
 use outrider_state::State;
 use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::retention::assignment::RetentionPolicy;
 use outrider_state::retention::policy::{KeepReason, RetentionVerdict};
 
 use crate::api::operator::OperatorService;
@@ -14,20 +15,70 @@ use crate::api::operator::OperatorService;
 impl OperatorService {
     /// Waits for a state backup with all changes so far. If there is none in time, the effect says why.
     pub(crate) async fn made_durable(&self, effect: RetentionEffect) -> RetentionEffect {
-        RetentionEffect { not_durable: self.leader.await_durability().await, ..effect }
+        let reason = self.leader.await_durability().await;
+
+        RetentionEffect { not_durable: durability_warning(&reason), ..effect }
     }
+}
+
+/// `reason` says why no state backup contains a change. It is empty if one does.
+pub(crate) fn durability_warning(reason: &str) -> Option<String> {
+    (!reason.is_empty()).then(|| {
+        format!(
+            "the change is in effect, but not yet durable on the storage nodes, so a recovery of \
+             the coordinators would lose it: {reason}. See `outrider status`"
+        )
+    })
+}
+
+/// The points of a VM that expire under a policy.
+pub(super) fn expiring(
+    state: &State,
+    vm: &VmKey,
+    policy: &RetentionPolicy,
+    has_failed: bool,
+    now: u64,
+) -> BTreeSet<PointId> {
+    if policy.rule.keeps_all() {
+        return BTreeSet::new();
+    }
+
+    let verdicts = state.verdicts(vm, policy, has_failed, now).into_iter();
+    verdicts.filter(|(_, it)| *it == RetentionVerdict::Expire).map(|(id, _)| id).collect()
+}
+
+/// What `policy` would remove now, if it applied to these VMs.
+pub(crate) fn under_policy(
+    state: &State,
+    vms: &[VmKey],
+    policy: &RetentionPolicy,
+    now: u64,
+) -> ExpiryCount {
+    let failed = state.last_run_failed();
+    let mut count = ExpiryCount::default();
+
+    for vm in vms {
+        let [due, gone] = [&state.retention_of(vm), policy]
+            .map(|policy| expiring(state, vm, policy, failed.contains(vm), now));
+        count.points += state.points.of(vm).count();
+        count.expire += gone.len();
+        count.already_due += gone.intersection(&due).count();
+    }
+    count
 }
 
 /// What becomes of the points of these VMs after a change.
 pub(crate) fn of_vms(before: &State, after: &State, vms: &[VmKey], now: u64) -> RetentionEffect {
     let failed = before.last_run_failed();
-    let verdicts = vms
-        .iter()
-        .flat_map(|vm| before.verdicts(vm, &before.retention_of(vm), failed.contains(vm), now));
-    let due: BTreeSet<PointId> =
-        verdicts.filter(|(_, it)| *it == RetentionVerdict::Expire).map(|(id, _)| id).collect();
+    let due_points =
+        |vm: &VmKey| expiring(before, vm, &before.retention_of(vm), failed.contains(vm), now);
+    let due: BTreeSet<PointId> = vms.iter().flat_map(due_points).collect();
+
     let already_due = count(after, vms.iter(), |id| due.contains(id), now).expiring;
-    RetentionEffect { already_due, ..count(after, vms.iter(), |_| true, now) }
+    RetentionEffect {
+        already_due: already_due.filter(|count| *count > 0),
+        ..count(after, vms.iter(), |_| true, now)
+    }
 }
 
 /// What becomes of these points in this state.
@@ -47,7 +98,7 @@ pub(crate) fn of_group_change(
     now: u64,
 ) -> RetentionEffect {
     if !concerns_retention(before, after, id) {
-        return RetentionEffect::default();
+        return RetentionEffect::NO_EXPIRY;
     }
     let (old, new) = (MembershipIndex::of(before), MembershipIndex::of(after));
     let changed = after.vms.iter().filter(|(key, vm)| {
@@ -75,7 +126,7 @@ fn count<'v>(
     now: u64,
 ) -> RetentionEffect {
     let failed = state.last_run_failed();
-    let mut effect = RetentionEffect::default();
+    let [mut expiring, mut expiring_later, mut former_policy] = [0; 3];
     for vm in vms {
         let policy = state.retention_of(vm);
         if policy.rule.keeps_all() {
@@ -83,10 +134,16 @@ fn count<'v>(
         }
         let verdicts = state.verdicts(vm, &policy, failed.contains(vm), now);
         for (_, verdict) in verdicts.iter().filter(|(id, _)| counts(id)) {
-            effect.expiring += u64::from(*verdict == RetentionVerdict::Expire);
-            effect.expiring_later += u64::from(verdict.is_only(&KeepReason::LastRunFailed));
-            effect.former_policy += u64::from(verdict.awaits_acceptance());
+            expiring += u64::from(*verdict == RetentionVerdict::Expire);
+            expiring_later += u64::from(verdict.is_only(&KeepReason::LastRunFailed));
+            former_policy += u64::from(verdict.awaits_acceptance());
         }
     }
-    effect
+
+    RetentionEffect {
+        expiring: Some(expiring),
+        expiring_later: Some(expiring_later),
+        former_policy: Some(former_policy),
+        ..RetentionEffect::default()
+    }
 }

@@ -26,7 +26,10 @@ struct Objection {
 }
 
 impl OperatorService {
-    pub(super) async fn spare_clean_points(&self, points: &[PointId]) -> Result<(), Status> {
+    pub(in crate::api::operator) async fn spare_clean_points(
+        &self,
+        points: &[PointId],
+    ) -> Result<(), Status> {
         self.wait_until_unopposed(|state| objection_to_points(state, points)).await
     }
 
@@ -56,13 +59,15 @@ impl OperatorService {
 
 /// An operator may give up all points of a VM at once. The state itself refuses those that are held.
 fn objection_to_points(state: &State, points: &[PointId]) -> Option<Objection> {
+    let deleted = BTreeSet::from_iter(points);
+
     points.iter().filter_map(|id| state.points.get(id)).find_map(|point| {
         // Without the point that it compares, a check would end without a result.
         let is_being_compared = state.unassessed_point(&point.vm) == Some(point.id);
         let reason = state.last_clean_reason(point).filter(|reason| reason.binds_operators());
         let reason = reason.or(is_being_compared.then_some(CleanReason::OpenCheck))?;
 
-        let takes_all = state.points.of(&point.vm).all(|other| points.contains(&other.id));
+        let takes_all = state.points.of(&point.vm).all(|other| deleted.contains(&other.id));
         if takes_all || state.hold_of(&point.id).is_some() {
             return None;
         }

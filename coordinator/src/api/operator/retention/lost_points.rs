@@ -20,13 +20,16 @@ use crate::state_backups::nodes::StorageConnections;
 
 impl OperatorService {
     /// The root record of a lost point, if a request names only that, by its whole id.
-    pub(super) fn lost_point(&self, ids: &[String]) -> Option<Root> {
+    pub(in crate::api::operator) fn lost_point(&self, ids: &[String]) -> Option<Root> {
         let [id] = ids else { return None };
         let id = id.parse().ok().filter(|id| self.read(|state| !state.points.contains_key(id)))?;
         self.leader.ask(|controllers, _| controllers.unlisted_root(&id))
     }
 
-    pub(super) async fn remove_lost_point(&self, root: &Root) -> Result<(), Status> {
+    pub(in crate::api::operator) async fn remove_lost_point(
+        &self,
+        root: &Root,
+    ) -> Result<(), Status> {
         let point = root.point;
         let change = self.read(|state| RetentionChange::remove_lost(root, state));
         self.check(&change)?;
@@ -39,7 +42,7 @@ impl OperatorService {
     }
 
     /// The points whose root record cannot be read, as a verification shows them.
-    pub(super) fn unreadable_points(&self) -> Vec<rpc::Point> {
+    pub(in crate::api::operator) fn unreadable_points(&self) -> Vec<rpc::Point> {
         let show = |id: PointId| rpc::Point {
             point_id: id.to_string(),
             damage: UNREADABLE_ROOT.to_owned(),
@@ -52,13 +55,16 @@ impl OperatorService {
     }
 
     /// One of these points, if a request names only that, by its whole id.
-    pub(super) fn unreadable_point(&self, ids: &[String]) -> Option<PointId> {
+    pub(in crate::api::operator) fn unreadable_point(&self, ids: &[String]) -> Option<PointId> {
         let [id] = ids else { return None };
         let points = self.leader.ask(|controllers, _| controllers.unreadable_roots());
         id.parse().ok().filter(|id| points.contains(id))
     }
 
-    pub(super) async fn remove_unreadable_point(&self, point: PointId) -> Result<(), Status> {
+    pub(in crate::api::operator) async fn remove_unreadable_point(
+        &self,
+        point: PointId,
+    ) -> Result<(), Status> {
         let change = RetentionChange::remove_unreadable(point);
         self.check(&change)?;
         if let Some(why) = Box::pin(self.reason_to_spare(point)).await {

@@ -1,8 +1,8 @@
 //! Lets an operator clear an unusual change of a VM, or do without its unfinished check.
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc;
 use outrider_state::points::unusual_change::Clearance;
 use outrider_state::{Change, Command, State};
 use tonic::Status;
@@ -15,11 +15,12 @@ impl OperatorService {
     /// Returns the points that were held; none if the VM has no unusual change, and no unfinished check.
     pub async fn clear_unusual_change(
         &self,
-        request: rpc::ClearUnusualChangeRequest,
-    ) -> Result<rpc::KeptPoints, Status> {
-        let rpc::ClearUnusualChangeRequest { vm, expected, dry_run } = request;
+        vm: &str,
+        request: api::ClearChangeRequest,
+    ) -> Result<api::RetainedPoints, Status> {
+        let api::ClearChangeRequest { expected, dry_run } = request;
         let mut state = self.read(State::clone);
-        let vm = names::vm_with_points(&state, &vm).map_err(named)?;
+        let vm = names::vm_with_points(&state, vm).map_err(named)?;
         let Clearance { released, marked, still_held } = state.clearance(&vm, expected);
         if released.is_empty() {
             return Box::pin(self.accept_unassessed(state, vm, expected, dry_run)).await;
@@ -44,8 +45,8 @@ impl OperatorService {
         state.apply(Command { at_ms: self.now(), change: change.clone() });
         let effect = effects::of_points(&state, &kept_points, self.now());
         if dry_run {
-            let shown = rpc::KeptPoints { effect: Some(effect), ..self.shown(&released) };
-            return Ok(rpc::KeptPoints { marked_point_ids, still_held_point_id, ..shown });
+            let shown = api::RetainedPoints { effect, ..self.shown(&released) };
+            return Ok(api::RetainedPoints { marked_point_ids, still_held_point_id, ..shown });
         }
 
         // The points may expire at once, so this counts as a deletion.
@@ -58,7 +59,7 @@ impl OperatorService {
         tracing::info!(operator = by, point_id = %held, expected, "an unusual change was cleared");
 
         let shown = self.shown_durably(&released, effect).await;
-        Ok(rpc::KeptPoints { marked_point_ids, still_held_point_id, ..shown })
+        Ok(api::RetainedPoints { marked_point_ids, still_held_point_id, ..shown })
     }
 
     async fn accept_unassessed(
@@ -67,9 +68,9 @@ impl OperatorService {
         vm: VmKey,
         expected: bool,
         dry_run: bool,
-    ) -> Result<rpc::KeptPoints, Status> {
+    ) -> Result<api::RetainedPoints, Status> {
         let Some(point) = state.unassessed_point(&vm) else {
-            return Ok(rpc::KeptPoints::default());
+            return Ok(api::RetainedPoints::default());
         };
         let earlier = Vec::from_iter(state.point_before_unassessed(&vm).map(|earlier| earlier.id));
         let all_points = Vec::from_iter(state.points.of(&vm).map(|point| point.id));
@@ -82,8 +83,8 @@ impl OperatorService {
         let effect = effects::of_points(&state, &all_points, self.now());
         if dry_run {
             let shown = self.shown(&earlier);
-            return Ok(rpc::KeptPoints {
-                effect: Some(effect),
+            return Ok(api::RetainedPoints {
+                effect,
                 accepted_point_id,
                 marked_point_ids,
                 ..shown
@@ -105,6 +106,6 @@ impl OperatorService {
         let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %point, "a point was accepted without its check");
         let shown = self.shown_durably(&earlier, effect).await;
-        Ok(rpc::KeptPoints { accepted_point_id, marked_point_ids, ..shown })
+        Ok(api::RetainedPoints { accepted_point_id, marked_point_ids, ..shown })
     }
 }

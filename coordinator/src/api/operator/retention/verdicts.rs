@@ -1,16 +1,17 @@
 //! Describes why recovery points are kept, and when they are removed.
 
+use outrider_api as api;
 use outrider_control::clocks::timers::Timers;
-use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::retention::DeletedPoint;
-use outrider_state::retention::assignment::RetentionPolicy;
 use outrider_state::retention::moment;
 use outrider_state::retention::policy::RetentionVerdict;
 
-use crate::api::operator::{OperatorService, view};
+use crate::api::operator::OperatorService;
+use crate::api::operator::points::view;
 
 /// What a view of kept points needs besides the state.
 pub(crate) struct RetentionContext {
@@ -23,7 +24,7 @@ pub(crate) struct RetentionContext {
 }
 
 impl RetentionContext {
-    pub(super) fn new(service: &OperatorService) -> Self {
+    pub(crate) fn new(service: &OperatorService) -> Self {
         let delay = service.leader.settings().retention.delete_delay;
         Self {
             now: service.now(),
@@ -34,7 +35,7 @@ impl RetentionContext {
         }
     }
 
-    pub(super) fn one(&self, state: &State, id: &PointId) -> Option<rpc::KeptPoint> {
+    pub(crate) fn one(&self, state: &State, id: &PointId) -> Option<api::RetainedPoint> {
         if let Some(point) = state.points.get(id) {
             return Some(self.listed(state, point));
         }
@@ -43,21 +44,21 @@ impl RetentionContext {
         }
         let removing = state.retention.removing.get(id)?;
         let waits = self.kept_by_storage.get(id).cloned();
-        Some(rpc::KeptPoint {
-            point: Some(rpc::Point {
+        Some(api::RetainedPoint {
+            point: api::RecoveryPoint::from(&rpc::Point {
                 point_id: id.to_string(),
                 vm: Some((&removing.vm).into()),
                 vm_name: removing.vm_name.clone(),
                 ..rpc::Point::default()
             }),
-            state: "being removed".to_owned(),
+            state: api::RetentionState::BeingRemoved,
             reasons: waits.into_iter().collect(),
             removed_after_unix_ms: removing.at_ms,
-            ..rpc::KeptPoint::default()
+            ..api::RetainedPoint::default()
         })
     }
 
-    fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
+    fn listed(&self, state: &State, point: &Point) -> api::RetainedPoint {
         let hold = state.hold_of(&point.id);
         let hold = hold.as_ref();
         let until_ms = state.lock_of(&point.id).map_or(0, |lock| lock.until_ms);
@@ -80,18 +81,18 @@ impl RetentionContext {
                 mark.restore
             ));
         }
-        rpc::KeptPoint {
-            point: Some(view::point(state, point)),
+        api::RetainedPoint {
+            point: view::recovery_point(state, point),
             reasons,
-            state: "kept".to_owned(),
+            state: api::RetentionState::Kept,
             held_by: hold.map(|hold| hold.by.clone()).unwrap_or_default(),
             held_why: hold.map(|hold| hold.why.clone()).unwrap_or_default(),
             locked_until_unix_ms: until_ms.max(overdue.unwrap_or(0)),
-            ..rpc::KeptPoint::default()
+            ..api::RetainedPoint::default()
         }
     }
 
-    fn deleted(&self, state: &State, deleted: &DeletedPoint) -> rpc::KeptPoint {
+    fn deleted(&self, state: &State, deleted: &DeletedPoint) -> api::RetainedPoint {
         let point = &deleted.point;
         let mut reasons = vec![format!("deleted by {}", deleted.by)];
         if !deleted.why.is_empty() {
@@ -102,8 +103,8 @@ impl RetentionContext {
                 has opened it counts as its reader for `[retention] read_time`";
             reasons.push(reason.to_owned());
         }
-        rpc::KeptPoint {
-            state: "deleted".to_owned(),
+        api::RetainedPoint {
+            state: api::RetentionState::Deleted,
             reasons,
             deleted_by: deleted.by.clone(),
             deleted_unix_ms: deleted.at_ms,
@@ -112,30 +113,25 @@ impl RetentionContext {
         }
     }
 
-    /// All points of a VM with the retention verdict on each, oldest first.
+    /// A listed point with the retention verdict on it.
     pub(super) fn judged(
         &self,
         state: &State,
-        vm: &VmKey,
-        policy: &RetentionPolicy,
-        failed: bool,
-    ) -> Vec<rpc::KeptPoint> {
-        let verdicts = state.verdicts(vm, policy, failed, self.now).into_iter();
-        verdicts
-            .filter_map(|(id, verdict)| Some((state.points.get(&id)?, verdict)))
-            .map(|(point, verdict)| {
-                let (state_word, reasons) = match verdict {
-                    RetentionVerdict::Keep(why) => {
-                        ("kept", why.iter().map(ToString::to_string).collect())
-                    }
-                    RetentionVerdict::Expire => ("expires", vec!["no rule keeps it".to_owned()]),
-                };
-                rpc::KeptPoint {
-                    state: state_word.to_owned(),
-                    reasons,
-                    ..self.listed(state, point)
-                }
-            })
-            .collect()
+        point: &Point,
+        verdict: RetentionVerdict,
+    ) -> api::RetainedPoint {
+        let listed = self.listed(state, point);
+
+        match verdict {
+            RetentionVerdict::Keep(reasons) => api::RetainedPoint {
+                reasons: reasons.into_iter().map(|reason| reason.to_string()).collect(),
+                ..listed
+            },
+            RetentionVerdict::Expire => api::RetainedPoint {
+                state: api::RetentionState::Expires,
+                reasons: vec!["no rule keeps it".to_owned()],
+                ..listed
+            },
+        }
     }
 }

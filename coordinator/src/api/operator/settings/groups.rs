@@ -1,7 +1,7 @@
 //! Applies the definition of one protection group.
 
-use outrider_api::settings::{GroupDefinition, SettingsAction};
-use outrider_proto::rpc;
+use outrider_api::{GroupDefinition, SettingsAction};
+use outrider_proto::ids::GroupId;
 use outrider_settings::group::GroupSettings;
 use outrider_settings::ranges::check_lock;
 use outrider_state::retention::RetentionChange;
@@ -10,19 +10,16 @@ use tonic::Status;
 
 use super::Application;
 use crate::api::operator::groups::changes;
-use crate::api::operator::retention::effects;
+use crate::api::operator::retention::{effects, rule_of};
 use crate::api::operator::targets::losses;
-use crate::api::operator::{group_named, names, policy_view};
+use crate::api::operator::{group_named, names};
 use crate::api::refused;
 
 impl Application<'_> {
     pub(super) async fn group(&mut self, mut new: GroupDefinition) -> Result<(), Status> {
         let before = self.planned.clone();
         let existing = before.groups.iter().find(|(_, group)| group.name == new.name);
-        let rule = existing
-            .and_then(|(id, _)| before.retention.rules.get(id))
-            .copied()
-            .unwrap_or_default();
+        let rule = existing.map(|(id, _)| rule_of(&before, *id)).unwrap_or_default();
         let keep = new.settings.keep.map(|keep| keep.applied_to(rule));
         new.settings.keep = keep.map(Into::into);
         let left_out = self.leave_out_unknown(&mut new);
@@ -59,34 +56,32 @@ impl Application<'_> {
         check_lock(lock_ms, self.long_lock || new.settings.long_lock || lock_ms <= old_lock_ms)?;
 
         let GroupDefinition { name, settings, paused, vm_policies } = new;
-        let changes = GroupSettings { name: Some(name.clone()), ..settings }
-            .into_changes(existing.map(|(_, it)| policy_view(&it.policy)));
-        self.change_group(existing.map(|(id, _)| id.to_string()).unwrap_or_default(), changes)
-            .await?;
+        let settings = GroupSettings { name: Some(name.clone()), ..settings };
+        self.save_group(existing.map(|(id, _)| *id), settings).await?;
         let group = group_named(&self.planned, &name)?;
-        if paused.is_some_and(|paused| paused != self.planned.groups[&group].paused.is_some()) {
-            let changes = rpc::GroupChanges { paused, ..rpc::GroupChanges::default() };
-            self.change_group(group.to_string(), changes).await?;
+        self.needs_state_backup |= effects::concerns_retention(&before, &self.planned, group);
+
+        let is_paused = self.planned.groups[&group].paused.is_some();
+        if let Some(paused) = paused.filter(|paused| *paused != is_paused) {
+            let by = &self.service.caller.name;
+            let change = changes::pause(&self.planned, group, paused, by, self.service.now())?;
+            self.change_group(change).await?;
         }
         if let Some(rule) = keep.filter(|keep| *keep != rule) {
-            self.plan(Change::Retention(Box::new(RetentionChange::SetRule { group, rule })))?;
             if !self.dry_run {
-                let request =
-                    rpc::SetRetentionRequest { group: group.to_string(), rule: Some(rule.into()) };
-                self.service.set_retention(request).await?;
+                self.service.set_rule(group, rule).await?;
             }
+            self.plan(Change::Retention(Box::new(RetentionChange::SetRule { group, rule })))?;
+            self.needs_state_backup = true;
         }
+
         let (members, now) = (self.planned.members(group), self.service.now());
         let effect = effects::of_vms(&before, &self.planned, &members, now);
-        let expiring = effect.expiring - effect.already_due;
+        let expiring = effect.caused_expiries();
         self.warn_of_losses((expiring, "recovery points"), losses::between(&before, &self.planned));
         for (only_for, policy) in vm_policies {
-            let current = names::vm(&self.planned, &only_for)
-                .ok()
-                .and_then(|vm| self.planned.policy_of(&vm))
-                .map(policy_view);
             let settings = GroupSettings { only_for, policy, ..GroupSettings::default() };
-            self.change_group(group.to_string(), settings.into_changes(current)).await?;
+            self.save_group(Some(group), settings).await?;
         }
         Ok(())
     }
@@ -110,20 +105,25 @@ impl Application<'_> {
         .collect()
     }
 
-    async fn change_group(
+    /// The losses and the locks of the whole document have been checked.
+    async fn save_group(
         &mut self,
-        group: String,
-        changes: rpc::GroupChanges,
+        id: Option<GroupId>,
+        settings: GroupSettings,
     ) -> Result<(), Status> {
-        // The losses of the whole document have been accepted.
-        let changes = rpc::GroupChanges { reduce_protection: true, long_lock: true, ..changes };
-        let request =
-            rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-        if self.dry_run {
-            return self.plan(changes::plan(&self.planned, request, None, "", self.service.now())?);
+        let change = self.service.plan_settings(&self.planned, id, settings)?;
+
+        self.change_group(change).await
+    }
+
+    async fn change_group(&mut self, change: Change) -> Result<(), Status> {
+        self.plan(change.clone())?;
+
+        if !self.dry_run {
+            let result = self.service.propose_group_change(change).await;
+            self.planned = self.service.read(State::clone);
+            result?;
         }
-        self.service.change_group(request).await?;
-        self.planned = self.service.read(State::clone);
         Ok(())
     }
 

@@ -1,10 +1,10 @@
 //! Applies the settings that depend on hosts and VMs. In a new fabric these return one by one, so
 //! an unknown one is only a warning.
 
-use outrider_api::settings::{DiskDefinition, HostDefinition, SettingsAction, VmDefinition};
-use outrider_api::standbys::StandbyPolicy;
+use outrider_api::{
+    DiskDefinition, HostDefinition, LimitHostRequest, SettingsAction, StandbyPolicy, VmDefinition,
+};
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_state::facts::DiskInfo;
 use outrider_state::standby::StandbyChange;
 use outrider_state::{Change, Command};
@@ -33,7 +33,7 @@ impl Application<'_> {
         if action == SettingsAction::Keep {
             return Ok(());
         }
-        let policy = standbys::checked(&self.planned, new.into())?;
+        let policy = standbys::checked(&self.planned, new)?;
         let change = StandbyChange::SetPolicy(group_named(&self.planned, group)?, Some(policy));
         self.change(Change::Standby(Box::new(change))).await
     }
@@ -58,10 +58,9 @@ impl Application<'_> {
         if action == SettingsAction::Keep && new.quota.is_none_or(|_| old.quota.is_some()) {
             return Ok(());
         }
-        let (HostDefinition { backup_limit, restore_limit, job_limit, quota, vm }, host) =
-            (new, name);
-        let r = rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit, quota, vm };
-        for change in hosts::limit_changes(&self.planned, r)? {
+        let HostDefinition { backup_limit, restore_limit, job_limit, quota, vm } = new;
+        let request = LimitHostRequest { backup_limit, restore_limit, job_limit, quota, vm };
+        for change in hosts::limit_changes(&self.planned, &name, request)? {
             match &change {
                 Change::Guest { name, .. } if !self.dry_run => {
                     guests::record(&self.service.leader, name).await?;
@@ -107,12 +106,7 @@ impl Application<'_> {
     ) -> Result<(), Status> {
         let DiskDefinition { id, slot, size_bytes } = disk;
         if self.planned.vms[vm].disks.iter().any(|disk| disk.id == id) {
-            let request = rpc::ExcludeDiskRequest {
-                vm: vm.to_string(),
-                disk: id.clone(),
-                include: !excluded,
-            };
-            vm_settings::exclusion(&self.planned, &request)?;
+            vm_settings::exclusion(&self.planned, &vm.to_string(), &id, excluded)?;
         }
         let disk = DiskInfo { id, slot, size_bytes };
         self.change(Change::ExcludeDisk { vm: vm.clone(), disk, excluded }).await

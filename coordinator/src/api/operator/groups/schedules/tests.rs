@@ -42,7 +42,7 @@ fn the_same_schedule_again_changes_nothing() {
         || ScheduleChanges { rules: list(&["every 4h"]), ..blackout("07-04") },
         || ScheduleChanges {
             hours: list(&["20:00-06:00"]),
-            stops: Some(true),
+            stop_at_end: Some(true),
             ..rules(&["every 5h"])
         },
         || rules(&["once on 2026-03-02 at 01:00", "daily at 22:00"]),
