@@ -11,10 +11,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_api::access::AuditEntry;
-use outrider_api::reports::{
-    Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy, ReportedRestore,
-    VmProtection,
+use outrider_api::{
+    AuditEntry, Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy,
+    ReportedRestore, VmProtection,
 };
 use outrider_proto::ids::{GroupId, JobId};
 use outrider_proto::rpc::StandbyOperation;
@@ -63,6 +62,7 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
     let truncation =
         log().last().filter(|(number, oldest)| *number > 0 && oldest.at_ms > asked.start);
     ProtectionReport {
+        has_more: false,
         created_unix_ms: now_ms,
         installation: Installation {
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use outrider_proto::rpc;
+use outrider_api as api;
 
 /// A longer estimate is given in whole minutes.
 const MAX_EXACT_SECONDS: u64 = 600;
@@ -20,11 +20,10 @@ pub struct JobProgress {
 
 impl JobProgress {
     /// `None` if the job has ended, or does not know yet how much it has to read.
-    pub fn of(job: &rpc::Job, now_unix_ms: u64) -> Option<Self> {
-        if crate::has_ended(job) || job.total_bytes == 0 {
+    pub fn of(job: &api::Job, now_unix_ms: u64) -> Option<Self> {
+        if job.has_ended() || job.total_bytes == 0 {
             return None;
         }
-        let adopted_bytes = outrider_api::jobs::Job::from(job).adopted_bytes;
         let read_bytes = job.stats.unwrap_or_default().read_bytes.min(job.total_bytes);
 
         let began_ms = job.attempts.last().map_or(now_unix_ms, |attempt| attempt.started_unix_ms);
@@ -37,8 +36,8 @@ impl JobProgress {
         }
 
         Some(Self {
-            done_bytes: adopted_bytes + read_bytes,
-            total_bytes: adopted_bytes + job.total_bytes,
+            done_bytes: job.adopted_bytes + read_bytes,
+            total_bytes: job.adopted_bytes + job.total_bytes,
             time_left: (seconds > 0).then(|| Duration::from_secs(seconds)),
         })
     }

@@ -79,9 +79,7 @@ impl<'s> Run<'s> {
 
 /// All runs whose jobs are still kept, newest first.
 pub fn all(state: &State) -> Vec<Run<'_>> {
-    let mut jobs: Vec<&Job> =
-        state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })).collect();
-    jobs.sort_unstable_by_key(|job| (job.number, job.created_ms, job.id));
+    let jobs = state.jobs.in_order().filter(|job| matches!(job.work, Work::Backup { .. }));
 
     let mut runs: Vec<Run<'_>> = Vec::new();
     let mut latest_run_of_group: HashMap<GroupId, usize> = HashMap::new();

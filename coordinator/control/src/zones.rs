@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api as api;
 use outrider_proto::layout::{Layout, Source};
-use outrider_proto::rpc::ZoneLoss;
 
 /// A voting coordinator.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,7 @@ pub fn losses(
     voters: &[ZoneMember<'_>],
     layout: &Layout,
     service: impl Fn(&str) -> NodeService,
-) -> Vec<ZoneLoss> {
+) -> Vec<api::ZoneLoss> {
     let services: Vec<_> = layout.nodes.iter().map(|node| service(&node.name)).collect();
     let zones = voters.iter().map(|it| it.zone).chain(layout.nodes.iter().map(|it| &*it.zone));
     let zones: BTreeSet<&str> = zones.filter(|zone| !zone.is_empty()).collect();
@@ -38,7 +38,7 @@ fn loss(
     voters: &[ZoneMember<'_>],
     layout: &Layout,
     services: &[NodeService],
-) -> ZoneLoss {
+) -> api::ZoneLoss {
     let is_elsewhere = |other: &str| other != zone && !other.is_empty();
     let left = |nodes: &[u16], least: NodeService| {
         let remains = |at: &usize| {
@@ -101,7 +101,7 @@ fn loss(
         "partial"
     };
     let [zone, quorum, data, backups] = [zone, quorum, data, backups].map(str::to_owned);
-    ZoneLoss { zone, quorum, data, backups, remedies }
+    api::ZoneLoss { zone, quorum, data, backups, remedies }
 }
 
 #[cfg(test)]

@@ -32,11 +32,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use news::{AlarmHistory, Coverage, Message};
-use outrider_api::alerts::AlertDelivery;
+use outrider_api as api;
 use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{JobId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::coordinators::notifications::{AlertChange, SentNotification, StoredReceiver};
 use outrider_state::jobs::{Job, Jobs};
 use outrider_state::points::test_restores::TestRestoreResult;
@@ -62,7 +61,7 @@ pub(crate) struct Notifier {
     pub(crate) config: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
     /// Describes a job as the API does.
-    pub(crate) describe_job: fn(&State, &JobOutlook, &Job) -> rpc::Job,
+    pub(crate) describe_job: fn(&State, &JobOutlook, &Job) -> api::Job,
 }
 
 struct ReceiverState {
@@ -327,7 +326,7 @@ pub async fn test_configured(
     config: &AlertsConfig,
     proxy: &ProxyConfig,
     fabric: &str,
-) -> Vec<AlertDelivery> {
+) -> Vec<api::AlertDelivery> {
     test(receiver::configured(config), proxy, fabric).await
 }
 
@@ -335,14 +334,14 @@ pub(crate) async fn test(
     receivers: Vec<Receiver>,
     proxy: &ProxyConfig,
     fabric: &str,
-) -> Vec<AlertDelivery> {
+) -> Vec<api::AlertDelivery> {
     let message = &Message::test(fabric);
     let results = receivers.into_iter().map(|receiver| async move {
         let error = match tokio::time::timeout(TEST_TIMEOUT, receiver.send(message, proxy)).await {
             Ok(sent) => sent.err().map(|failure| failure.to_string()),
             Err(_) => Some(format!("no answer within {} s", TEST_TIMEOUT.as_secs())),
         };
-        AlertDelivery { name: receiver.name, error }
+        api::AlertDelivery { name: receiver.name, error }
     });
     futures::future::join_all(results).await
 }

@@ -18,6 +18,8 @@ const MIN_CACHED_VMS: usize = 100;
 /// refreshes it in that time, so that no request waits for the computation.
 const MIN_REFRESHED_VMS: usize = 1_000;
 const REFRESH_GRACE: Duration = Duration::from_secs(3);
+/// The computation reads each recovery point, so this many of them count like a VM for these limits.
+const POINTS_PER_VM: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct ProtectionCache(Mutex<Option<CachedOverview>>);
@@ -26,12 +28,14 @@ pub(super) struct ProtectionCache(Mutex<Option<CachedOverview>>);
 struct CachedOverview {
     /// End of its validity, by the member's monotonic clock.
     until: Duration,
+    /// The number of VMs, or its equivalent in recovery points if that is higher.
+    size: usize,
     overview: Arc<ProtectionOverview>,
 }
 
 impl CachedOverview {
     fn is_large(&self) -> bool {
-        self.overview.vms.len() >= MIN_REFRESHED_VMS
+        self.size >= MIN_REFRESHED_VMS
     }
 }
 
@@ -70,6 +74,9 @@ fn judge_all(leader: &Leader) -> CachedOverview {
     let overview =
         Arc::new(ProtectionOverview::with_silent_hosts(&state, &outage, &silent, now_ms));
     let ended = leader.now();
-    let factor = if overview.vms.len() < MIN_CACHED_VMS { 0 } else { REUSE_FACTOR };
-    CachedOverview { until: ended.monotonic + ended.since(began.monotonic) * factor, overview }
+
+    let size = overview.vms.len().max(state.points.len() / POINTS_PER_VM);
+    let factor = if size < MIN_CACHED_VMS { 0 } else { REUSE_FACTOR };
+    let until = ended.monotonic + ended.since(began.monotonic) * factor;
+    CachedOverview { until, size, overview }
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
-use outrider_api::access::AuditEntry;
-use outrider_api::reports::{
-    NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore, VmProtection,
+use outrider_api::{
+    AuditEntry, NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore,
+    VmProtection, text,
 };
-use outrider_api::text;
 use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
 

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use outrider_api::reports::{NO_COORDINATOR, NOT_RECORDED, ProtectionGap, RETIRED, VmProtection};
+use outrider_api::{NO_COORDINATOR, NOT_RECORDED, ProtectionGap, RETIRED, VmProtection};
 use outrider_proto::ids::VmKey;
 use outrider_state::conditions::ConditionHistory;
 use outrider_state::conditions::ProtectionClass::{AtRisk, Pending, Protected, Unlisted};

@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use outrider_api::reports::{NOT_RECORDED, ProtectionGap, ReportDay, VmProtection};
+use outrider_api as api;
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::rpc;
 use outrider_proto::time::DAY_MS;
 use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
@@ -27,9 +26,9 @@ use super::recorder::{MAX_SILENCE_MS, until_now};
 pub(super) struct ProtectionHistory {
     /// Start of the time that is covered, Unix milliseconds.
     pub(super) from_ms: u64,
-    pub(super) records: Vec<VmProtection>,
-    pub(super) days: Vec<ReportDay>,
-    pub(super) outages: Vec<ProtectionGap>,
+    pub(super) records: Vec<api::VmProtection>,
+    pub(super) days: Vec<api::ReportDay>,
+    pub(super) outages: Vec<api::ProtectionGap>,
     pub(super) recorded_from_ms: Option<u64>,
 }
 
@@ -37,7 +36,7 @@ pub(super) struct ProtectionHistory {
 #[derive(Debug, Default)]
 struct BackupRuns {
     /// Its name and what is counted.
-    totals: VmProtection,
+    totals: api::VmProtection,
     group: Option<GroupId>,
     /// When complete recovery points were made. Not sorted.
     made: Vec<u64>,
@@ -80,7 +79,7 @@ impl ProtectionHistory {
             }));
         }
         let forgotten = runs.into_iter().map(|(key, runs)| {
-            let record = VmProtection {
+            let record = api::VmProtection {
                 vm: key.to_string(),
                 kind: state.kind_of(key).as_str().to_owned(),
                 group: runs
@@ -113,9 +112,9 @@ impl ProtectionHistory {
 fn omitted_with_gaps(
     state: &State,
     history: &ConditionHistory,
-    records: &[VmProtection],
+    records: &[api::VmProtection],
     period: &Range<u64>,
-) -> Vec<VmProtection> {
+) -> Vec<api::VmProtection> {
     let shown_ids: BTreeSet<&str> = records.iter().map(|record| record.vm.as_str()).collect();
 
     let mut omitted = Vec::new();
@@ -128,17 +127,17 @@ fn omitted_with_gaps(
         let listed = state.vms.get(key);
         let name_giver = listed.or_else(|| state.elsewhere(key).next().map(|(_, twin)| twin));
         let condition = if listed.is_some() { Condition::Copy } else { Condition::Gone };
-        let record = VmProtection {
+        let record = api::VmProtection {
             name: name_giver.map_or_else(|| id.clone(), |vm| vm.name.clone()),
             vm: id,
             kind: state.kind_of(key).as_str().to_owned(),
             condition: condition.as_str().to_owned(),
             condition_severity: Severity::Info.as_str().to_owned(),
-            ..VmProtection::default()
+            ..api::VmProtection::default()
         };
 
         let record = with_verdict(record, history, key, period);
-        if record.gaps.iter().any(|gap| gap.cause != NOT_RECORDED) {
+        if record.gaps.iter().any(|gap| gap.cause != api::NOT_RECORDED) {
             omitted.push(record);
         }
     }
@@ -151,7 +150,7 @@ pub fn is_reported(vm: &Vm, protection: &Protection) -> bool {
 }
 
 /// Gaps come first, then VMs without a schedule, then those without a proven restore.
-fn urgency(record: &VmProtection) -> u8 {
+fn urgency(record: &api::VmProtection) -> u8 {
     match (record.throughout, record.proven_unix_ms) {
         (Some(false), _) if record.protected_since_unix_ms.is_none() => 0,
         _ if !record.missed_objectives.is_empty() => 0,
@@ -166,9 +165,9 @@ fn backups(
     state: &State,
     from_ms: u64,
     to_ms: u64,
-) -> (BTreeMap<&VmKey, BackupRuns>, Vec<ReportDay>) {
+) -> (BTreeMap<&VmKey, BackupRuns>, Vec<api::ReportDay>) {
     let first = from_ms / DAY_MS * DAY_MS;
-    let day = |n: u64| ReportDay { unix_ms: first + n * DAY_MS, ..ReportDay::default() };
+    let day = |n: u64| api::ReportDay { unix_ms: first + n * DAY_MS, ..api::ReportDay::default() };
     let mut days: Vec<_> = (0..(to_ms - first).div_ceil(DAY_MS)).map(day).collect();
     let mut runs: BTreeMap<&VmKey, BackupRuns> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
@@ -231,7 +230,7 @@ fn record(
     (key, vm, protection): (&VmKey, &Vm, &Protection),
     runs: BackupRuns,
     period: &Range<u64>,
-) -> VmProtection {
+) -> api::VmProtection {
     let group = protection.group.and_then(|id| state.groups.get(&id));
     // Only the time counts in which there was the VM. It may have begun before the period.
     let from = runs.before.unwrap_or_else(|| period.start.max(vm.first_seen_ms));
@@ -244,7 +243,7 @@ fn record(
             _ => String::new(),
         };
     let passed_ms = protection.recovery.restored_ms.filter(|at| period.contains(at));
-    VmProtection {
+    api::VmProtection {
         vm: key.to_string(),
         kind: state.kind_of(key).as_str().to_owned(),
         name: vm.name.clone(),
@@ -257,7 +256,7 @@ fn record(
         longest_gap_ms,
         proven_unix_ms: passed_ms.or(runs.totals.proven_unix_ms),
         proof_failed,
-        recovery: (&rpc::RecoveryStatus::from(protection)).into(),
+        recovery: protection.into(),
         ..runs.totals
     }
 }
@@ -272,7 +271,7 @@ fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use outrider_api::reports::{NO_COORDINATOR, RETIRED};
+    use outrider_api::{NO_COORDINATOR, RETIRED};
     use outrider_proto::time::HOUR_MS;
     use outrider_state::Change;
     use outrider_state::conditions::ConditionUpdate;
@@ -343,7 +342,7 @@ mod tests {
             self.0.state.groups.values_mut().next().expect("created")
         }
 
-        fn report(&self, days: Range<u64>) -> VmProtection {
+        fn report(&self, days: Range<u64>) -> api::VmProtection {
             let World { state, now, .. } = &self.0;
             let period = days.start * DAY_MS..(days.end * DAY_MS).min(*now);
             let overview = ProtectionOverview::of(state, *now);
@@ -351,8 +350,8 @@ mod tests {
         }
     }
 
-    fn days(gaps: &[ProtectionGap]) -> Vec<(&str, Range<u64>)> {
-        let days = |gap: &ProtectionGap| gap.from_unix_ms / DAY_MS..gap.to_unix_ms / DAY_MS;
+    fn days(gaps: &[api::ProtectionGap]) -> Vec<(&str, Range<u64>)> {
+        let days = |gap: &api::ProtectionGap| gap.from_unix_ms / DAY_MS..gap.to_unix_ms / DAY_MS;
         gaps.iter().map(|gap| (gap.cause.as_str(), days(gap))).collect()
     }
 
@@ -496,8 +495,9 @@ mod tests {
                 switch(&mut site, false);
 
                 let found = site.report(101..999);
-                let count =
-                    |list: &[ProtectionGap]| list.iter().filter(|gap| gap.cause == cause).count();
+                let count = |list: &[api::ProtectionGap]| {
+                    list.iter().filter(|gap| gap.cause == cause).count()
+                };
                 assert_eq!((count(&found.events), count(&found.gaps)), (events, gaps), "{found:?}");
                 assert_eq!(found.throughout, Some(gaps == 0), "{cause} for {length_ms} ms");
             }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use outrider_api::reports::ProtectionReport;
+use outrider_api::ProtectionReport;
 use outrider_control::Controllers;
 use outrider_process::runtime::blocking;
 use outrider_state::jobs::statistics::month_of;

@@ -1,6 +1,6 @@
 //! Records the verdicts of [`outrider_control::protection`] when they change.
 
-use outrider_api::reports::NO_COORDINATOR;
+use outrider_api::NO_COORDINATOR;
 use outrider_control::Controllers;
 use outrider_control::protection::obligation::missed_unobserved;
 use outrider_control::protection::{Condition, Protection, ProtectionOverview};

@@ -353,6 +353,12 @@ impl Jobs {
         self.all.values()
     }
 
+    /// All jobs in the order of their creation. The first ones from either end cost no more in a
+    /// large fabric.
+    pub fn in_order(&self) -> impl DoubleEndedIterator<Item = &Job> {
+        self.all.in_order()
+    }
+
     /// All jobs that are pending or leased.
     pub fn unfinished(&self) -> impl Iterator<Item = &Job> {
         self.unfinished_from(JobId::from_bytes([0; 16]))
@@ -418,6 +424,14 @@ impl Jobs {
     pub(crate) fn next_number(&mut self) -> u64 {
         self.created += 1;
         self.created
+    }
+
+    /// Makes a job like one that was stored without a number.
+    pub(crate) fn forget_number(&mut self, id: JobId) {
+        if let Some(job) = self.get(id) {
+            let unnumbered_job = Job { number: 0, ..job.clone() };
+            self.all.insert(unnumbered_job);
+        }
     }
 
     /// Moves a pending job to the front of the queue.

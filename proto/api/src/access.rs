@@ -2,17 +2,15 @@
 //!
 //! Requests with passwords do not implement `Debug`, so that they cannot be logged.
 
-use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
 use crate::general::{Empty, ListFormat};
-use crate::view::view;
 
 calls! {
-    access::session_calls;
+    session_calls;
 
     /// the current session with its CSRF token; null without a login
     session: GET "/session" () -> SessionStatus, Anybody;
@@ -35,18 +33,16 @@ calls! {
 }
 
 calls! {
-    access::user_calls;
+    user_calls;
 
     /// users
-    list_users: GET "/users" () -> UserList, Admin, grpc(&["People.ListUsers"]);
+    list_users: GET "/users" () -> UserList, Admin;
     /// add a user
-    add_user: POST "/users" (NewUser) -> UserAnswer, Admin, grpc(&["People.AddUser"]);
+    add_user: POST "/users" (NewUser) -> UserAnswer, Admin;
     /// change a user's role, password or scope, or remove the second factor
-    change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin,
-        grpc(&["People.ChangeUser"]), example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
+    change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin, idempotent, example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
     /// remove a user with its sessions and tokens
-    remove_user: DELETE "/users/{user}" (RemoveAccessRequest) -> AccessWithdrawal, Admin,
-        grpc(&["People.RemoveUser"]);
+    remove_user: DELETE "/users/{user}" (RemoveUserRequest) -> AccessWithdrawal, Admin;
     /// API tokens
     list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
     /// create an API token; only this answer shows it
@@ -57,7 +53,7 @@ calls! {
 }
 
 calls! {
-    access::audit_calls;
+    audit_calls;
 
     /// who did what, newest first; as CSV all entries, oldest first
     list: GET "/audit" (AuditQuery) -> AuditLog, Auditor;
@@ -151,54 +147,50 @@ pub struct RemoveSecondFactorRequest {
     pub code: String,
 }
 
-view! {
-    User from |user: rpc::User| {
-        name: String,
-        #[schema(value_type = UserRole)]
-        role: String,
-        created_unix_ms: u64,
-        created_by: String,
-        /// When the password was set.
-        password_unix_ms: u64,
-        sessions: u32,
-        second_factor: bool,
-        /// The user's identity provider; empty: a password.
-        provider: String,
-        /// The user's scope; empty: all groups.
-        groups: Vec<String>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct User {
+    pub name: String,
+    #[schema(value_type = UserRole)]
+    pub role: String,
+    pub created_unix_ms: u64,
+    pub created_by: String,
+    /// When the password was set.
+    pub password_unix_ms: u64,
+    pub sessions: u32,
+    pub second_factor: bool,
+    /// The user's identity provider; empty: a password.
+    pub provider: String,
+    /// The user's scope; empty: all groups.
+    pub groups: Vec<String>,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UserList {
     pub users: Vec<User>,
 }
 
-view! {
-    UserAnswer from |user: rpc::User| {
-        user: User = user.into(),
-        #[serde(skip_serializing_if = "Option::is_none")]
-        withdrawal: Option<AccessWithdrawal>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct UserAnswer {
+    pub user: User,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<AccessWithdrawal>,
 }
 
-view! {
-    /// What has ended together with somebody's access.
-    #[derive(Deserialize)]
-    AccessWithdrawal from |withdrawal: rpc::AccessWithdrawal| {
-        /// Names of API tokens.
-        #[serde(default)]
-        #[schema(required = true)]
-        ended_tokens: Vec<String>,
-        /// Ids of join tokens.
-        #[serde(default)]
-        #[schema(required = true)]
-        ended_join_tokens: Vec<String>,
-        /// Why no state backup contains the change yet; empty if one does.
-        #[serde(default)]
-        #[schema(required = true)]
-        not_durable: String,
-    }
+/// What has ended together with somebody's access.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct AccessWithdrawal {
+    /// Names of API tokens.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub ended_tokens: Vec<String>,
+    /// Ids of join tokens.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub ended_join_tokens: Vec<String>,
+    /// Why no state backup contains the change yet; empty if one does.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub not_durable: String,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -209,7 +201,18 @@ pub struct RemoveAccessRequest {
     pub keep_tokens: bool,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RemoveUserRequest {
+    /// Hand the user's tokens over to the caller, instead of ending them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_tokens: bool,
+    /// Also if no other user is an administrator. It counts only with an operator's certificate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
     pub name: String,
@@ -217,11 +220,12 @@ pub struct NewUser {
     pub role: String,
     pub password: String,
     /// The user's scope; omitted: all groups. An empty list is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<String>>,
 }
 
 /// Omitted and empty texts keep their values.
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserChanges {
     #[serde(default)]
@@ -234,12 +238,15 @@ pub struct UserChanges {
     /// Scopes the user to these groups.
     pub groups: Option<Vec<String>>,
     /// Removes the scope.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_groups: bool,
     /// Hand the tokens that allow more than the user now may over to the caller, instead of ending
     /// them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_tokens: bool,
+    /// Also if no user is an administrator afterwards. It counts only with an operator's certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -297,6 +304,9 @@ pub struct AuditQuery {
 pub struct AuditLog {
     /// Newest first.
     pub entries: Vec<AuditEntry>,
+    /// Whether older entries follow. Ask for them with the last number as `before`.
+    #[serde(default)]
+    pub has_more: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

@@ -11,7 +11,7 @@ use crate::general::Empty;
 use crate::status::Alarm;
 
 calls! {
-    alerts::alert_calls;
+    alert_calls;
 
     /// acknowledge an alarm until it ends, or undo that
     acknowledge: POST "/alarms/acknowledge" (AcknowledgeRequest) -> Alarm, Operator, unscoped,

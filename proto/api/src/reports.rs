@@ -11,7 +11,7 @@ use crate::recovery::RecoveryStatus;
 use crate::verification::{SignedReport, VerificationReportQuery};
 
 calls! {
-    reports::report_calls;
+    report_calls;
 
     /// policies, gaps, copies, restores and changes in a period or a past month
     protection: GET "/report" (ReportQuery) -> ProtectionReport, Viewer,
@@ -22,7 +22,7 @@ calls! {
     statistics: GET "/statistics" (StatisticsQuery) -> StatisticsAnswer, Viewer, cached;
     /// the signed report on verifications and measured restore times
     verification: GET "/verification-report" (VerificationReportQuery) -> SignedReport, Viewer,
-        unscoped, leader_only, grpc(&["Verifications.VerificationReport"]);
+        unscoped, leader_only;
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -93,6 +93,9 @@ pub struct ProtectionReport {
     pub changes: Option<Vec<AuditEntry>>,
     /// Set if the audit log no longer has the entries before this time.
     pub changes_from_unix_ms: Option<u64>,
+    /// Set if `vms`, `restores` or `changes` has more entries than these. The HTML format has all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_more: bool,
     /// The months whose reports are kept, newest first.
     #[serde(default)]
     pub months: Vec<String>,
@@ -274,7 +277,7 @@ pub struct BackupTotals {
 }
 
 /// Protection over time, and the recovery point objective (RPO) that is reached now.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionTrends {
     /// Evenly spaced over at most 30 days; the last one is of now.
     pub protection: Vec<ProtectionSample>,
@@ -284,7 +287,7 @@ pub struct ProtectionTrends {
 }
 
 /// Numbers of VMs at one time.
-#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionSample {
     pub unix_ms: u64,
     pub protected: usize,
@@ -294,7 +297,7 @@ pub struct ProtectionSample {
     pub unscheduled: usize,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct PointAgeClass {
     /// Null for the oldest class.
     pub below_ms: Option<u64>,

@@ -7,7 +7,7 @@ use crate::call::calls;
 use crate::jobs::Job;
 
 calls! {
-    runs::run_calls;
+    run_calls;
 
     /// the runs of groups, newest first
     list: GET "/runs" (RunQuery) -> RunPage, Viewer, cached, example("group=nightly&days=7");
@@ -15,7 +15,7 @@ calls! {
     summary: GET "/runs/summary" (RunSummaryQuery) -> RunSummary, Viewer, cached,
         example("zone=Europe/Berlin");
     /// one run with its backups, worst first
-    show: GET "/runs/{run}" () -> RunDetails, Viewer;
+    show: GET "/runs/{run}" (RunDetailsQuery) -> RunDetails, Viewer;
 }
 
 /// The backups that a group's schedule, or one request for the whole group, has started.
@@ -154,13 +154,24 @@ pub struct DailyBackups {
     pub left_out: u64,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RunDetailsQuery {
+    /// Whole lists, instead of the first 1000 entries of each.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct RunDetails {
     pub run: GroupRun,
-    /// The latest job of each VM; the first 1000.
+    /// The latest job of each VM.
     pub jobs: Vec<Job>,
-    /// The jobs that retries have replaced; the first 1000.
+    /// The jobs that retries have replaced.
     pub replaced_jobs: Vec<Job>,
-    /// The members that it has no job for, in the latest run of a group also new ones; the first 1000.
-    pub left_out: Vec<crate::inventory::Vm>,
+    /// The members that it has no job for, in the latest run of a group also new ones.
+    pub left_out: Vec<crate::Vm>,
+    /// Whether one of these lists has more entries. Ask for them with `all`.
+    #[serde(default)]
+    pub has_more: bool,
 }

@@ -40,49 +40,6 @@ pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {
     }
 }
 
-/// All results of [`job_type`].
-pub const JOB_TYPES: [&str; 15] = [
-    "backup",
-    "cleanup",
-    "restore",
-    "instant_recovery",
-    "test_restore",
-    "file_restore",
-    "disk_restore",
-    "rollback",
-    "copy",
-    "retrieval",
-    "verification",
-    "maintenance",
-    "garbage_collection",
-    "standby",
-    "failover",
-];
-
-/// Empty if the type is unknown.
-#[must_use]
-pub fn job_type(job_type: rpc::JobType) -> &'static str {
-    match job_type {
-        rpc::JobType::Unspecified => "",
-        rpc::JobType::Backup => "backup",
-        rpc::JobType::Cleanup => "cleanup",
-        rpc::JobType::Restore => "restore",
-        rpc::JobType::InstantRecovery => "instant_recovery",
-        rpc::JobType::TestRestore => "test_restore",
-        rpc::JobType::FileRestore => "file_restore",
-        rpc::JobType::DiskRestore => "disk_restore",
-        rpc::JobType::Rollback => "rollback",
-        rpc::JobType::WayBack => "way_back",
-        rpc::JobType::Copy => "copy",
-        rpc::JobType::Retrieval => "retrieval",
-        rpc::JobType::Verification => "verification",
-        rpc::JobType::Maintenance => "maintenance",
-        rpc::JobType::GarbageCollection => "garbage_collection",
-        rpc::JobType::Standby => "standby",
-        rpc::JobType::Failover => "failover",
-    }
-}
-
 /// Empty if the state is unknown.
 #[must_use]
 pub fn cleanup_state(state: rpc::DutyState) -> &'static str {
@@ -94,6 +51,26 @@ pub fn cleanup_state(state: rpc::DutyState) -> &'static str {
         rpc::DutyState::Done => "done",
     }
 }
+
+/// The conditions of VMs, the worst first.
+pub const CONDITIONS: [&str; 16] = [
+    "failing",
+    "never-backed-up",
+    "damaged",
+    "unavailable",
+    "test-failed",
+    "late",
+    "disks-only",
+    "incomplete",
+    "gone",
+    "off",
+    "paused",
+    "no-group",
+    "on-demand",
+    "copy",
+    "restored-copy",
+    "protected",
+];
 
 /// A VM's condition in a table.
 #[must_use]

@@ -3,7 +3,7 @@
 pub(super) mod stream;
 
 use clap::{Args, Subcommand, ValueEnum};
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
     Differential,
 }
 
-impl From<Kind> for rpc::BackupKind {
+impl From<Kind> for api::BackupKind {
     fn from(kind: Kind) -> Self {
         match kind {
             Kind::Full => Self::Full,
@@ -83,16 +83,15 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         ));
     }
     let operator = connection.open()?;
-    let request = rpc::RunBackupRequest {
+    let request = api::BackupRequest {
         vm: what.vm.unwrap_or_default(),
         group: what.group.unwrap_or_default(),
-        kind: rpc::BackupKind::from(kind).into(),
+        kind: kind.into(),
         failed_only: failed,
     };
-    let reply = operator.back_up(request).await?;
-    for skipped in &reply.skipped {
+    let began = operator.call(api::job_calls::back_up(), &request).await?;
+    for skipped in &began.skipped {
         eprintln!("{} is skipped: {}", output::plain(&skipped.name), skipped.reason);
     }
-    let began = job::StartedJobs { jobs: reply.jobs, skipped: reply.skipped };
     job::report(&operator, began, wait, json).await
 }

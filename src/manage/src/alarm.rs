@@ -3,10 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::alerts::{AcknowledgeRequest, alert_calls};
-use outrider_api::status::AlarmList;
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
@@ -51,52 +49,52 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Acknowledge { selection, note, undo } => {
             let operator = selection.connection.open()?;
-            for alarm in selection.select(&operator).await?.alarm_list {
+            for alarm in selection.select(&operator).await?.alarms {
                 let (code, object) = (alarm.code, alarm.object);
-                let request = AcknowledgeRequest { code, object, note: note.clone(), undo };
-                operator.call_raw(alert_calls::acknowledge(), &request).await?;
+                let request = api::AcknowledgeRequest { code, object, note: note.clone(), undo };
+                operator.call_raw(api::alert_calls::acknowledge(), &request).await?;
             }
-            let mut status = active(&operator).await?;
-            status.alarm_list.retain(|alarm| selection.matches(alarm));
-            print(status, json, list);
+            let mut found = active(&operator).await?;
+            found.alarms.retain(|alarm| selection.matches(alarm));
+            print(found, json, list);
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The status, with the alarms that only this command can detect.
-async fn active(operator: &Operator) -> Result<rpc::StatusReply, CommandError> {
+/// The coordinator's alarms, and those that only this command can detect.
+async fn active(operator: &Operator) -> Result<api::AlarmList, CommandError> {
     let status = operator.status().await?;
-    Ok(rpc::StatusReply { alarm_list: super::status::alarms(operator, &status), ..status })
+    Ok(api::AlarmList { alarms: super::status::alarms(operator, &status), stale: status.stale })
 }
 
 impl AlarmSelection {
-    fn matches(&self, alarm: &rpc::Alarm) -> bool {
+    fn matches(&self, alarm: &api::Alarm) -> bool {
         alarm.code == self.code && self.object.as_ref().is_none_or(|object| *object == alarm.object)
     }
 
-    async fn select(&self, operator: &Operator) -> Result<rpc::StatusReply, CommandError> {
-        let mut status = active(operator).await?;
-        status.alarm_list.retain(|alarm| self.matches(alarm));
-        if status.alarm_list.is_empty() {
+    async fn select(&self, operator: &Operator) -> Result<api::AlarmList, CommandError> {
+        let mut found = active(operator).await?;
+        found.alarms.retain(|alarm| self.matches(alarm));
+        if found.alarms.is_empty() {
             let of =
                 self.object.as_ref().map(|object| format!(" for {object:?}")).unwrap_or_default();
             return Err(CommandError::refused(format!("no alarm {:?} is active{of}", self.code))
                 .hint("List the active ones with `outrider alarm list`."));
         }
-        Ok(status)
+        Ok(found)
     }
 }
 
-fn print(status: rpc::StatusReply, json: bool, text: fn(Vec<rpc::Alarm>)) {
+fn print(found: api::AlarmList, json: bool, text: fn(Vec<api::Alarm>)) {
     if json {
-        output::result(true, &AlarmList::from(&status));
+        output::result(true, &found);
     } else {
-        text(status.alarm_list);
+        text(found.alarms);
     }
 }
 
-fn list(alarms: Vec<rpc::Alarm>) {
+fn list(alarms: Vec<api::Alarm>) {
     if alarms.is_empty() {
         return eprintln!("no alarm is active");
     }
@@ -107,7 +105,7 @@ fn list(alarms: Vec<rpc::Alarm>) {
     println!("{}", output::table(["code", "object", "acknowledged by", "what"], rows.collect()));
 }
 
-fn show(alarms: Vec<rpc::Alarm>) {
+fn show(alarms: Vec<api::Alarm>) {
     for alarm in alarms {
         let mut fields = vec![
             ("alarm", alarm.code),
@@ -115,7 +113,7 @@ fn show(alarms: Vec<rpc::Alarm>) {
             ("what", alarm.what),
             ("next", alarm.next),
         ];
-        if let Some(rpc::AlarmAcknowledgement { by, unix_ms, note }) = alarm.acknowledged {
+        if let Some(api::AlarmAcknowledgement { by, unix_ms, note }) = alarm.acknowledged {
             fields.extend([
                 ("acknowledged", format!("{} by {by}", output::time(unix_ms))),
                 ("note", note),

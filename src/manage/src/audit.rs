@@ -4,10 +4,8 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::access::{AuditEntry, AuditQuery, audit_calls};
+use outrider_api as api;
 use outrider_api::call::Endpoint;
-use outrider_api::general::ListFormat;
-
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
@@ -42,29 +40,31 @@ pub async fn print_file<Query: Serialize, Answer>(
 }
 
 pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
-    let query = AuditQuery {
+    let query = api::AuditQuery {
         before: args.before,
         limit: args.limit as usize,
         search: args.search.unwrap_or_default(),
-        format: ListFormat::Json,
+        format: api::ListFormat::Json,
     };
     if args.csv {
         return print_file(
             &args.connection,
-            audit_calls::list(),
-            &AuditQuery { format: ListFormat::Csv, ..query },
+            api::audit_calls::list(),
+            &api::AuditQuery { format: api::ListFormat::Csv, ..query },
         )
         .await;
     }
-    let log = args.connection.open()?.call(audit_calls::list(), &query).await?;
+    let log = args.connection.open()?.call(api::audit_calls::list(), &query).await?;
     if json {
         output::result(true, &log);
         return Ok(ExitCode::SUCCESS);
     }
+    let oldest_number = log.entries.last().map(|entry| entry.number);
     let mut rows = Vec::new();
     for entry in log.entries {
-        let AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } = entry;
-        let by = outrider_api::text::audit_actor(by);
+        let api::AuditEntry { number, unix_ms, by, from, action, object, values, refused, .. } =
+            entry;
+        let by = api::text::audit_actor(by);
         // A narrow terminal drops the last columns.
         let action = if refused.is_empty() { action } else { format!("REFUSED: {action}") };
         rows.push([number.to_string(), output::time(unix_ms), by, action, object, from]);
@@ -73,5 +73,8 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     }
     let headers = ["number", "time", "who", "did", "what", "from"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
+    if let Some(number) = oldest_number.filter(|_| log.has_more) {
+        eprintln!("older entries follow; list them with --before-entry {number}");
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -3,10 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::general::ListFormat;
-use outrider_api::inventory::vm_calls;
-use outrider_api::jobs::{JobQuery, job_calls};
-use outrider_api::reports::{BackupTotals, StatisticsQuery, report_calls};
+use outrider_api as api;
 use outrider_terminal::{CommandResult, output};
 
 use super::audit::print_file;
@@ -58,14 +55,16 @@ struct ExportedJobs {
 }
 
 pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResult {
-    let query =
-        StatisticsQuery { vm: args.vm.unwrap_or_default(), group: args.group.unwrap_or_default() };
-    let answer = args.connection.open()?.call(report_calls::statistics(), &query).await?;
+    let query = api::StatisticsQuery {
+        vm: args.vm.unwrap_or_default(),
+        group: args.group.unwrap_or_default(),
+    };
+    let answer = args.connection.open()?.call(api::report_calls::statistics(), &query).await?;
     if json {
         output::result(true, &answer);
         return Ok(ExitCode::SUCCESS);
     }
-    let row = |period: &str, totals: &BackupTotals| {
+    let row = |period: &str, totals: &api::BackupTotals| {
         let (read, sent) = (output::bytes(totals.read_bytes), output::bytes(totals.sent_bytes));
         [period.to_owned(), totals.succeeded.to_string(), totals.failed.to_string(), read, sent]
     };
@@ -81,7 +80,7 @@ pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResul
 pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
     let JobsArgs { vm, state, kind, host, group, days, connection } = args;
     let [vm, state, host, group] = [vm, state, host, group].map(Option::unwrap_or_default);
-    let query = JobQuery {
+    let query = api::JobQuery {
         vm,
         state,
         kind: kind.unwrap_or_default(),
@@ -89,23 +88,23 @@ pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
         group,
         days,
         limit: u32::MAX as usize,
-        ..JobQuery::default()
+        ..api::JobQuery::default()
     };
     if !json {
         return print_file(
             &connection,
-            job_calls::list(),
-            &JobQuery { format: ListFormat::Csv, ..query },
+            api::job_calls::list(),
+            &api::JobQuery { format: api::ListFormat::Csv, ..query },
         )
         .await;
     }
-    let jobs = connection.open()?.call_raw(job_calls::list(), &query).await?;
+    let jobs = connection.open()?.call_raw(api::job_calls::list(), &query).await?;
     output::result(true, &serde_json::from_slice::<ExportedJobs>(&jobs)?);
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn moves(connection: &Connection, json: bool) -> CommandResult {
-    let list = connection.open()?.call(vm_calls::migrations(), &()).await?;
+    let list = connection.open()?.call(api::vm_calls::migrations(), &()).await?;
     if json {
         output::result(true, &list);
         return Ok(ExitCode::SUCCESS);

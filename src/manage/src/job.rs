@@ -12,11 +12,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-pub use details::way_back as way_back_lines;
-use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
-use outrider_api::text;
-use outrider_client::has_ended;
-use outrider_proto::rpc;
+pub use details::{failure, way_back as way_back_lines};
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 pub use restore_outline::outline_lines;
@@ -73,8 +71,9 @@ const STATES: [&str; 6] =
 
 #[derive(Serialize)]
 struct JobListOutput {
-    jobs: Vec<Job>,
-    removed: PrunedJobs,
+    jobs: Vec<api::Job>,
+    has_more: bool,
+    removed: api::PrunedJobs,
 }
 
 fn is_state(text: &str) -> bool {
@@ -83,7 +82,8 @@ fn is_state(text: &str) -> bool {
 
 /// Takes the kinds of jobs with hyphens, like all other words of the command line.
 pub(crate) fn kind_parser() -> impl TypedValueParser<Value = String> {
-    let kinds = text::JOB_TYPES.map(|it| PossibleValue::new(&*it.replace('_', "-").leak()));
+    let kinds = api::JobType::FILTERS
+        .map(|kind| PossibleValue::new(&*kind.as_str().replace('_', "-").leak()));
     PossibleValuesParser::new(kinds).map(|kind| kind.replace('-', "_"))
 }
 
@@ -94,43 +94,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 let known = STATES.iter().find(|known| known.eq_ignore_ascii_case(&typed));
                 known.map_or(typed, |known| (*known).to_owned())
             });
-            let request = rpc::ListJobsRequest {
+            let query = api::JobQuery {
                 vm: vm.unwrap_or_default(),
-                state: state.clone().unwrap_or_default(),
-                limit,
-                job_id: String::new(),
-                with_storage_jobs: true,
-                job_type: kind.unwrap_or_default(),
+                state: state.unwrap_or_default(),
+                kind: kind.unwrap_or_default(),
+                limit: limit as usize,
+                ..api::JobQuery::default()
             };
-            let reply = connection.open()?.list_jobs(request).await?;
-            if let Some(state) = state.filter(|state| reply.jobs.is_empty() && !is_state(state)) {
-                return Err(CommandError::usage(format!("no job is in the state {state:?}")).hint(
-                    format!(
-                        "States are {}, and what `outrider job list` shows of running jobs.",
-                        STATES.join(", ")
-                    ),
-                ));
-            }
-            if json {
-                let removed = PrunedJobs {
-                    jobs: reply.removed,
-                    ended_until_unix_ms: reply.removed_until_unix_ms,
-                };
-                output::result(
-                    true,
-                    &JobListOutput { jobs: outrider_api::list(&reply.jobs), removed },
-                );
-                return Ok(ExitCode::SUCCESS);
-            }
-            show(&reply.jobs);
-            if reply.removed > 0 {
-                eprintln!(
-                    "{} older jobs are no longer listed; the last of them ended {} (`keep_jobs_days` of the coordinators)",
-                    reply.removed,
-                    output::time(reply.removed_until_unix_ms)
-                );
-            }
-            Ok(ExitCode::SUCCESS)
+            list(&connection.open()?, &query, json).await
         }
         Command::Export(args) => super::history::export_jobs(args, json).await,
         Command::Watch { jobs, timeout, connection } => {
@@ -141,34 +112,55 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     }
 }
 
-pub async fn show_one(
-    operator: &outrider_client::Operator,
-    job_id: String,
-    json: bool,
-) -> CommandResult {
-    let jobs = operator.jobs(rpc::ListJobsRequest { job_id, ..Default::default() }).await?;
+async fn list(operator: &Operator, query: &api::JobQuery, json: bool) -> CommandResult {
+    let api::JobPage { jobs, has_more, removed, .. } =
+        operator.call(api::job_calls::list(), query).await?;
+
+    let state = &query.state;
+    if jobs.is_empty() && !state.is_empty() && !is_state(state) {
+        let hint = format!(
+            "States are {}, and what `outrider job list` shows of running jobs.",
+            STATES.join(", ")
+        );
+        return Err(CommandError::usage(format!("no job is in the state {state:?}")).hint(hint));
+    }
+
     if json {
-        output::result(true, &JobAnswer { job: jobs.first().map(Into::into) });
+        output::result(true, &JobListOutput { jobs, has_more, removed });
         return Ok(ExitCode::SUCCESS);
     }
-    for line in jobs.iter().flat_map(details::all) {
+
+    show(&jobs);
+    if has_more {
+        eprintln!("these are the newest {} jobs; a higher --limit lists more", jobs.len());
+    }
+    if removed.jobs > 0 {
+        eprintln!(
+            "{} older jobs are no longer listed; the last of them ended {} (`keep_jobs_days` of \
+             the coordinators)",
+            removed.jobs,
+            output::time(removed.ended_until_unix_ms)
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn show_one(operator: &Operator, job_id: String, json: bool) -> CommandResult {
+    let job = operator.job(&job_id).await?;
+    if json {
+        output::result(true, &api::JobAnswer { job });
+        return Ok(ExitCode::SUCCESS);
+    }
+    for line in details::all(&job) {
         println!("{line}");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The jobs that a request for a backup or restore has created.
-#[derive(Debug, Default)]
-pub struct StartedJobs {
-    pub jobs: Vec<rpc::Job>,
-    /// VMs that were skipped.
-    pub skipped: Vec<rpc::SkippedVm>,
-}
-
 /// Prints the created jobs.
-pub(super) fn started(began: &StartedJobs, json: bool) -> CommandResult {
+pub(super) fn started(began: &api::JobList, json: bool) -> CommandResult {
     if json {
-        output::result(true, &JobList::with_skipped(&began.jobs, &began.skipped));
+        output::result(true, began);
         return Ok(ExitCode::SUCCESS);
     }
     show(&began.jobs);
@@ -178,14 +170,13 @@ pub(super) fn started(began: &StartedJobs, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(jobs: &[rpc::Job]) {
+fn show(jobs: &[api::Job]) {
     let rows = jobs.iter().map(|j| {
         let stats = j.stats.unwrap_or_default();
         // An incremental backup may have had to read everything.
-        let done = Some(text::backup_kind(j.point_kind())).filter(|kind| !kind.is_empty());
-        let kind = match done.unwrap_or(text::backup_kind(j.backup_kind())) {
-            "" if j.job_type() == rpc::JobType::Unspecified => j.kind.clone(),
-            "" => text::job_type(j.job_type()).replace('_', " "),
+        let done = if j.point_kind.is_empty() { &j.backup_kind } else { &j.point_kind };
+        let kind = match done.as_str() {
+            "" => j.job_type.as_str().replace('_', " "),
             kind => format!("{} ({kind})", j.kind),
         };
         [
@@ -210,25 +201,25 @@ fn show(jobs: &[rpc::Job]) {
 }
 
 /// The VM, and the name or the target that it goes to or comes from.
-fn subject(job: &rpc::Job) -> String {
+fn subject(job: &api::Job) -> String {
     let (vm, other) = (&job.vm_name, &job.target_name);
-    match job.job_type() {
+    match job.job_type {
         _ if vm.is_empty() => output::or_dash(other),
-        rpc::JobType::Copy => format!("{vm} to {other}"),
-        rpc::JobType::Retrieval => format!("{vm} from {other}"),
-        rpc::JobType::Restore | rpc::JobType::InstantRecovery if vm != other => {
+        api::JobType::Copy => format!("{vm} to {other}"),
+        api::JobType::Retrieval => format!("{vm} from {other}"),
+        api::JobType::Restore | api::JobType::InstantRecovery if vm != other => {
             format!("{vm} as {other}")
         }
         _ => vm.clone(),
     }
 }
 
-fn runs_on_host(job: &rpc::Job) -> bool {
+fn runs_on_host(job: &api::Job) -> bool {
     ["backup", "restore", "cleanup"].contains(&job.kind.as_str())
 }
 
 /// Why a job waits or failed, or the first warning of a job that completed.
-fn reason(job: &rpc::Job) -> String {
+fn reason(job: &api::Job) -> String {
     match job.warnings.as_slice() {
         _ if !job.point_damage.is_empty() => job.point_damage.clone(),
         [first, more @ ..] if job.reason.is_empty() => {
@@ -241,8 +232,8 @@ fn reason(job: &rpc::Job) -> String {
 }
 
 /// Whether the data is safe and the host is clean: the two results of promise 5.
-fn results(job: &rpc::Job) -> String {
-    if !has_ended(job) || !runs_on_host(job) {
+fn results(job: &api::Job) -> String {
+    if !job.has_ended() || !runs_on_host(job) {
         return "-".to_owned();
     }
     let safe = match (job.data_safe, job.point_damage.is_empty()) {

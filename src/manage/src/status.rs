@@ -4,10 +4,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use outrider_api::status::StatusAnswer;
+use outrider_api as api;
 use outrider_api::text;
 use outrider_client::{NO_MAJORITY, Operator};
-use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandResult, Exit};
 
@@ -45,8 +44,8 @@ pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
     };
     if json {
         let ok = !options.check || alarms.is_empty();
-        let status = rpc::StatusReply { alarm_list: alarms, ..status };
-        output::result(ok, &StatusAnswer { status: (&status).into() });
+        let status = api::FabricStatus { alarm_list: alarms, ..status };
+        output::result(ok, &api::StatusAnswer { status });
     } else if options.check {
         for alarm in &alarms {
             println!("{} {}: {}", alarm.code, alarm.object, sentence(alarm));
@@ -58,24 +57,21 @@ pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
 }
 
 /// Whether there is no alarm only because a new leader still waits for a storage node of the layout.
-fn is_undecided(status: &rpc::StatusReply) -> bool {
+fn is_undecided(status: &api::FabricStatus) -> bool {
     let mut layout_nodes = status.layout.iter().flat_map(|layout| &layout.nodes);
-    let known_nodes = status.storage.iter().filter_map(|storage| storage.node.as_ref());
     let is_connected =
-        |name: &str| known_nodes.clone().any(|node| node.name == name && node.online);
+        |name: &str| status.storage.iter().any(|node| node.name == name && node.online);
 
-    !status.stale
-        && status.alarm_list.is_empty()
-        && layout_nodes.any(|node| !is_connected(&node.name))
+    !status.stale && status.alarm_list.is_empty() && layout_nodes.any(|name| !is_connected(name))
 }
 
 /// The coordinator's alarms, and those that only this command can detect.
-pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
+pub(super) fn alarms(operator: &Operator, status: &api::FabricStatus) -> Vec<api::Alarm> {
     let mut alarms = status.alarm_list.clone();
     if status.stale && !alarms.iter().any(|alarm| alarm.code == NO_MAJORITY) {
         alarms.insert(
             0,
-            rpc::Alarm {
+            api::Alarm {
                 code: "stale-answer".to_owned(),
                 object: "fabric".to_owned(),
                 what: "the leading coordinator does not answer, so another one shows its last \
@@ -83,19 +79,19 @@ pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc:
                     .to_owned(),
                 next: "check that a quorum of the coordinators is running and reachable from here"
                     .to_owned(),
-                acknowledged: None,
+                ..api::Alarm::default()
             },
         );
     }
     let identity = operator.identity();
     if identity.validity().expires_soon(outrider_process::identity::unix_now()) {
         let object = identity.peer().to_string();
-        alarms.push(rpc::Alarm {
+        alarms.push(api::Alarm {
             code: "certificate-ends".to_owned(),
             what: format!("the certificate of {object}, which this command uses, expires soon and was not renewed"),
             next: "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md".to_owned(),
             object,
-            acknowledged: None,
+            ..api::Alarm::default()
         });
     }
     // An alarm that puts the other information in doubt comes first.
@@ -103,7 +99,7 @@ pub(super) fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc:
     alarms
 }
 
-fn sentence(alarm: &rpc::Alarm) -> String {
+fn sentence(alarm: &api::Alarm) -> String {
     if alarm.next.is_empty() {
         alarm.what.clone()
     } else {
@@ -111,7 +107,7 @@ fn sentence(alarm: &rpc::Alarm) -> String {
     }
 }
 
-fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
+fn show(s: &api::FabricStatus, alarms: &[api::Alarm]) {
     if let Some(alarm) = alarms.first().filter(|_| s.stale) {
         println!("{}\nwhat follows may be out of date\n", sentence(alarm));
     }
@@ -147,7 +143,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         println!(
             "state       backed up {}; storage nodes that have it: {}",
             output::time(copy.unix_ms),
-            copy.nodes
+            copy.storage_nodes
         );
     }
     if let Some(layout) = s.layout.as_ref().filter(|layout| layout.epoch > 0) {
@@ -170,17 +166,16 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     let headers = ["coordinator", "address", "role", "release", "behind", "free"];
     println!("{}\n", output::right(output::table(headers, members.collect()), &[4, 5]));
     let storage = s.storage.iter().map(|n| {
-        let node = n.node.clone().unwrap_or_default();
         [
-            node.name,
-            node.zone,
+            n.name.clone(),
+            n.zone.clone(),
             n.state.clone(),
             n.chunks.to_string(),
             bytes(n.stored_bytes),
             bytes(n.free_bytes),
             n.catching_up_ids.to_string(),
             n.damaged_records.to_string(),
-            if node.online { output::ago(n.scrubbed_unix_ms) } else { "-".to_owned() },
+            if n.online { output::ago(n.scrubbed_unix_ms) } else { "-".to_owned() },
         ]
     });
     let headers =
@@ -192,7 +187,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     }
 }
 
-fn zone_loss(loss: &rpc::ZoneLoss) {
+fn zone_loss(loss: &api::ZoneLoss) {
     let quorum = match loss.quorum.as_str() {
         "survives" => "the quorum survives",
         "lost" => "the quorum is lost",
@@ -215,7 +210,7 @@ fn zone_loss(loss: &rpc::ZoneLoss) {
 }
 
 /// How many VMs have a point, a copy, a lock and a proven restore, and the worst of each.
-fn recovery(totals: &rpc::RecoverySummary) {
+fn recovery(totals: &api::RecoverySummary) {
     let oldest: fn(u64) -> String = |time| format!("the oldest {}", output::ago(time));
     for (label, fact, worst) in [
         ("backed up", totals.point, oldest),
@@ -233,21 +228,23 @@ fn recovery(totals: &rpc::RecoverySummary) {
 
 /// Formats counts such as `3 protected, 1 late`. The protected VMs come first, even if there are
 /// none.
-fn protection(s: &rpc::StatusReply) -> String {
+fn protection(s: &api::FabricStatus) -> String {
     let mut text = format!("{} protected", s.vms_protected);
-    for found in s.conditions.iter().filter(|found| found.condition != "protected") {
-        text.push_str(&format!(", {} {}", found.vms, text::condition(&found.condition)));
+    for condition in text::CONDITIONS.into_iter().filter(|condition| *condition != "protected") {
+        if let Some(vms) = s.vms_by_condition.get(condition) {
+            text.push_str(&format!(", {vms} {}", text::condition(condition)));
+        }
     }
     text
 }
 
 /// Lists VMs that are not protected, with the reason for each. What to do follows,
 /// unless an alarm says it.
-fn unprotected(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
-    if s.unprotected.is_empty() {
+fn unprotected(s: &api::FabricStatus, alarms: &[api::Alarm]) {
+    if s.vms_unprotected.is_empty() {
         return;
     }
-    let rows = s.unprotected.iter().take(SHOWN).map(|vm| {
+    let rows = s.vms_unprotected.iter().take(SHOWN).map(|vm| {
         let is_told = vm.condition_next.is_empty()
             || alarms.iter().any(|alarm| alarm.next == vm.condition_next);
         let why = match is_told {
@@ -257,7 +254,7 @@ fn unprotected(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
         [vm.name.clone(), text::condition(&vm.condition).to_owned(), why]
     });
     println!("\n{}", output::table(["not protected", "condition", "why"], rows.collect()));
-    if s.unprotected.len() > SHOWN {
+    if s.vms_unprotected.len() > SHOWN {
         println!("... and more: `outrider vm list` has all");
     }
 }

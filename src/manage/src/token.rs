@@ -3,9 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_api::access::{
-    ApiToken, CreatedApiToken, NewApiToken, RemoveAccessRequest, user_calls,
-};
+use outrider_api as api;
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
@@ -54,14 +52,14 @@ pub(super) enum Command {
 
 #[derive(Serialize)]
 struct TokenOutput {
-    token: CreatedApiToken,
+    token: api::CreatedApiToken,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create { name, role, days, groups, connection } => {
-            let request = NewApiToken { name: name.clone(), role, valid_days: days, groups };
-            let token = connection.open()?.call(user_calls::create_token(), &request).await?;
+            let request = api::NewApiToken { name: name.clone(), role, valid_days: days, groups };
+            let token = connection.open()?.call(api::user_calls::create_token(), &request).await?;
             if json {
                 output::result(true, &TokenOutput { token });
             } else {
@@ -70,7 +68,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::List(connection) => {
-            let list = connection.open()?.call(user_calls::list_tokens(), &()).await?;
+            let list = connection.open()?.call(api::user_calls::list_tokens(), &()).await?;
             if json {
                 output::result(true, &list);
                 return Ok(ExitCode::SUCCESS);
@@ -79,14 +77,15 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             println!("{}", output::table(HEADERS, rows.collect()));
         }
         Command::Show { name, connection } => {
-            let list = connection.open()?.call(user_calls::list_tokens(), &()).await?;
+            let list = connection.open()?.call(api::user_calls::list_tokens(), &()).await?;
             let token =
                 show::one("user token", &name, list.tokens.iter().filter(|t| t.name == name))?;
             show::print(json, ("token", token), HEADERS.into_iter().zip(row(token)));
         }
         Command::Remove { name, keep_tokens, connection } => {
-            let call = user_calls::remove_token().of(&name);
-            let ended = connection.open()?.call(call, &RemoveAccessRequest { keep_tokens }).await?;
+            let call = api::user_calls::remove_token().of(&name);
+            let ended =
+                connection.open()?.call(call, &api::RemoveAccessRequest { keep_tokens }).await?;
 
             withdrawal::report(&ended);
             if json {
@@ -101,7 +100,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 const HEADERS: [&str; 5] = ["token", "role", "expires", "created", "by"];
 
-fn row(token: &ApiToken) -> [String; 5] {
+fn row(token: &api::ApiToken) -> [String; 5] {
     let (expires, created) =
         (output::time(token.expires_unix_ms), output::time(token.created_unix_ms));
     [token.name.clone(), token.role.to_string(), expires, created, token.created_by.clone()]

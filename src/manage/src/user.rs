@@ -4,13 +4,9 @@ use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::access::{AccessWithdrawal, User, UserAnswer, UserList};
-use outrider_api::general::Empty;
-use outrider_api::list;
-use outrider_api::setup::setup_calls;
+use outrider_api as api;
 use outrider_client::{Operator, new_password};
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
@@ -115,7 +111,7 @@ pub(super) struct WithdrawalOptions {
 
 #[derive(Serialize)]
 struct PasswordOutput<'a> {
-    user: User,
+    user: &'a api::User,
     /// Null unless it was generated.
     password: Option<&'a str>,
 }
@@ -139,14 +135,14 @@ fn password(from_stdin: bool) -> Result<(String, bool), CommandError> {
 /// generated, with and without `--json`.
 async fn with_password(
     operator: &Operator,
-    user: &rpc::User,
+    user: &api::User,
     password: &str,
     made: bool,
     json: bool,
 ) {
     if json {
         let password = made.then_some(password);
-        output::result(true, &PasswordOutput { user: user.into(), password });
+        output::result(true, &PasswordOutput { user, password });
         return;
     }
     if made {
@@ -154,7 +150,7 @@ async fn with_password(
         eprintln!("that is the password of {:?}; it is not shown again", user.name);
     }
     // The user exists by now, so a failed call does not fail the command.
-    let setup = operator.call(setup_calls::status(), &()).await.ok();
+    let setup = operator.call(api::setup_calls::status(), &()).await.ok();
     let console =
         setup.and_then(|setup| setup.console_url).unwrap_or_else(|| "the console".to_owned());
     eprintln!("{:?} logs in at {console} as {}", user.name, user.role);
@@ -164,53 +160,49 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Add { name, role, groups, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;
-            let request = rpc::AddUserRequest {
+            let request = api::NewUser {
                 name,
                 role: role.to_string(),
                 password: password.clone(),
-                groups,
+                groups: (!groups.is_empty()).then_some(groups),
             };
             let operator = connection.open()?;
-            let user = operator.add_user(request).await?;
+            let user = operator.call(api::user_calls::add_user(), &request).await?.user;
             with_password(&operator, &user, &password, made, json).await;
         }
         Command::Passwd { name, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;
-            let password_of = password.clone();
-            let request =
-                rpc::ChangeUserRequest { name, password: password_of, ..Default::default() };
+            let changes = api::UserChanges { password: password.clone(), ..Default::default() };
             let operator = connection.open()?;
-            let user = change(&operator, request).await?;
+            let user = change(&operator, &name, &changes).await?.user;
             with_password(&operator, &user, &password, made, json).await;
         }
         Command::Role { name, role, options, connection } => {
-            let request = rpc::ChangeUserRequest {
-                name,
+            let changes = api::UserChanges {
                 role: role.to_string(),
                 keep_tokens: options.keep_tokens,
                 force: options.force,
                 ..Default::default()
             };
-            let user = change(&connection.open()?, request).await?;
+            let answer = change(&connection.open()?, &name, &changes).await?;
             if json {
-                output::result(true, &UserAnswer::from(&user));
+                output::result(true, &answer);
             } else {
-                eprintln!("{:?} has the role {} now", user.name, user.role);
+                eprintln!("{:?} has the role {} now", answer.user.name, answer.user.role);
             }
         }
         Command::ResetCode { name, connection } => {
-            let request =
-                rpc::ChangeUserRequest { name, remove_second_factor: true, ..Default::default() };
-            let user = change(&connection.open()?, request).await?;
+            let changes = api::UserChanges { second_factor: Some(false), ..Default::default() };
+            let answer = change(&connection.open()?, &name, &changes).await?;
             if json {
-                output::result(true, &UserAnswer::from(&user));
+                output::result(true, &answer);
             } else {
-                eprintln!("{:?} logs in with the password alone now", user.name);
+                eprintln!("{:?} logs in with the password alone now", answer.user.name);
             }
         }
         Command::Groups { name, groups, all, connection } => {
             let operator = connection.open()?;
-            let users = operator.list_users(rpc::ListUsersRequest {}).await?.users;
+            let users = operator.call(api::user_calls::list_users(), &()).await?.users;
             let old_groups = users.into_iter().find(|user| user.name == name).map(|it| it.groups);
             let old_groups = old_groups.unwrap_or_default();
 
@@ -221,13 +213,15 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 output::accept(Risk::new(harm, "--all"), all)?;
             }
 
-            let request = rpc::ChangeUserRequest { name, groups, all_groups, ..Default::default() };
-            let user = change(&operator, request).await?;
+            let groups = (!all_groups).then_some(groups);
+            let changes = api::UserChanges { groups, all_groups, ..Default::default() };
+            let answer = change(&operator, &name, &changes).await?;
+            let user = &answer.user;
             if !all_groups {
                 output::warn_of_dropped_entries("this command", &old_groups, &user.groups);
             }
             if json {
-                output::result(true, &UserAnswer::from(&user));
+                output::result(true, &answer);
             } else if all_groups {
                 eprintln!("the role of {:?} holds for all groups now", user.name);
             } else {
@@ -235,7 +229,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::SetupLink(connection) => {
-            let link = connection.open()?.call(setup_calls::create_link(), &Empty {}).await?;
+            let link =
+                connection.open()?.call(api::setup_calls::create_link(), &api::Empty {}).await?;
             if json {
                 output::result(true, &link);
             } else {
@@ -245,9 +240,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Token(command) => return super::token::run(command, json).await,
         Command::Remove { name, options: WithdrawalOptions { keep_tokens, force }, connection } => {
-            let request = rpc::RemoveUserRequest { name: name.clone(), keep_tokens, force };
-            let reply = connection.open()?.remove_user(request).await?;
-            let ended = AccessWithdrawal::from(&reply.withdrawal.unwrap_or_default());
+            let request = api::RemoveUserRequest { keep_tokens, force };
+            let removal = api::user_calls::remove_user().of(&name);
+            let ended = connection.open()?.call(removal, &request).await?;
 
             withdrawal::report(&ended);
             if json {
@@ -257,15 +252,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             }
         }
         Command::Show { name, connection } => {
-            let users = connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users;
+            let users = connection.open()?.call(api::user_calls::list_users(), &()).await?.users;
             let user = show::named("user", &name, users, |user| &user.name)?;
-            let view = User::from(&user);
-            show::print(json, ("user", view), HEADERS.into_iter().zip(row(user)));
+            show::print(json, ("user", &user), HEADERS.into_iter().zip(row(user.clone())));
         }
         Command::List(connection) => {
-            let users = connection.open()?.list_users(rpc::ListUsersRequest {}).await?.users;
+            let users = connection.open()?.call(api::user_calls::list_users(), &()).await?.users;
             if json {
-                output::result(true, &UserList { users: list(&users) });
+                output::result(true, &api::UserList { users });
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = users.into_iter().map(row);
@@ -277,19 +271,20 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
 
 async fn change(
     operator: &Operator,
-    request: rpc::ChangeUserRequest,
-) -> Result<rpc::User, CommandError> {
-    let user = operator.change_user(request).await?;
-    if let Some(ended) = &user.withdrawal {
-        withdrawal::report(&ended.into());
+    name: &str,
+    changes: &api::UserChanges,
+) -> Result<api::UserAnswer, CommandError> {
+    let answer = operator.call(api::user_calls::change_user().of(name), changes).await?;
+    if let Some(ended) = &answer.withdrawal {
+        withdrawal::report(ended);
     }
-    Ok(user)
+    Ok(answer)
 }
 
 const HEADERS: [&str; 7] =
     ["user", "role", "logs in by", "sessions", "created", "by", "password set"];
 
-fn row(u: rpc::User) -> [String; 7] {
+fn row(u: api::User) -> [String; 7] {
     let (created, password) = (output::time(u.created_unix_ms), output::time(u.password_unix_ms));
     let login = match (u.provider.is_empty(), u.second_factor) {
         (false, _) => u.provider,

@@ -1,10 +1,10 @@
 //! Reports what has ended together with somebody's access.
 
-use outrider_api::access::AccessWithdrawal;
+use outrider_api as api;
 use outrider_terminal::output;
 
 /// Prints to standard error.
-pub fn report(withdrawal: &AccessWithdrawal) {
+pub fn report(withdrawal: &api::AccessWithdrawal) {
     for name in &withdrawal.ended_tokens {
         eprintln!("the API token {name:?} has ended");
     }

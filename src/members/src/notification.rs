@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::alerts::{AlertTestRequest, ReceiverSecrets, SetReceiverRequest, alert_calls};
-use outrider_api::general::Empty;
+use outrider_api as api;
 use outrider_coordinator::outgoing::read_secret;
 use outrider_proto::shell::quote;
 use outrider_settings::alerts::{DeliverySettings, MailSettings, ReceiverSettings, WebhookFormat};
@@ -99,28 +98,29 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             oauth_client_secret_file,
             oauth_refresh_token_file,
         } => {
-            let secrets = ReceiverSecrets {
+            let secrets = api::ReceiverSecrets {
                 password: read(password_file)?,
                 oauth_client_secret: read(oauth_client_secret_file)?,
                 oauth_refresh_token: read(oauth_refresh_token_file)?,
-                ..ReceiverSecrets::default()
+                ..api::ReceiverSecrets::default()
             };
             add(common, Some(mail), None, secrets, json).await?;
         }
         Command::AddWebhook { common, url, url_file, format, signing_key_file } => {
             let (url, signing_key) = (url.or(read(url_file)?), read(signing_key_file)?);
-            let secrets = ReceiverSecrets { url, signing_key, ..ReceiverSecrets::default() };
+            let secrets =
+                api::ReceiverSecrets { url, signing_key, ..api::ReceiverSecrets::default() };
             add(common, None, Some(format), secrets, json).await?;
         }
         Command::Test { name, connection } => {
-            let request = AlertTestRequest { receiver: name };
-            let test = connection.open()?.call(alert_calls::test(), &request).await?;
+            let request = api::AlertTestRequest { receiver: name };
+            let test = connection.open()?.call(api::alert_calls::test(), &request).await?;
             return Ok(print_alert_test(test.receivers, json));
         }
         Command::Remove(ReceiverName { name, connection }) => {
-            connection.open()?.call(alert_calls::remove_receiver().of(&name), &()).await?;
+            connection.open()?.call(api::alert_calls::remove_receiver().of(&name), &()).await?;
             if json {
-                output::result(true, &Empty {});
+                output::result(true, &api::Empty {});
             } else {
                 eprintln!("receiver {name:?} is removed");
             }
@@ -137,20 +137,20 @@ async fn add(
     common: NewReceiver,
     mail: Option<MailSettings>,
     webhook: Option<WebhookFormat>,
-    secrets: ReceiverSecrets,
+    secrets: api::ReceiverSecrets,
     json: bool,
 ) -> Result<(), CommandError> {
     let NewReceiver { name, replace, ca_file, delivery, connection } = common;
     let settings = ReceiverSettings { mail, webhook, ca_pem: read(ca_file)?, delivery };
-    let request = SetReceiverRequest { name, settings, secrets, replace };
+    let request = api::SetReceiverRequest { name, settings, secrets, replace };
 
     let operator = connection.open()?;
     let old_receivers = if replace {
-        operator.call(alert_calls::receivers(), &()).await?.stored
+        operator.call(api::alert_calls::receivers(), &()).await?.stored
     } else {
         Vec::new()
     };
-    let stored = operator.call(alert_calls::set_receiver(), &request).await?;
+    let stored = operator.call(api::alert_calls::set_receiver(), &request).await?;
 
     if let Some(old) = old_receivers.iter().find(|old| old.name == stored.name) {
         warn_of_dropped_entries(&old.settings, &stored.settings);
@@ -178,7 +178,7 @@ fn recipients(settings: &ReceiverSettings) -> &[String] {
 }
 
 async fn list(connection: &Connection, json: bool) -> Result<(), CommandError> {
-    let all = connection.open()?.call(alert_calls::receivers(), &()).await?;
+    let all = connection.open()?.call(api::alert_calls::receivers(), &()).await?;
     if json {
         output::result(true, &all);
     } else if all.receivers.is_empty() {
@@ -198,7 +198,7 @@ async fn show(
     ReceiverName { name, connection }: ReceiverName,
     json: bool,
 ) -> Result<(), CommandError> {
-    let all = connection.open()?.call(alert_calls::receivers(), &()).await?;
+    let all = connection.open()?.call(api::alert_calls::receivers(), &()).await?;
     let receiver = super::show::named("notification", &name, all.stored, |stored| &stored.name)?;
     let ReceiverSettings { mail, delivery, .. } = receiver.settings.clone();
     let mut fields = vec![("receiver", receiver.name.clone())];

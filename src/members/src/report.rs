@@ -3,9 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::reports::{
-    ProtectionReport, ReportFormat, ReportQuery, VmProtection, report_calls,
-};
+use outrider_api as api;
 use outrider_coordinator::reports::document;
 use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
@@ -39,28 +37,28 @@ pub(super) struct ReportArgs {
 
 #[derive(Serialize)]
 struct ReportOutput {
-    report: ProtectionReport,
+    report: api::ProtectionReport,
 }
 
 pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
     let format = match (args.csv, args.html) {
-        (true, _) => ReportFormat::Csv,
-        (_, true) => ReportFormat::Html,
-        _ => ReportFormat::Json,
+        (true, _) => api::ReportFormat::Csv,
+        (_, true) => api::ReportFormat::Html,
+        _ => api::ReportFormat::Json,
     };
     let days = args.month.is_none().then_some(args.days);
-    let query = ReportQuery {
+    let query = api::ReportQuery {
         days,
         from_unix_ms: args.since,
         to_unix_ms: args.until,
         month: args.month,
         format,
     };
-    if format != ReportFormat::Json {
-        return super::audit::print_file(&args.connection, report_calls::protection(), &query)
+    if format != api::ReportFormat::Json {
+        return super::audit::print_file(&args.connection, api::report_calls::protection(), &query)
             .await;
     }
-    let report = args.connection.open()?.call(report_calls::protection(), &query).await?;
+    let report = args.connection.open()?.call(api::report_calls::protection(), &query).await?;
     if json {
         output::result(true, &ReportOutput { report });
         return Ok(ExitCode::SUCCESS);
@@ -83,13 +81,17 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         "{}",
         output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
     );
+    if report.has_more {
+        eprintln!("the report's lists are cut at 1000 entries; --csv lists all workloads");
+    }
+
     let (from, to) = (output::time(report.from_unix_ms), output::time(report.to_unix_ms));
     let created = output::time(report.created_unix_ms);
     eprintln!("from {from} to {to}, copies as of {created}; --html prints the whole report");
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(vm: VmProtection) -> [String; 8] {
+fn row(vm: api::VmProtection) -> [String; 8] {
     let throughout = document::outcome(&vm);
     let proven = output::time(vm.proven_unix_ms.unwrap_or(0));
     let [copy, lock] =

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use outrider_api::status::support_calls;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_node::saved_calls;
 use outrider_process::doctor::Finding;
@@ -165,7 +165,7 @@ async fn add_agent(bundle: &mut Bundle, folder: &str, agent: &outrider_node::Con
 }
 
 async fn add_fabric(bundle: &mut Bundle, operator: &Operator) -> Result<(), CommandError> {
-    let archive = operator.call_raw(support_calls::bundle(), &()).await?;
+    let archive = operator.call_raw(api::support_calls::bundle(), &()).await?;
     Ok(bundle.merge(&archive)?)
 }
 

@@ -9,14 +9,12 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
+use outrider_api as api;
 use outrider_api::call::NotJson;
-use outrider_api::general::ChangeEvent;
-use outrider_api::jobs::Job;
 use outrider_control::alarm::AlarmCode;
 use outrider_control::protection::Condition;
 use outrider_coordinator::api::operator::job_view;
 use outrider_proto::ids::{GroupId, JobId};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
 use tokio::sync::broadcast;
@@ -42,14 +40,14 @@ const RELOAD_COST_FACTOR: u32 = 100;
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::event_calls!(Route)
+    api::event_calls!(Route)
 }
 
 /// The fabric at the last check.
 #[derive(Default)]
 struct LastCheck {
     state: State,
-    jobs: BTreeMap<JobId, rpc::Job>,
+    jobs: BTreeMap<JobId, api::Job>,
     alarms: Vec<(AlarmCode, String)>,
     conditions: BTreeMap<Condition, usize>,
     /// Changes that are not announced yet.
@@ -159,7 +157,7 @@ impl Console {
             }
             if before != Some(&shown) {
                 let group = state.group_of(state.listed_instance(&job.vm)).map(|(id, _)| id);
-                changed.push((group, to_json(&Job::from(&shown))));
+                changed.push((group, to_json(&shown)));
             }
             if !job.has_ended() {
                 seen.jobs.insert(job.id, shown);
@@ -204,7 +202,7 @@ impl EventStream {
 }
 
 fn changed(topics: &[&'static str]) -> Event {
-    Event::default().event("changed").data(to_json(&ChangeEvent { topics: topics.to_vec() }))
+    Event::default().event("changed").data(to_json(&api::ChangeEvent { topics: topics.to_vec() }))
 }
 
 fn to_json(data: &impl serde::Serialize) -> String {
@@ -227,7 +225,7 @@ impl Output for EventStream {
     }
 
     fn describe(schemas: &mut SchemaSet) -> MediaTypes {
-        schemas.add::<ChangeEvent>();
+        schemas.add::<api::ChangeEvent>();
         vec![("text/event-stream", None)]
     }
 }

@@ -6,10 +6,7 @@ use axum::http::StatusCode;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
-use outrider_api::runs::{
-    BackupCounts, DailyBackups, FailedBackup, GroupRun, RunDetails, RunPage, RunQuery, RunResult,
-    RunSummary, RunSummaryQuery,
-};
+use outrider_api as api;
 use outrider_control::job_messages;
 use outrider_control::runs::{self, Run, RunBackup};
 use outrider_coordinator::api::operator::job_view;
@@ -26,10 +23,10 @@ const MAX_SUMMARY_RUNS: usize = 10;
 const MAX_NAMED_FAILURES: usize = 3;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::run_calls!(Route)
+    api::run_calls!(Route)
 }
 
-async fn list(call: Call, query: RunQuery) -> ApiResult<RunPage> {
+async fn list(call: Call, query: api::RunQuery) -> ApiResult<api::RunPage> {
     let visible = call.visible();
     let state = &visible.state;
     let group = (!query.group.is_empty()).then(|| visible.group(&query.group)).transpose()?;
@@ -44,27 +41,27 @@ async fn list(call: Call, query: RunQuery) -> ApiResult<RunPage> {
         group.is_none_or(|group| group == run.group)
             && started_ms >= since_ms
             && day.is_none_or(|day| day == date_of(started_ms, &zone))
-            && (!query.failed || worst_result(state, run) == RunResult::Failed)
+            && (!query.failed || worst_result(state, run) == api::RunResult::Failed)
     });
 
     let page = found.iter().skip(query.offset).take(page_size(query.limit));
-    Ok(RunPage { runs: page.map(|run| view(state, run)).collect(), total: found.len() })
+    Ok(api::RunPage { runs: page.map(|run| view(state, run)).collect(), total: found.len() })
 }
 
-async fn summary(call: Call, query: RunSummaryQuery) -> ApiResult<RunSummary> {
+async fn summary(call: Call, query: api::RunSummaryQuery) -> ApiResult<api::RunSummary> {
     let state = &call.visible().state;
     let zone = time_zone(&query.zone)?;
     let now_ms = call.console.now_ms();
     let today = date_of(now_ms, &zone);
 
     let dates = (0..SUMMARY_DAYS).rev().map(|ago| today.saturating_sub(ago.days()));
-    let empty_day = |date: Date| DailyBackups {
+    let empty_day = |date: Date| api::DailyBackups {
         day: date.to_string(),
-        counts: BackupCounts::default(),
+        counts: api::BackupCounts::default(),
         left_out: 0,
     };
     let mut days: BTreeMap<_, _> = dates.map(|date| (date, empty_day(date))).collect();
-    let mut counts = BackupCounts::default();
+    let mut counts = api::BackupCounts::default();
     let mut seen_groups = HashSet::new();
     let mut notable_runs = Vec::new();
 
@@ -78,7 +75,7 @@ async fn summary(call: Call, query: RunSummaryQuery) -> ApiResult<RunSummary> {
         if run.ended_ms().is_none_or(|ended_ms| ended_ms + DAY_MS > now_ms) {
             counts.extend(results(state, &run));
             let worst = worst_result(state, &run);
-            if seen_groups.insert(run.group) || worst == RunResult::Failed {
+            if seen_groups.insert(run.group) || worst == api::RunResult::Failed {
                 notable_runs.push((worst, run));
             }
         }
@@ -86,14 +83,14 @@ async fn summary(call: Call, query: RunSummaryQuery) -> ApiResult<RunSummary> {
 
     notable_runs.sort_by_key(|(worst, _)| *worst);
     let shown = notable_runs.iter().take(MAX_SUMMARY_RUNS);
-    Ok(RunSummary {
+    Ok(api::RunSummary {
         counts,
         runs: shown.map(|(_, run)| view(state, run)).collect(),
         days: days.into_values().collect(),
     })
 }
 
-async fn show(call: Call) -> ApiResult<RunDetails> {
+async fn show(call: Call, query: api::RunDetailsQuery) -> ApiResult<api::RunDetails> {
     let visible = call.visible();
     let state = &visible.state;
     let id = visible.job(&call.parameter("run"))?;
@@ -107,10 +104,11 @@ async fn show(call: Call) -> ApiResult<RunDetails> {
 
     let mut latest_jobs: Vec<&Job> = run.backups.iter().map(RunBackup::latest).collect();
     latest_jobs.sort_by_cached_key(|job| (result_of(state, job), job.vm_name.to_lowercase()));
-    let replaced_jobs = run
+    let replaced_jobs: Vec<&Job> = run
         .backups
         .iter()
-        .flat_map(|backup| backup.jobs().filter(|job| job.id != backup.latest().id));
+        .flat_map(|backup| backup.jobs().filter(|job| job.id != backup.latest().id))
+        .collect();
 
     let newest_of_group = all_runs.iter().find(|other| other.group == run.group);
     let mut left_out: Vec<_> = run.left_out.iter().copied().cloned().collect();
@@ -123,19 +121,23 @@ async fn show(call: Call) -> ApiResult<RunDetails> {
         });
     }
 
+    let limit = if query.all { usize::MAX } else { MAX_PAGE_SIZE };
+    let longest = latest_jobs.len().max(replaced_jobs.len()).max(left_out.len());
+
     // Why a job waits also depends on jobs that the caller may not see.
     let outlook = call.console.leader.outlook();
     let whole = call.console.read(State::clone);
-    let show_job = |job: &Job| (&job_view(&whole, &outlook, job)).into();
-    Ok(RunDetails {
+    let show_job = |job: &Job| job_view(&whole, &outlook, job);
+    Ok(api::RunDetails {
         run: view(state, run),
-        jobs: latest_jobs.into_iter().take(MAX_PAGE_SIZE).map(show_job).collect(),
-        replaced_jobs: replaced_jobs.take(MAX_PAGE_SIZE).map(show_job).collect(),
-        left_out: outrider_api::list(&visible.show_vms(left_out.iter().take(MAX_PAGE_SIZE))),
+        jobs: latest_jobs.into_iter().take(limit).map(show_job).collect(),
+        replaced_jobs: replaced_jobs.into_iter().take(limit).map(show_job).collect(),
+        left_out: visible.show_vms(left_out.iter().take(limit)),
+        has_more: longest > limit,
     })
 }
 
-pub(super) fn latest_of_groups(state: &State) -> Vec<GroupRun> {
+pub(super) fn latest_of_groups(state: &State) -> Vec<api::GroupRun> {
     let mut seen_groups = HashSet::new();
     let mut latest_runs = runs::all(state);
     latest_runs
@@ -143,25 +145,25 @@ pub(super) fn latest_of_groups(state: &State) -> Vec<GroupRun> {
     latest_runs.iter().map(|run| view(state, run)).collect()
 }
 
-fn view(state: &State, run: &Run<'_>) -> GroupRun {
-    let mut counts = BackupCounts::default();
+fn view(state: &State, run: &Run<'_>) -> api::GroupRun {
+    let mut counts = api::BackupCounts::default();
     counts.extend(results(state, run));
 
     let latest_jobs = run.backups.iter().map(RunBackup::latest);
-    let failed_jobs = latest_jobs.filter(|job| result_of(state, job) == RunResult::Failed);
+    let failed_jobs = latest_jobs.filter(|job| result_of(state, job) == api::RunResult::Failed);
     let is_retryable = |job: &&Job| {
         state.jobs.last_backup(&job.vm).is_some_and(|last| last.id == job.id)
             && state.jobs.active(&job.vm).is_none()
             && state.group_of(&job.vm).is_some_and(|(group, _)| group == run.group)
     };
-    let failure = |job: &Job| FailedBackup {
+    let failure = |job: &Job| api::FailedBackup {
         job_id: job.id.to_string(),
         vm_name: job.vm_name.clone(),
         reason: job_messages::readable(job, &job.message),
     };
     let all_jobs = || run.backups.iter().flat_map(RunBackup::jobs);
 
-    GroupRun {
+    api::GroupRun {
         run_id: run.first_job().id.to_string(),
         group_id: run.group.to_string(),
         group_name: state
@@ -183,23 +185,23 @@ fn view(state: &State, run: &Run<'_>) -> GroupRun {
     }
 }
 
-fn worst_result(state: &State, run: &Run<'_>) -> RunResult {
-    results(state, run).min().unwrap_or(RunResult::Cancelled)
+fn worst_result(state: &State, run: &Run<'_>) -> api::RunResult {
+    results(state, run).min().unwrap_or(api::RunResult::Cancelled)
 }
 
-fn results<'a>(state: &'a State, run: &'a Run<'a>) -> impl Iterator<Item = RunResult> + 'a {
+fn results<'a>(state: &'a State, run: &'a Run<'a>) -> impl Iterator<Item = api::RunResult> + 'a {
     run.backups.iter().map(|backup| result_of(state, backup.latest()))
 }
 
-fn result_of(state: &State, job: &Job) -> RunResult {
-    let JobStage::Ended { end, .. } = job.stage else { return RunResult::Running };
+fn result_of(state: &State, job: &Job) -> api::RunResult {
+    let JobStage::Ended { end, .. } = job.stage else { return api::RunResult::Running };
     let is_flawless =
         || job.has_succeeded() && job.host_clean && job_messages::warnings(state, job).is_empty();
     match end {
-        JobEnd::Completed if is_flawless() => RunResult::Succeeded,
-        JobEnd::Completed => RunResult::Warnings,
-        JobEnd::Failed => RunResult::Failed,
-        JobEnd::Cancelled => RunResult::Cancelled,
+        JobEnd::Completed if is_flawless() => api::RunResult::Succeeded,
+        JobEnd::Completed => api::RunResult::Warnings,
+        JobEnd::Failed => api::RunResult::Failed,
+        JobEnd::Cancelled => api::RunResult::Cancelled,
     }
 }
 

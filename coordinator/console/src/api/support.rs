@@ -6,12 +6,9 @@ use std::io;
 
 use axum::body::Body;
 use futures::future::{join, join_all};
-use outrider_api::inventory::HostList;
-use outrider_api::jobs::Job;
-use outrider_api::status::StatusAnswer;
+use outrider_api as api;
 use outrider_process::runtime::blocking;
 use outrider_process::support::Bundle;
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
 use serde_json::json;
@@ -23,28 +20,25 @@ use crate::http::output::FileDownload;
 use crate::http::route::Route;
 
 /// How many of the newest jobs are listed.
-const MAX_JOBS: u32 = 500;
+const MAX_JOBS: usize = 500;
 /// How many hosts are asked for their bundles.
 const MAX_HOSTS: usize = 8;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::support_calls!(Route)
+    api::support_calls!(Route)
 }
 
 async fn bundle(call: Call) -> ApiResult<FileDownload> {
     let operator = call.operator();
     operator.note("download support bundle", "").await?;
 
-    let status = operator.member_status(rpc::StatusRequest {}).await?;
-    let hosts = operator.list_hosts(rpc::ListHostsRequest {}).await?.hosts;
-    let request =
-        rpc::ListJobsRequest { limit: MAX_JOBS, with_storage_jobs: true, ..Default::default() };
-    let jobs: Vec<Job> = outrider_api::list(&operator.list_jobs(request).await?.jobs);
+    let status = operator.fabric_status().await?;
+    let jobs = operator.list_jobs(api::JobQuery { limit: MAX_JOBS, ..Default::default() })?.jobs;
 
     let mut bundle = Bundle::default();
     let parts = [
-        ("fabric/status.json", json!(StatusAnswer { status: (&status).into() })),
-        ("fabric/hosts.json", json!(HostList { hosts: outrider_api::list(&hosts) })),
+        ("fabric/status.json", json!(api::StatusAnswer { status })),
+        ("fabric/hosts.json", json!(operator.list_hosts())),
         ("fabric/jobs.json", json!(jobs)),
     ];
     for (name, value) in parts {

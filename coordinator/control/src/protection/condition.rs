@@ -125,3 +125,13 @@ impl Condition {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_knows_all_conditions_in_their_order() {
+        assert_eq!(Condition::ALL.map(Condition::as_str), outrider_api::text::CONDITIONS);
+    }
+}

@@ -1,6 +1,6 @@
 //! The JSON that webhooks receive.
 
-use outrider_api::jobs::Job;
+use outrider_api as api;
 use outrider_control::alarm::Alarm;
 use serde::Serialize;
 
@@ -15,7 +15,7 @@ pub(super) struct Notification {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) report: Option<RegularReport>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) restores: Vec<Job>,
+    pub(super) restores: Vec<api::Job>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) test: bool,
 }
@@ -53,7 +53,7 @@ pub(super) struct UnprotectedVm {
 
 impl From<&Alarm> for ActiveAlarm {
     fn from(alarm: &Alarm) -> Self {
-        let Alarm { code, object, what, next } = alarm.clone();
+        let Alarm { code, object, what, next, .. } = alarm.clone();
         Self { code: code.as_str(), object, what, next }
     }
 }

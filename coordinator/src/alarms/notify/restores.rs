@@ -1,8 +1,7 @@
 //! Reports restores, failovers and their tests that have ended, so that nobody has to watch them.
 
-use outrider_api::jobs::Job;
+use outrider_api as api;
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{JobKind, JobStage, Work};
 use outrider_state::standby::Step;
@@ -91,7 +90,7 @@ fn reported_as(work: &Work) -> Option<(&'static str, bool)> {
     }
 }
 
-fn message(jobs: &[rpc::Job], kinds: &[&str], fabric: &str) -> Message {
+fn message(jobs: &[api::Job], kinds: &[&str], fabric: &str) -> Message {
     let common = kinds.first().filter(|first| kinds.iter().all(|kind| kind == *first));
     let kind = common.unwrap_or(&"restore");
     let subject = match jobs {
@@ -99,7 +98,7 @@ fn message(jobs: &[rpc::Job], kinds: &[&str], fabric: &str) -> Message {
         _ => format!("Outrider: {} {kind}s have ended", jobs.len()),
     };
     let lines = jobs.iter().zip(kinds).take(MAX_NAMED).map(|(job, kind)| {
-        let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
+        let api::Job { vm_name, target_name, state, reason, job_id, .. } = job;
         let what = match *kind {
             "restore" => format!("{vm_name:?} as {target_name:?}"),
             "test restore" => format!("Test restore of {vm_name:?}"),
@@ -107,11 +106,10 @@ fn message(jobs: &[rpc::Job], kinds: &[&str], fabric: &str) -> Message {
         };
         format!("{what}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
     });
-    let restores: Vec<Job> = outrider_api::list(jobs);
     Message::new(
         subject,
         lines.collect(),
         fabric,
-        Notification { restores, ..Notification::default() },
+        Notification { restores: jobs.to_vec(), ..Notification::default() },
     )
 }

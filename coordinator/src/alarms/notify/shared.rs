@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use outrider_api::alerts::ReceiverSecrets;
+use outrider_api as api;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_settings::alerts::{DeliverySettings, MailSettings, ReceiverSettings};
 use outrider_state::coordinators::settings::StatedReceivers;
@@ -18,7 +18,7 @@ use crate::outgoing::ContentSource;
 
 const PURPOSE: &str = "the receivers of a coordinator's file";
 
-type Definition = (ReceiverSettings, ReceiverSecrets);
+type Definition = (ReceiverSettings, api::ReceiverSecrets);
 
 /// Seals the receivers of a file with what their files hold now. A secret that cannot be read is
 /// left out, and fails the deliveries.
@@ -87,11 +87,11 @@ fn of_mail(config: &AlertsConfig, mail: &MailConfig) -> Definition {
         ca_pem: mail.ca_file.as_ref().map(pem),
         delivery: delivery(config, &mail.only),
     };
-    let secrets = ReceiverSecrets {
+    let secrets = api::ReceiverSecrets {
         password: secret(mail.password_file.as_ref()),
         oauth_client_secret: secret(oauth.and_then(|oauth| oauth.client_secret_file.as_ref())),
         oauth_refresh_token: secret(oauth.and_then(|oauth| oauth.refresh_token_file.as_ref())),
-        ..ReceiverSecrets::default()
+        ..api::ReceiverSecrets::default()
     };
     (settings, secrets)
 }
@@ -103,10 +103,10 @@ fn of_webhook(config: &AlertsConfig, hook: &WebhookConfig) -> Definition {
         ca_pem: hook.ca_file.as_ref().map(pem),
         delivery: delivery(config, &hook.only),
     };
-    let secrets = ReceiverSecrets {
+    let secrets = api::ReceiverSecrets {
         url: Some(hook.url.clone()),
         signing_key: secret(hook.secret_file.as_ref()),
-        ..ReceiverSecrets::default()
+        ..api::ReceiverSecrets::default()
     };
     (settings, secrets)
 }

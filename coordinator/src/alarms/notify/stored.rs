@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use outrider_api::alerts::{ReceiverSecrets, StoredAlertReceiver};
+use outrider_api as api;
 use outrider_control::alarm::AlarmCode;
 use outrider_process::secret::kek::KekError;
 use outrider_settings::alerts::{MailSettings, ReceiverSettings};
@@ -52,7 +52,7 @@ fn purpose(name: &str) -> String {
     format!("the secrets of alert receiver {name}")
 }
 
-pub(crate) fn seal(leader: &Leader, name: &str, secrets: &ReceiverSecrets) -> SealedSecret {
+pub(crate) fn seal(leader: &Leader, name: &str, secrets: &api::ReceiverSecrets) -> SealedSecret {
     leader.kek().seal(&purpose(name), &serde_json::to_vec(secrets).expect("its keys are text"))
 }
 
@@ -60,13 +60,17 @@ pub(crate) fn open(
     kek: &ActiveKek,
     name: &str,
     receiver: &StoredReceiver,
-) -> Result<ReceiverSecrets, KekError> {
+) -> Result<api::ReceiverSecrets, KekError> {
     let json = kek.open(&purpose(name), &receiver.secrets)?;
     serde_json::from_slice(json.expose()).map_err(|_| KekError::Damaged { object: purpose(name) })
 }
 
 /// A receiver as the API shows it: without the values of its secrets.
-pub(crate) fn view(leader: &Leader, name: &str, receiver: &StoredReceiver) -> StoredAlertReceiver {
+pub(crate) fn view(
+    leader: &Leader,
+    name: &str,
+    receiver: &StoredReceiver,
+) -> api::StoredAlertReceiver {
     let secrets = open(&leader.kek(), name, receiver).unwrap_or_default();
     let named = [
         ("password", &secrets.password),
@@ -76,7 +80,7 @@ pub(crate) fn view(leader: &Leader, name: &str, receiver: &StoredReceiver) -> St
         ("signing_key", &secrets.signing_key),
     ];
     let set = named.into_iter().filter(|(_, value)| value.is_some());
-    StoredAlertReceiver {
+    api::StoredAlertReceiver {
         name: name.to_owned(),
         settings: receiver.settings.clone(),
         webhook_host: secrets.url.as_deref().map(webhook::host),
@@ -92,9 +96,9 @@ pub(crate) fn view(leader: &Leader, name: &str, receiver: &StoredReceiver) -> St
 /// have them sent to a server of their own.
 pub(crate) fn merge(
     settings: &ReceiverSettings,
-    given: ReceiverSecrets,
-    replaced: Option<(&ReceiverSettings, ReceiverSecrets)>,
-) -> ReceiverSecrets {
+    given: api::ReceiverSecrets,
+    replaced: Option<(&ReceiverSettings, api::ReceiverSecrets)>,
+) -> api::ReceiverSecrets {
     let login = |settings: &ReceiverSettings| {
         let mail = settings.mail.clone();
         let mail = mail.map(|mail| MailSettings { from: String::new(), to: Vec::new(), ..mail });
@@ -102,7 +106,7 @@ pub(crate) fn merge(
     };
     let kept = match replaced {
         Some((old, secrets)) if login(old) == login(settings) => secrets,
-        _ => ReceiverSecrets::default(),
+        _ => api::ReceiverSecrets::default(),
     };
     let pick = |is_used: bool, given: Option<String>, kept| {
         given.or(kept).filter(|secret| is_used && !secret.is_empty())
@@ -111,7 +115,7 @@ pub(crate) fn merge(
     let oauth = mail.is_some_and(|mail| mail.oauth_token_url.is_some());
     let password = !oauth && mail.is_some_and(|mail| mail.user.is_some());
     let webhook = settings.webhook.is_some();
-    ReceiverSecrets {
+    api::ReceiverSecrets {
         password: pick(password, given.password, kept.password),
         oauth_client_secret: pick(oauth, given.oauth_client_secret, kept.oauth_client_secret),
         oauth_refresh_token: pick(oauth, given.oauth_refresh_token, kept.oauth_refresh_token),
@@ -123,7 +127,7 @@ pub(crate) fn merge(
 /// Refuses a receiver that could never be sent anything.
 pub(crate) fn check(
     settings: &ReceiverSettings,
-    secrets: &ReceiverSecrets,
+    secrets: &api::ReceiverSecrets,
 ) -> Result<(), ReceiverError> {
     let config = config(settings, secrets);
     match (&config.mail, config.webhooks.first()) {
@@ -167,7 +171,7 @@ fn check_mail(mail: &MailConfig) -> Result<(), ReceiverError> {
 }
 
 /// The section `[alerts]` that would have the same effect.
-pub(super) fn config(settings: &ReceiverSettings, secrets: &ReceiverSecrets) -> AlertsConfig {
+pub(super) fn config(settings: &ReceiverSettings, secrets: &api::ReceiverSecrets) -> AlertsConfig {
     let source = |text: &Option<String>| text.as_deref().map(ContentSource::stored);
     let (delivery, default) = (settings.delivery.clone(), AlertsConfig::default());
     let mail = settings.mail.clone().map(|mail| MailConfig {
@@ -227,15 +231,17 @@ mod tests {
         ReceiverSettings { mail: Some(mail), ..ReceiverSettings::default() }
     }
 
-    fn password() -> ReceiverSecrets {
-        ReceiverSecrets { password: Some("secret".into()), ..ReceiverSecrets::default() }
+    fn password() -> api::ReceiverSecrets {
+        api::ReceiverSecrets { password: Some("secret".into()), ..api::ReceiverSecrets::default() }
     }
 
     #[test]
     fn a_stored_password_never_goes_to_another_server_or_in_another_way() {
         let old = mail(|_| {});
         let kept = |new: ReceiverSettings| {
-            merge(&new, ReceiverSecrets::default(), Some((&old, password()))).password.is_some()
+            merge(&new, api::ReceiverSecrets::default(), Some((&old, password())))
+                .password
+                .is_some()
         };
         assert!(kept(mail(|mail| mail.to.push("bob@example.com".into()))));
         assert!(!kept(mail(|mail| mail.server = "other.example.com".into())));
@@ -268,7 +274,7 @@ mod tests {
             let error = check(&settings, &password()).expect_err(reason).to_string();
             assert!(error.contains(reason), "{reason}: {error}");
         }
-        let error = check(&mail(|_| {}), &ReceiverSecrets::default());
+        let error = check(&mail(|_| {}), &api::ReceiverSecrets::default());
         assert!(matches!(error, Err(ReceiverError::NoPassword)), "{error:?}");
     }
 }

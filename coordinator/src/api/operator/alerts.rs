@@ -1,11 +1,7 @@
 //! Acknowledges alarms, and manages the receivers of notifications.
 
-use outrider_api::alerts::{
-    AcknowledgeRequest, AlertDelivery, AlertReceiver, AlertReceivers, AlertTestRequest,
-    ReceiverSecrets, SetReceiverRequest, StoredAlertReceiver,
-};
+use outrider_api as api;
 use outrider_control::alarm::{Alarm, AlarmCode};
-use outrider_proto::rpc;
 use outrider_state::coordinators::notifications::{AlertChange, StoredReceiver, alarm_key};
 use outrider_state::{Change, State};
 use tonic::Status;
@@ -22,23 +18,23 @@ const MAX_NAME_CHARACTERS: usize = 100;
 const MAX_NOTE_CHARACTERS: usize = 500;
 
 /// An alarm with its acknowledgement.
-pub(super) fn alarm_view(state: &State, alarm: &Alarm) -> rpc::Alarm {
-    let acknowledged = state.acknowledged.get(&alarm.key()).map(|it| rpc::AlarmAcknowledgement {
+pub(super) fn alarm_view(state: &State, alarm: &Alarm) -> api::Alarm {
+    let acknowledged = state.acknowledged.get(&alarm.key()).map(|it| api::AlarmAcknowledgement {
         by: it.by.clone(),
         unix_ms: it.at_ms,
         note: it.note.clone(),
     });
-    rpc::Alarm { acknowledged, ..alarm.into() }
+    api::Alarm { acknowledged, ..alarm.into() }
 }
 
 impl OperatorService {
     /// Acknowledges an active alarm until it ends, or withdraws that.
     pub async fn acknowledge_alarm(
         &self,
-        request: AcknowledgeRequest,
-    ) -> Result<rpc::Alarm, Status> {
+        request: api::AcknowledgeRequest,
+    ) -> Result<api::Alarm, Status> {
         let by = self.caller.name.clone();
-        let AcknowledgeRequest { code, object, note, undo } = request;
+        let api::AcknowledgeRequest { code, object, note, undo } = request;
         if note.chars().count() > MAX_NOTE_CHARACTERS {
             let text = format!("a note has at most {MAX_NOTE_CHARACTERS} characters");
             return Err(Status::invalid_argument(text));
@@ -58,14 +54,14 @@ impl OperatorService {
     }
 
     /// The receivers in the state, and those of this member's configuration file.
-    pub fn alert_receivers(&self, file: &AlertsConfig) -> AlertReceivers {
+    pub fn alert_receivers(&self, file: &AlertsConfig) -> api::AlertReceivers {
         let mut failures = self.leader.board.active();
         failures.retain(|alarm| alarm.code == AlarmCode::AlertsFailing);
         let receivers = self.receivers(file).into_iter().map(|receiver| {
             let object = format!("receiver/{}", receiver.name);
             let failure = failures.iter().find(|alarm| alarm.object == object);
             let Receiver { name, only, stored_as, .. } = receiver;
-            AlertReceiver {
+            api::AlertReceiver {
                 name,
                 only,
                 stored_as,
@@ -74,18 +70,18 @@ impl OperatorService {
         });
         let all = self.read(|state| state.receivers.clone());
         let stored = all.iter().map(|(name, receiver)| stored::view(&self.leader, name, receiver));
-        AlertReceivers { receivers: receivers.collect(), stored: stored.collect() }
+        api::AlertReceivers { receivers: receivers.collect(), stored: stored.collect() }
     }
 
     /// Adds a receiver, or replaces one.
     pub async fn set_alert_receiver(
         &self,
-        mut request: SetReceiverRequest,
-    ) -> Result<StoredAlertReceiver, Status> {
+        mut request: api::SetReceiverRequest,
+    ) -> Result<api::StoredAlertReceiver, Status> {
         spellings::convert_delivery(&mut request.settings.delivery);
         let changed_by = self.caller.name.clone();
         let secrets = self.check_alert_receiver(request.clone())?;
-        let SetReceiverRequest { name, settings, .. } = request;
+        let api::SetReceiverRequest { name, settings, .. } = request;
         let (secrets, changed_ms) =
             (stored::seal(&self.leader, &name, &secrets), self.leader.now().unix_ms);
         let receiver = Box::new(StoredReceiver { settings, secrets, changed_by, changed_ms });
@@ -97,9 +93,9 @@ impl OperatorService {
     /// Refuses what [`Self::set_alert_receiver`] would. Returns the secrets that the receiver would have.
     pub(super) fn check_alert_receiver(
         &self,
-        request: SetReceiverRequest,
-    ) -> Result<ReceiverSecrets, Status> {
-        let SetReceiverRequest { name, settings, secrets, replace } = request;
+        request: api::SetReceiverRequest,
+    ) -> Result<api::ReceiverSecrets, Status> {
+        let api::SetReceiverRequest { name, settings, secrets, replace } = request;
         check_name(&name)?;
         let (old, count) =
             self.read(|state| (state.receivers.get(&name).cloned(), state.receivers.len()));
@@ -133,10 +129,10 @@ impl OperatorService {
     /// Sends a test message to one stored receiver, or to all receivers.
     pub async fn test_alerts(
         &self,
-        request: AlertTestRequest,
+        request: api::AlertTestRequest,
         file: &AlertsConfig,
         proxy: &ProxyConfig,
-    ) -> Result<Vec<AlertDelivery>, Status> {
+    ) -> Result<Vec<api::AlertDelivery>, Status> {
         let spelling = |name: String| self.read(|state| names::receiver_spelling(state, &name));
         let name = request.receiver.map(spelling).transpose().map_err(named)?;
         let mut receivers = self.receivers(file);

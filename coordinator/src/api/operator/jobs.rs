@@ -2,27 +2,29 @@
 
 pub(super) mod backups;
 pub(super) mod list;
+pub(super) mod view;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use outrider_api as api;
+use outrider_control::remedies::cancel_job;
+use outrider_control::runs;
 use outrider_control::schedule::backup_window::BackupWindows;
 use outrider_control::schedule::crash_check;
-use outrider_control::{runs, wire};
 use outrider_proto::ids::{JobId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{Job, NewJob, Work};
-use outrider_state::{Change, Outcome, Refusal, State};
+use outrider_state::{Change, Outcome, Refusal};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::jobs::backups::BackupSelection;
+use self::backups::BackupSelection;
 use super::refusals::{named, unknown_job};
-use super::{OperatorService, names};
+use super::{OperatorService, names, restores};
 use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
 
@@ -35,12 +37,18 @@ const MAX_JOBS_PER_COMMAND: usize = 64;
 
 impl OperatorService {
     /// Creates a backup job for a VM, or one for each member of a group.
-    pub async fn back_up(&self, r: rpc::RunBackupRequest) -> Result<rpc::RunBackupReply, Status> {
-        let kind = wire::to_backup_kind(r.kind());
+    pub async fn back_up(&self, request: api::BackupRequest) -> Result<api::JobList, Status> {
+        let kind = match request.kind {
+            api::BackupKind::Incremental => BackupKind::Incremental,
+            api::BackupKind::Full => BackupKind::Full,
+            api::BackupKind::ConsistencyCheck => BackupKind::ConsistencyCheck,
+        };
         let now = self.leader.member().clock().unix_millis();
         let BackupSelection { vms, mut skipped } =
-            self.read_copy(|state| backups::choose(state, &r, now))?;
-        let why = runs::request_reason(&self.caller.name, !r.group.is_empty() && !r.failed_only);
+            self.read_copy(|state| backups::choose(state, &request, now))?;
+        let is_whole_group = !request.group.is_empty() && !request.failed_only;
+        let why = runs::request_reason(&self.caller.name, is_whole_group);
+
         let create = vms.into_iter().map(async |vm| {
             let (group, due, reading) = self.read(|state| {
                 let group = state.group_of(&vm).map(|(id, _)| id);
@@ -74,23 +82,51 @@ impl OperatorService {
         }
         // A group's run continues with the VMs that can be backed up.
         let skipped = self.read(|state| backups::skipped(state, skipped));
-        Ok(rpc::RunBackupReply { jobs, skipped })
+        Ok(api::JobList { jobs, skipped })
+    }
+
+    /// The job with this id or this beginning of an id, with its log.
+    pub fn show_job(&self, job: &str) -> Result<api::JobAnswer, Status> {
+        Ok(api::JobAnswer { job: self.logged_job(self.job_id(job)?)? })
+    }
+
+    pub fn job_timeline(&self, job: &str) -> Result<api::JobTimeline, Status> {
+        Ok(self.timeline(self.job_id(job)?))
+    }
+
+    pub async fn cancel_job(&self, job: &str) -> Result<api::JobAnswer, Status> {
+        let job = self.job_id(job)?;
+        self.read(|state| restores::may_cancel(state, job, false))?;
+
+        self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
+        Ok(api::JobAnswer { job: self.job(job)? })
+    }
+
+    /// Cancels an instant recovery, whose host then removes the VM.
+    pub async fn discard_job(
+        &self,
+        job: &str,
+        request: api::DiscardRequest,
+    ) -> Result<api::JobAnswer, Status> {
+        let job = self.job_id(job)?;
+        self.read(|state| restores::may_cancel(state, job, true))?;
+
+        if !self.read(|state| restores::is_undone(state, job)) {
+            self.confirm_vm_name(job, &request.vm_name).await?;
+            self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
+        }
+        Ok(api::JobAnswer { job: self.job(job)? })
     }
 
     /// Streams the changes of jobs from a task of its own.
-    pub(super) async fn stream_jobs(
+    pub fn stream_jobs(
         &self,
-        request: rpc::WatchJobsRequest,
-    ) -> Result<ReceiverStream<Result<rpc::Job, Status>>, Status> {
+        request: &api::WatchJobsRequest,
+    ) -> Result<ReceiverStream<Result<api::Job, Status>>, Status> {
         let caller = self.caller.certificate.clone();
         let ids =
             request.job_ids.iter().map(|id| self.job_id(id)).collect::<Result<Vec<JobId>, _>>()?;
-        let is_unknown = |state: &State, id: JobId| {
-            state.jobs.get(id).is_none() && state.job_log.storage_job(id).is_none()
-        };
-        if let Some(id) = ids.iter().find(|id| self.read(|state| is_unknown(state, **id))) {
-            return Err(unknown_job(id));
-        }
+
         let (sender, receiver) = tokio::sync::mpsc::channel(STREAM_QUEUE);
         let (leader, stop) = (Arc::clone(&self.leader), self.tasks.token());
         self.tasks.spawn("watch jobs", async move {
@@ -131,7 +167,7 @@ impl OperatorService {
         cleans().is_some()
     }
 
-    pub(super) async fn create(&self, job: NewJob) -> Result<rpc::Job, Status> {
+    pub(super) async fn create(&self, job: NewJob) -> Result<api::Job, Status> {
         let id = job.id;
         let restores_in_place = matches!(job.work, Work::Restore(_)) && job.work.occupies_vm();
         if restores_in_place {
@@ -156,37 +192,57 @@ impl OperatorService {
     /// Says which job keeps a VM busy, and what holds that job up.
     fn busy(&self, refusal: &Refusal) -> Option<Status> {
         let Refusal::Busy { job, .. } = refusal else { return None };
-        let rpc::Job { kind, vm_name, reason, .. } = self.job(*job).ok()?;
+        let api::Job { kind, vm_name, reason, .. } = self.job(*job).ok()?;
         let cause = if reason.is_empty() { reason } else { format!(" ({reason})") };
-        let message = format!(
-            "a {kind} of VM {vm_name:?} is under way{cause}; wait for it, or cancel it with `outrider job cancel {job}`"
+        let advice = api::advice!(
+            "a {kind} of VM {vm_name:?} is under way{cause}; wait for it, or cancel it with {}",
+            cancel_job(*job)
         );
-        Some(outrider_proto::status::status(refusal.code(), message))
+        Some(advice.into_status(|message| outrider_proto::status::status(refusal.code(), message)))
     }
 
+    /// The id of a job that the caller may see.
     pub(super) fn job_id(&self, text: &str) -> Result<JobId, Status> {
-        let found = self.read(|state| names::job(state, text)).map_err(named)?;
-        found.ok_or_else(|| unknown_job(&text))
+        self.read_copy(|state| {
+            let exists = |id: &JobId| {
+                state.jobs.get(*id).is_some() || state.job_log.storage_job(*id).is_some()
+            };
+            let found = names::job(state, text).map_err(named)?;
+
+            found.filter(exists).ok_or_else(|| unknown_job(&text))
+        })
     }
 
-    /// A job with its log, and a restore with its plan.
-    pub fn logged_job(&self, id: JobId) -> Result<rpc::Job, Status> {
-        let steps = self.leader.timeline(id).steps.into_iter().map(|step| rpc::JobStep {
+    fn timeline(&self, id: JobId) -> api::JobTimeline {
+        let timeline = self.leader.timeline(id);
+        let steps = timeline.steps.into_iter().map(|step| api::JobStep {
             lease_epoch: step.epoch.0,
             started_unix_ms: step.started_ms,
             phase: step.phase,
             waits: step.waits,
         });
+        let samples = timeline.samples.into_iter().map(|sample| api::JobSample {
+            lease_epoch: sample.epoch.0,
+            unix_ms: sample.at_ms,
+            read_bytes: sample.read_bytes,
+            sent_bytes: sample.sent_bytes,
+        });
+
+        api::JobTimeline { steps: steps.collect(), samples: samples.collect() }
+    }
+
+    /// A job with its log, and a restore with its plan.
+    pub fn logged_job(&self, id: JobId) -> Result<api::Job, Status> {
         let outline = self.read(|state| match &state.jobs.get(id)?.work {
             Work::Restore(restore) => outrider_control::restores::outline(state, restore),
             Work::Backup { .. } | Work::Cleanup { .. } | Work::Standby(_) | Work::WayBack(_) => {
                 None
             }
         });
-        Ok(rpc::Job { steps: steps.collect(), outline, ..self.job(id)? })
+        Ok(api::Job { steps: self.timeline(id).steps, outline, ..self.job(id)? })
     }
 
-    pub(super) fn job(&self, id: JobId) -> Result<rpc::Job, Status> {
+    pub(super) fn job(&self, id: JobId) -> Result<api::Job, Status> {
         let outlook = self.leader.outlook();
         self.read(|state| list::find(state, &outlook, id)).ok_or_else(|| unknown_job(&id))
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -14,9 +14,18 @@ use super::{Job, JobEnd, JobStage, Work};
 #[derive(Debug, Clone, Default)]
 pub(super) struct JobRegister {
     by_id: OrdMap<JobId, Arc<Job>>,
+    /// Oldest first. Not stored, but rebuilt from the jobs.
+    by_creation: OrdSet<CreationKey>,
     /// The last backup of each VM that completed or failed. Not stored, but rebuilt from the jobs.
     last: OrdMap<VmKey, JobId>,
     pub(super) queue: JobQueue,
+}
+
+/// The time orders only the jobs that were stored without a number.
+type CreationKey = (u64, u64, JobId);
+
+fn creation_key(job: &Job) -> CreationKey {
+    (job.number, job.created_ms, job.id)
 }
 
 impl JobRegister {
@@ -24,6 +33,7 @@ impl JobRegister {
         self.by_id.get(&id).map(Arc::as_ref)
     }
 
+    /// The job's number and its time of creation change only by [`Self::insert`].
     pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.by_id.get_mut(&id).map(Arc::make_mut)
     }
@@ -33,13 +43,24 @@ impl JobRegister {
         self.by_id.values().map(Arc::as_ref)
     }
 
+    /// All jobs, oldest first.
+    pub(super) fn in_order(&self) -> impl DoubleEndedIterator<Item = &Job> {
+        self.by_creation.iter().filter_map(|(.., id)| self.get(*id))
+    }
+
     pub(super) fn insert(&mut self, job: Job) {
+        let key = creation_key(&job);
         self.queue.update(&job);
-        self.by_id.insert(job.id, Arc::new(job));
+
+        if let Some(replaced) = self.by_id.insert(job.id, Arc::new(job)) {
+            self.by_creation.remove(&creation_key(&replaced));
+        }
+        self.by_creation.insert(key);
     }
 
     pub(super) fn remove(&mut self, id: JobId) -> Option<Arc<Job>> {
         let job = self.by_id.remove(&id)?;
+        self.by_creation.remove(&creation_key(&job));
         if self.last.get(&job.vm) == Some(&id) {
             self.last.remove(&job.vm);
         }
@@ -68,11 +89,12 @@ impl JobRegister {
 
     /// The jobs of some VMs, shared with this register.
     pub(super) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
-        let by_id = self.by_id.values().filter(|job| wanted(&job.vm));
+        let jobs = Vec::from_iter(self.by_id.values().filter(|job| wanted(&job.vm)));
         let last = self.last.iter().filter(|(vm, _)| wanted(vm));
         Self {
             queue: JobQueue::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
-            by_id: by_id.map(|job| (job.id, Arc::clone(job))).collect(),
+            by_creation: jobs.iter().map(|job| creation_key(job)).collect(),
+            by_id: jobs.into_iter().map(|job| (job.id, Arc::clone(job))).collect(),
             last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
         }
     }
@@ -121,6 +143,33 @@ impl<'de> Deserialize<'de> for JobRegister {
             .collect();
         ended.sort_unstable();
         let last = ended.into_iter().map(|(_, _, id, vm)| (vm.clone(), id)).collect();
-        Ok(Self { queue: JobQueue::of(by_id.values().map(Arc::as_ref)), by_id, last })
+        let queue = JobQueue::of(by_id.values().map(Arc::as_ref));
+        let by_creation = by_id.values().map(|job| creation_key(job)).collect();
+
+        Ok(Self { by_id, by_creation, last, queue })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::State;
+    use crate::testing::World;
+
+    #[test]
+    fn the_order_of_creation_survives_a_snapshot_and_a_lost_number() {
+        let mut world = World::new();
+        let created = [1, 2, 3, 4, 5].map(|number| {
+            let vm = world.vm(number, "hv1");
+            world.leased(&vm, "hv1").0
+        });
+        let order = |state: &State| Vec::from_iter(state.jobs.in_order().map(|job| job.id));
+        assert_eq!(order(&world.state), created);
+
+        let snapshot = serde_json::to_string(&world.state).expect("JSON");
+        assert_eq!(order(&serde_json::from_str(&snapshot).expect("a state")), created);
+
+        let [first, second, third, fourth, fifth] = created;
+        world.state.jobs.forget_number(fourth);
+        assert_eq!(order(&world.state), [fourth, first, second, third, fifth]);
     }
 }

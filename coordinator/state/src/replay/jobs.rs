@@ -83,7 +83,7 @@ fn drop_later_facts(state: &mut State, new: &NewJob) {
         state.jobs.insert(job);
     }
     if state.predates(V0_1) {
-        edit(state, new.id, |job| job.number = 0);
+        state.jobs.forget_number(new.id);
         state.jobs.created = 0;
     }
     if state.predates(V0_6) {

@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::runs::{GroupRun, RunQuery, run_calls};
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_proto::shell::quote;
 use outrider_terminal::{CommandResult, output};
-use serde::{Deserialize, Serialize};
 
 use crate::connect::Connection;
 
@@ -31,47 +30,20 @@ pub(crate) struct RunsArgs {
     connection: Connection,
 }
 
-/// The keys of a run's details that the tables show.
-#[derive(Deserialize)]
-struct RunMembers {
-    run: GroupRun,
-    jobs: Vec<JobResult>,
-    left_out: Vec<LeftOutVm>,
-}
-
-#[derive(Deserialize)]
-struct JobResult {
-    job_id: String,
-    vm_name: String,
-    state: String,
-    reason: String,
-    warnings: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct LeftOutVm {
-    name: String,
-    condition: String,
-}
-
-/// An answer that is passed through with all its keys.
-#[derive(Serialize, Deserialize)]
-struct RawAnswer(serde_json::Map<String, serde_json::Value>);
-
 pub(super) async fn run(args: RunsArgs, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     if let Some(id) = &args.run {
         return show(&operator, id, json).await;
     }
 
-    let query = RunQuery {
+    let query = api::RunQuery {
         group: args.group.unwrap_or_default(),
         days: args.days,
         failed: args.failed,
         limit: args.limit.into(),
-        ..RunQuery::default()
+        ..api::RunQuery::default()
     };
-    let page = operator.call(run_calls::list(), &query).await?;
+    let page = operator.call(api::run_calls::list(), &query).await?;
     if json {
         output::result(true, &page);
         return Ok(ExitCode::SUCCESS);
@@ -91,16 +63,16 @@ pub(super) async fn run(args: RunsArgs, json: bool) -> CommandResult {
 }
 
 async fn show(operator: &Operator, id: &str, json: bool) -> CommandResult {
-    let answer = operator.call_raw(run_calls::show().of(id), &()).await?;
+    let query = api::RunDetailsQuery { all: true };
+    let details = operator.call(api::run_calls::show().of(id), &query).await?;
     if json {
-        output::result(true, &serde_json::from_slice::<RawAnswer>(&answer)?);
+        output::result(true, &details);
         return Ok(ExitCode::SUCCESS);
     }
 
-    let members: RunMembers = serde_json::from_slice(&answer)?;
-    print_runs(std::slice::from_ref(&members.run));
+    print_runs(std::slice::from_ref(&details.run));
     println!();
-    for job in &members.jobs {
+    for job in &details.jobs {
         println!("{}: {} (job {})", output::plain(&job.vm_name), job.state, job.job_id);
         if !job.reason.is_empty() {
             println!("  {}", output::plain(&job.reason));
@@ -109,22 +81,22 @@ async fn show(operator: &Operator, id: &str, json: bool) -> CommandResult {
             println!("  warning: {}", output::plain(warning));
         }
     }
-    for vm in &members.left_out {
+    for vm in &details.left_out {
         println!("{}: not in this run; its condition is {}", output::plain(&vm.name), vm.condition);
     }
 
-    if members.run.retryable > 0 {
-        advise_retry(&members.run);
+    if details.run.retryable > 0 {
+        advise_retry(&details.run);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn advise_retry(run: &GroupRun) {
+fn advise_retry(run: &api::GroupRun) {
     let group = quote(&run.group_name);
     eprintln!("retry the failed backups with `outrider backup run --group {group} --failed`");
 }
 
-fn print_runs(runs: &[GroupRun]) {
+fn print_runs(runs: &[api::GroupRun]) {
     let rows = runs.iter().map(|run| {
         let took = match run.ended_unix_ms {
             0 => "-".to_owned(),

@@ -2,9 +2,8 @@
 
 use std::process::ExitCode;
 
-use outrider_api::jobs::JobList;
-use outrider_client::{Operator, has_ended};
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use crate::connect::Connection;
@@ -34,7 +33,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         None => args.jobs,
     };
 
-    let mut cancelled_jobs: Vec<rpc::Job> = Vec::new();
+    let mut cancelled_jobs: Vec<api::Job> = Vec::new();
     let mut first_failure = None;
     for id in ids {
         // A restore that is cancelled twice ends before its host is clean.
@@ -42,9 +41,9 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             continue;
         }
 
-        let request = rpc::CancelJobRequest { job_id: id.clone(), ..Default::default() };
-        match operator.cancel_job(request).await.map_err(CommandError::from) {
-            Ok(job) => cancelled_jobs.push(job),
+        let cancel = api::job_calls::cancel().of(&id);
+        match operator.call(cancel, &()).await.map_err(CommandError::from) {
+            Ok(answer) => cancelled_jobs.push(answer.job),
             Err(error) if is_one_job => return Err(error),
             Err(_) if args.group.is_some() && has_ended_meanwhile(&operator, &id).await => {}
             Err(error) => {
@@ -55,7 +54,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     }
 
     if json {
-        output::result(first_failure.is_none(), &JobList::new(&cancelled_jobs));
+        output::result(first_failure.is_none(), &api::JobList::new(cancelled_jobs));
     } else if !cancelled_jobs.is_empty() {
         super::show(&cancelled_jobs);
     } else if first_failure.is_none() {
@@ -72,27 +71,24 @@ async fn unfinished_jobs(
 ) -> Result<Vec<String>, CommandError> {
     let group =
         show::named("protection group", group, operator.groups().await?, |group| &group.name)?;
-    let mut members = operator.vms("").await?;
-    members.retain(|vm| vm.group_id == group.group_id);
-
-    let is_wanted = |job: &rpc::Job| {
+    let is_wanted = |job: &api::Job| {
         ["backup", "restore"].contains(&job.kind.as_str())
             && kind.is_none_or(|kind| job.kind == kind)
-            && members.iter().any(|vm| vm.key == job.vm)
     };
 
     let mut ids = Vec::new();
     for state in ["pending", "running"] {
-        let request =
-            rpc::ListJobsRequest { state: state.to_owned(), limit: u32::MAX, ..Default::default() };
-        let jobs = operator.jobs(request).await?;
+        let query = api::JobQuery {
+            group: group.group_id.clone(),
+            state: state.to_owned(),
+            ..api::JobQuery::default()
+        };
+        let jobs = operator.jobs(query).await?;
         ids.extend(jobs.into_iter().filter(is_wanted).map(|job| job.job_id));
     }
     Ok(ids)
 }
 
 async fn has_ended_meanwhile(operator: &Operator, id: &str) -> bool {
-    let request = rpc::ListJobsRequest { job_id: id.to_owned(), ..Default::default() };
-
-    operator.jobs(request).await.is_ok_and(|jobs| jobs.iter().all(has_ended))
+    operator.job(id).await.is_ok_and(|job| job.has_ended())
 }

@@ -1,15 +1,15 @@
 //! Describes a job in text lines.
 
-use outrider_api::text;
-use outrider_client::{JobProgress, has_ended};
-use outrider_proto::rpc;
-use outrider_settings::policy::consistency_name;
+use outrider_api as api;
+use outrider_client::JobProgress;
+use outrider_proto::error_code::CHECKPOINT_FAILED;
+use outrider_terminal::CommandError;
 use outrider_terminal::output::{self, bytes, millis};
 
 use super::results;
 
 /// All lines that describe a job.
-pub(super) fn all(job: &rpc::Job) -> Vec<String> {
+pub(super) fn all(job: &api::Job) -> Vec<String> {
     let stats = job.stats.unwrap_or_default();
     let mut lines = Vec::new();
     let mut line = |name: &str, text: String| {
@@ -19,19 +19,19 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     };
     line("job", job.job_id.clone());
     line("kind", kind(job).to_owned());
-    if job.vm.is_some() {
-        line("vm", format!("{} ({})", job.vm_name, text::vm_key(job.vm.as_ref())));
+    if !job.vm.is_empty() {
+        line("vm", format!("{} ({})", job.vm_name, job.vm));
     }
     line("target", job.target_name.clone());
     line("state", job.state.clone());
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
     line("cause", job.why.clone());
-    let outline_lines = |outline| super::outline_lines(outline, job.vm.as_ref(), &job.vm_name);
+    let outline_lines = |outline| super::outline_lines(outline, &job.vm, &job.vm_name);
     for (label, text) in job.outline.iter().flat_map(outline_lines) {
         line(label, text);
     }
-    if has_ended(job) {
+    if job.has_ended() {
         line("ended", output::time(job.ended_unix_ms));
         line("results", results(job));
     }
@@ -44,9 +44,8 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     for (label, text) in way_back(job) {
         line(label, text);
     }
-    let omitted = job.omitted_disks();
     for reason in &job.reasons {
-        let is_omitted = omitted.iter().any(|disk| disk.message == *reason);
+        let is_omitted = job.omitted_disks.iter().any(|disk| disk.message == *reason);
         let label = if job.warnings.contains(reason) { "warning" } else { "because" };
         line(if is_omitted { "missing" } else { label }, reason.clone());
     }
@@ -97,12 +96,12 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
 }
 
 /// A rollback is of the kind `restore` for programs, but not for operators.
-pub(super) fn kind(job: &rpc::Job) -> &str {
-    if job.job_type() == rpc::JobType::Rollback { "rollback" } else { &job.kind }
+pub(super) fn kind(job: &api::Job) -> &str {
+    if job.job_type == api::JobType::Rollback { "rollback" } else { &job.kind }
 }
 
 /// How much of a running job is done, and the time left at the rate of its attempt.
-pub(super) fn progress(job: &rpc::Job, now_ms: u64) -> String {
+pub(super) fn progress(job: &api::Job, now_ms: u64) -> String {
     let Some(progress) = JobProgress::of(job, now_ms) else { return String::new() };
     let done = format!("{} of {}", bytes(progress.done_bytes), bytes(progress.total_bytes));
     match progress.time_left {
@@ -117,10 +116,9 @@ pub(super) fn label(name: &str) -> String {
 }
 
 /// The result of a successful job, with its warnings.
-pub(super) fn result(job: &rpc::Job) -> Vec<String> {
-    let creates_vm =
-        matches!(job.job_type(), rpc::JobType::Restore | rpc::JobType::InstantRecovery)
-            && !job.target_name.is_empty();
+pub(super) fn result(job: &api::Job) -> Vec<String> {
+    let creates_vm = matches!(job.job_type, api::JobType::Restore | api::JobType::InstantRecovery)
+        && !job.target_name.is_empty();
     let name = if creates_vm || job.vm_name.is_empty() { &job.target_name } else { &job.vm_name };
     let name = label(name);
     let mut lines = match (job.kind.as_str(), job.point_id.is_empty()) {
@@ -136,8 +134,7 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
         lines.push(format!("  {label}: {}", job.point_damage));
     }
     // The reasons why an incremental backup read everything.
-    let full = job.backup_kind() == rpc::BackupKind::Incremental
-        && job.point_kind() != rpc::BackupKind::Incremental;
+    let full = job.backup_kind == "incremental" && job.point_kind != "incremental";
     let reasons =
         job.reasons.iter().skip(1).filter(|reason| full && !job.warnings.contains(reason));
     let labels = std::iter::once("because").chain(std::iter::repeat("note"));
@@ -146,8 +143,23 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
     lines
 }
 
+/// Reports a job that has not succeeded.
+pub fn failure(job: &api::Job) -> CommandError {
+    let what = format!("the {} of {:?} ended as {}", kind(job), job.vm_name, job.state);
+    let mut failure = CommandError::new(what);
+    if !job.reason.is_empty() {
+        failure = failure.because(&job.reason);
+    }
+
+    // The hypervisor's refusals share this code, whose remedy is about backups.
+    if job.error_code == CHECKPOINT_FAILED.code && job.kind == "restore" {
+        failure = failure.hint(format!("`outrider job show {}` has the details.", job.job_id));
+    }
+    if job.error_code.is_empty() { failure } else { failure.with_code(&job.error_code) }
+}
+
 /// How to undo a rollback or a replacement, in labelled lines.
-pub fn way_back(job: &rpc::Job) -> Vec<(&'static str, String)> {
+pub fn way_back(job: &api::Job) -> Vec<(&'static str, String)> {
     let Some(way_back) = &job.way_back else { return Vec::new() };
     let keeping = match way_back.kept_until_unix_ms {
         0 => "held".to_owned(),
@@ -168,9 +180,9 @@ pub fn way_back(job: &rpc::Job) -> Vec<(&'static str, String)> {
 }
 
 /// The recovery point of a backup with its kind and consistency.
-fn point(job: &rpc::Job) -> String {
+fn point(job: &api::Job) -> String {
     let id = &job.point_id;
-    match (text::backup_kind(job.point_kind()), consistency_name(job.consistency())) {
+    match (job.point_kind.as_str(), job.consistency.as_str()) {
         ("", _) | (_, "") => id.clone(),
         (kind, "off") => format!("{id} ({kind}, powered off)"),
         (kind, consistency) => format!("{id} ({kind}, {consistency} consistency)"),
@@ -183,11 +195,14 @@ mod tests {
 
     #[test]
     fn the_time_left_follows_from_the_rate_of_the_attempt() {
-        let mut job = rpc::Job {
-            attempts: vec![rpc::Attempt { started_unix_ms: 1_000, ..rpc::Attempt::default() }],
-            stats: Some(rpc::JobStats { read_bytes: 1 << 30, ..rpc::JobStats::default() }),
+        let mut job = api::Job {
+            attempts: vec![api::JobAttempt {
+                started_unix_ms: 1_000,
+                ..api::JobAttempt::default()
+            }],
+            stats: Some(api::BackupStats { read_bytes: 1 << 30, ..api::BackupStats::default() }),
             total_bytes: 4 << 30,
-            ..rpc::Job::default()
+            ..api::Job::default()
         };
         let reported = progress(&job, 11_000);
         assert!(

@@ -5,8 +5,8 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use outrider_client::{JobProgress, has_ended};
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_client::JobProgress;
 use outrider_terminal::output::{bytes, now};
 
 use super::details;
@@ -53,9 +53,9 @@ impl Progress {
         }
     }
 
-    pub(super) fn update(&mut self, job: &rpc::Job) {
+    pub(super) fn update(&mut self, job: &api::Job) {
         let stats = job.stats.unwrap_or_default();
-        let phase = if job.phase.is_empty() || has_ended(job) { &job.state } else { &job.phase };
+        let phase = if job.phase.is_empty() || job.has_ended() { &job.state } else { &job.phase };
         let name = if job.target_name.is_empty() { &job.vm_name } else { &job.target_name };
         let name = details::label(name);
         let WatchedJob { bar, shown, last_line } =
@@ -78,7 +78,7 @@ impl Progress {
             "" => phase.clone(),
             host => format!("{phase} on {host}"),
         };
-        let is_waiting = !job.reason.is_empty() && !has_ended(job);
+        let is_waiting = !job.reason.is_empty() && !job.has_ended();
         if is_waiting {
             message = format!("{message}: {}", job.reason);
         }
@@ -95,7 +95,7 @@ impl Progress {
 
         if shown.insert(&message, is_waiting) {
             // Each ticking bar has a thread, and a group may have thousands of waiting jobs.
-            match self.bars.is_some() && !job.host.is_empty() && !has_ended(job) {
+            match self.bars.is_some() && !job.host.is_empty() && !job.has_ended() {
                 true => bar.enable_steady_tick(Duration::from_millis(250)),
                 false => bar.disable_steady_tick(),
             }
@@ -109,7 +109,7 @@ impl Progress {
             eprintln!("{name}: {message} ({})", details::progress(job, now()));
             *last_line = Instant::now();
         }
-        if has_ended(job) {
+        if job.has_ended() {
             bar.finish();
         }
     }

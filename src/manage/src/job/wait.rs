@@ -3,20 +3,19 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use outrider_api::jobs::JobList;
-use outrider_client::{Follow, Operator, has_ended, has_succeeded};
+use outrider_api as api;
+use outrider_client::{Follow, Operator};
 use outrider_proto::error_code::VM_UNAVAILABLE;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
-use super::{StartedJobs, details, restored_vms, started};
+use super::{details, restored_vms, started};
 use crate::wait::{AwaitedWork, WaitArgs, elapsed};
 
 /// Prints the created jobs, or waits for them.
 pub async fn report(
     operator: &Operator,
-    began: StartedJobs,
+    began: api::JobList,
     args: WaitArgs,
     json: bool,
 ) -> CommandResult {
@@ -26,7 +25,7 @@ pub async fn report(
 /// Waits for the created jobs.
 pub async fn wait(
     operator: &Operator,
-    began: StartedJobs,
+    began: api::JobList,
     timeout: Option<Duration>,
     json: bool,
 ) -> CommandResult {
@@ -45,31 +44,32 @@ pub async fn follow(
     Ok(print_results(watch(operator, ids, timeout, json).await?, &[], json))
 }
 
-fn print_results(watched: Watched, skipped: &[rpc::SkippedVm], json: bool) -> ExitCode {
+fn print_results(watched: Watched, skipped: &[api::SkippedVm], json: bool) -> ExitCode {
     let Watched { mut seen, stopped } = watched;
     let gone = take_skipped(&mut seen);
     for vm in gone.iter().filter(|_| !json) {
         eprintln!("{} is skipped: {}", output::plain(&vm.name), vm.reason);
     }
-    let skipped = &[skipped, &gone].concat();
-    let failed: Vec<_> = seen.iter().filter(|job| has_ended(job) && !has_succeeded(job)).collect();
+    let skipped = [skipped, &gone].concat();
+    let failed: Vec<_> =
+        seen.iter().filter(|job| job.has_ended() && !job.has_succeeded()).collect();
     let ok = stopped.is_none()
         && failed.is_empty()
         && skipped.is_empty()
         && seen.iter().all(|job| job.point_damage.is_empty());
     if json {
-        output::result(ok, &JobList::with_skipped(&seen, skipped));
+        output::result(ok, &api::JobList { jobs: seen, skipped });
     } else {
-        for line in seen.iter().filter(|job| has_succeeded(job)).flat_map(details::result) {
+        for line in seen.iter().filter(|job| job.has_succeeded()).flat_map(details::result) {
             println!("{line}");
         }
         for job in &failed {
             for warning in &job.warnings {
                 output::note(warning);
             }
-            eprintln!("{}", CommandError::of_job(job));
+            eprintln!("{}", details::failure(job));
         }
-        for job in seen.iter().filter(|job| !has_ended(job)) {
+        for job in seen.iter().filter(|job| !job.has_ended()) {
             eprintln!("{}", goes_on(job));
         }
         if !skipped.is_empty() {
@@ -87,22 +87,22 @@ fn print_results(watched: Watched, skipped: &[rpc::SkippedVm], json: bool) -> Ex
 
 /// Takes out the backups of VMs that turned out to be off or gone, unless there are no others. They
 /// count like VMs that were known to be so when the run began.
-fn take_skipped(jobs: &mut Vec<rpc::Job>) -> Vec<rpc::SkippedVm> {
+fn take_skipped(jobs: &mut Vec<api::Job>) -> Vec<api::SkippedVm> {
     let is_skipped =
-        |job: &rpc::Job| job.state == "cancelled" && job.error_code == VM_UNAVAILABLE.code;
+        |job: &api::Job| job.state == "cancelled" && job.error_code == VM_UNAVAILABLE.code;
     if jobs.iter().all(is_skipped) {
         return Vec::new();
     }
     let skipped = jobs.extract_if(.., |job| is_skipped(job));
     skipped
-        .map(|job| rpc::SkippedVm { vm: job.vm, name: job.vm_name, reason: job.reason })
+        .map(|job| api::SkippedVm { vm: job.vm, name: job.vm_name, reason: job.reason })
         .collect()
 }
 
 /// The last state of jobs that were followed.
 #[derive(Debug, Default)]
 pub struct Watched {
-    pub seen: Vec<rpc::Job>,
+    pub seen: Vec<api::Job>,
     /// The exit code, if the command stopped waiting before their ends.
     pub stopped: Option<u8>,
 }
@@ -115,7 +115,7 @@ pub async fn watch(
     json: bool,
 ) -> Result<Watched, CommandError> {
     let mut progress = Progress::new(json);
-    let mut seen: Vec<rpc::Job> = Vec::new();
+    let mut seen: Vec<api::Job> = Vec::new();
     let watched = operator.watch(ids, |job| {
         progress.update(job);
         match seen.iter_mut().find(|known| known.job_id == job.job_id) {
@@ -152,7 +152,7 @@ pub async fn watch_started(
 }
 
 /// Describes a job that continues after the command has stopped waiting.
-fn goes_on(job: &rpc::Job) -> String {
+fn goes_on(job: &api::Job) -> String {
     let reason = if job.reason.is_empty() { String::new() } else { format!(" ({})", job.reason) };
     let stop = match job.instant {
         true => "remove the VM with `outrider instant discard",
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn a_vm_that_is_gone_is_skipped_unless_it_is_the_only_one() {
-        let by_operator = rpc::Job { state: "cancelled".into(), ..Default::default() };
-        let gone = rpc::Job { error_code: VM_UNAVAILABLE.code.into(), ..by_operator.clone() };
+        let by_operator = api::Job { state: "cancelled".into(), ..Default::default() };
+        let gone = api::Job { error_code: VM_UNAVAILABLE.code.into(), ..by_operator.clone() };
         assert!(take_skipped(&mut vec![gone.clone()]).is_empty());
         let mut jobs = vec![gone, by_operator.clone()];
         assert_eq!(take_skipped(&mut jobs).len(), 1);

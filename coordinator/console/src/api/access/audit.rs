@@ -1,7 +1,6 @@
 //! The audit log.
 
-use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
-use outrider_api::general::ListFormat;
+use outrider_api as api;
 use outrider_coordinator::reports::audit_entry;
 use outrider_state::State;
 
@@ -12,10 +11,10 @@ use crate::http::route::Route;
 use crate::http::spreadsheet::{self, Spreadsheet};
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::audit_calls!(Route)
+    api::audit_calls!(Route)
 }
 
-async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {
+async fn list(call: Call, query: api::AuditQuery) -> ApiResult<JsonOrCsv<api::AuditLog>> {
     // Entries name their objects as text, so those of other users could reveal any VM.
     let scoped = call.caller.as_ref().filter(|caller| caller.scope.is_confined());
     let state = call.console.read(State::clone);
@@ -26,27 +25,27 @@ async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {
             .map(audit_entry)
     };
     Ok(match query.format {
-        ListFormat::Csv => {
+        api::ListFormat::Csv => {
             JsonOrCsv::Csv(to_spreadsheet(before(u64::MAX).collect(), call.console.now_ms()))
         }
-        ListFormat::Json => {
+        api::ListFormat::Json => {
             let search = query.search.to_lowercase();
             let entries = before(query.before.unwrap_or(u64::MAX));
-            let entries = entries.filter(|entry| has_words(entry, &search));
-            let entries = entries.take(page_size(query.limit));
-            JsonOrCsv::Json(AuditLog { entries: entries.collect() })
+            let mut found = entries.filter(|entry| has_words(entry, &search));
+            let entries = found.by_ref().take(page_size(query.limit)).collect();
+            JsonOrCsv::Json(api::AuditLog { entries, has_more: found.next().is_some() })
         }
     })
 }
 
 /// Whether an entry contains each word of a search that is in lower case.
-fn has_words(entry: &AuditEntry, search: &str) -> bool {
-    let AuditEntry { by, from, action, object, values, refused, .. } = entry;
+fn has_words(entry: &api::AuditEntry, search: &str) -> bool {
+    let api::AuditEntry { by, from, action, object, values, refused, .. } = entry;
     let text = format!("{by} {from} {action} {object} {values} {refused}").to_lowercase();
     search.split_whitespace().all(|word| text.contains(word))
 }
 
-fn to_spreadsheet(newest_first: Vec<AuditEntry>, now_ms: u64) -> Spreadsheet {
+fn to_spreadsheet(newest_first: Vec<api::AuditEntry>, now_ms: u64) -> Spreadsheet {
     let headers = [
         "Number",
         "Time (UTC)",
@@ -59,10 +58,11 @@ fn to_spreadsheet(newest_first: Vec<AuditEntry>, now_ms: u64) -> Spreadsheet {
         "Chain",
         "Values",
     ];
-    let row = |AuditEntry { number, unix_ms, by, from, action, object, values, refused, chain }| {
-        let time = spreadsheet::time(Some(unix_ms));
-        let [number, unix_ms] = [number, unix_ms].map(|number| number.to_string());
-        [number, time, by, from, action, object, refused, unix_ms, chain, values]
-    };
+    let row =
+        |api::AuditEntry { number, unix_ms, by, from, action, object, values, refused, chain }| {
+            let time = spreadsheet::time(Some(unix_ms));
+            let [number, unix_ms] = [number, unix_ms].map(|number| number.to_string());
+            [number, time, by, from, action, object, refused, unix_ms, chain, values]
+        };
     Spreadsheet::new("audit", now_ms, headers, newest_first.into_iter().rev().map(row))
 }

@@ -4,18 +4,12 @@
 use std::time::Duration;
 
 use axum::http::{StatusCode, header};
-use outrider_api::access::{
-    LoginRequest, NewSession, PasswordChange, ProviderCallback, ProviderRedirect,
-    RemoveSecondFactorRequest, SecondFactorOffer, Session, SessionStatus, SetSecondFactorRequest,
-    UserAnswer,
-};
-use outrider_api::general::Empty;
+use outrider_api as api;
 use outrider_coordinator::access::actor::{Actor, acting};
 use outrider_coordinator::access::passwords;
 use outrider_coordinator::access::scope::Scope;
 use outrider_coordinator::api::operator::access::users;
 use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, LOGIN_RATE_LIMITED, NOT_LOGGED_IN};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::access::users::UserChange;
 
@@ -49,11 +43,11 @@ const CLOCK_HINT: &str =
     "If it happens again, compare the clocks of the phone and the coordinators.";
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::session_calls!(Route)
+    api::session_calls!(Route)
 }
 
-async fn session(call: Call) -> ApiResult<SessionStatus> {
-    Ok(SessionStatus {
+async fn session(call: Call) -> ApiResult<api::SessionStatus> {
+    Ok(api::SessionStatus {
         session: call.caller.clone().map(|caller| describe(&call, caller)),
         provider: call.console.provider.as_ref().map(|provider| provider.name().to_owned()),
         directory: call.console.directory.is_some(),
@@ -63,8 +57,8 @@ async fn session(call: Call) -> ApiResult<SessionStatus> {
 
 async fn log_in(
     call: Call,
-    LoginRequest { name, password, code }: LoginRequest,
-) -> ApiResult<WithCookies<NewSession>> {
+    api::LoginRequest { name, password, code }: api::LoginRequest,
+) -> ApiResult<WithCookies<api::NewSession>> {
     // The password of a local user never goes to the directory.
     let is_local =
         !name.contains(['\\', '@']) || call.console.read(|state| state.access.is_local(&name));
@@ -75,28 +69,31 @@ async fn log_in(
     begin_session(&call, name).await
 }
 
-async fn log_out(call: Call) -> ApiResult<WithCookies<Empty>> {
+async fn log_out(call: Call) -> ApiResult<WithCookies<api::Empty>> {
     if let Some(session) = call.caller.as_ref().and_then(|caller| caller.session.clone()) {
         users::propose(&call.console.leader, UserChange::EndSession { digest: session.digest })
             .await?;
     }
-    Ok(WithCookies(Empty {}, vec![cookie(SESSION_COOKIE, None, 0)]))
+    Ok(WithCookies(api::Empty {}, vec![cookie(SESSION_COOKIE, None, 0)]))
 }
 
-async fn begin_provider_login(call: Call, _: Empty) -> ApiResult<WithCookies<ProviderRedirect>> {
+async fn begin_provider_login(
+    call: Call,
+    _: api::Empty,
+) -> ApiResult<WithCookies<api::ProviderRedirect>> {
     let (provider, host) = provider(&call)?;
     let secret = new_secret();
     let url = provider.begin(&secret, host, call.console.now_ms()).await?;
     Ok(WithCookies(
-        ProviderRedirect { url },
+        api::ProviderRedirect { url },
         vec![cookie(PROVIDER_COOKIE, Some(&secret), PROVIDER_LOGIN_SECONDS)],
     ))
 }
 
 async fn complete_provider_login(
     call: Call,
-    ProviderCallback { code, state }: ProviderCallback,
-) -> ApiResult<WithCookies<NewSession>> {
+    api::ProviderCallback { code, state }: api::ProviderCallback,
+) -> ApiResult<WithCookies<api::NewSession>> {
     let (provider, host) = provider(&call)?;
     let _attempt = LoginAttempt::begin(&call, BY_PROVIDER).await?;
     let secret = cookie_value(&call.headers, PROVIDER_COOKIE).unwrap_or_default();
@@ -114,20 +111,20 @@ async fn complete_provider_login(
 
 async fn change_password(
     call: Call,
-    PasswordChange { old, new, code }: PasswordChange,
-) -> ApiResult<UserAnswer> {
+    api::PasswordChange { old, new, code }: api::PasswordChange,
+) -> ApiResult<api::UserAnswer> {
     let (name, session) = local_user(&call)?;
     confirm(&call, &name, old, &code).await?;
-    let request = rpc::ChangeUserRequest { name, password: new, ..Default::default() };
-    Ok((&users::change(&call.console.leader, request, Some(session.digest)).await?).into())
+    let changes = api::UserChanges { password: new, ..Default::default() };
+    Ok(users::change(&call.console.leader, &name, changes, Some(session.digest)).await?)
 }
 
 /// Nothing is stored until a code shows that the app has the secret.
-async fn offer_factor(call: Call) -> ApiResult<SecondFactorOffer> {
+async fn offer_factor(call: Call) -> ApiResult<api::SecondFactorOffer> {
     let (name, _) = local_user(&call)?;
     let secret = totp::new_secret();
     let address = totp::address(&secret, &name);
-    Ok(SecondFactorOffer {
+    Ok(api::SecondFactorOffer {
         on: has_second_factor(&call, &name),
         picture: totp::picture(&address),
         secret,
@@ -135,8 +132,8 @@ async fn offer_factor(call: Call) -> ApiResult<SecondFactorOffer> {
     })
 }
 
-async fn set_factor(call: Call, request: SetSecondFactorRequest) -> ApiResult<Empty> {
-    let SetSecondFactorRequest { password, secret, code } = request;
+async fn set_factor(call: Call, request: api::SetSecondFactorRequest) -> ApiResult<api::Empty> {
+    let api::SetSecondFactorRequest { password, secret, code } = request;
     let (user, _) = local_user(&call)?;
     let Some(used) = totp::step_of(&secret, &code, call.console.now_ms()) else {
         return Err(ApiError::bad_request(
@@ -154,10 +151,13 @@ async fn set_factor(call: Call, request: SetSecondFactorRequest) -> ApiResult<Em
     let sealed = Some(totp::seal(&call.console.leader.kek(), &user, &secret));
     users::propose(&call.console.leader, UserChange::SetSecondFactor { user, sealed, used })
         .await?;
-    Ok(Empty {})
+    Ok(api::Empty {})
 }
 
-async fn remove_factor(call: Call, request: RemoveSecondFactorRequest) -> ApiResult<Empty> {
+async fn remove_factor(
+    call: Call,
+    request: api::RemoveSecondFactorRequest,
+) -> ApiResult<api::Empty> {
     let (user, _) = local_user(&call)?;
     confirm(&call, &user, request.password, &request.code).await?;
     users::propose(
@@ -165,11 +165,14 @@ async fn remove_factor(call: Call, request: RemoveSecondFactorRequest) -> ApiRes
         UserChange::SetSecondFactor { user, sealed: None, used: 0 },
     )
     .await?;
-    Ok(Empty {})
+    Ok(api::Empty {})
 }
 
 /// Begins a session of an authenticated user.
-pub(crate) async fn begin_session(call: &Call, name: String) -> ApiResult<WithCookies<NewSession>> {
+pub(crate) async fn begin_session(
+    call: &Call,
+    name: String,
+) -> ApiResult<WithCookies<api::NewSession>> {
     let secret = new_secret();
     let session = OpenSession::new(&secret);
     let begin = UserChange::BeginSession {
@@ -181,20 +184,28 @@ pub(crate) async fn begin_session(call: &Call, name: String) -> ApiResult<WithCo
     acting(actor, users::propose(&call.console.leader, begin)).await?;
     let role = call.console.read(|state| state.access.users.get(&name).map(|user| user.role));
     let role = role.ok_or_else(|| ApiError::new(&NOT_LOGGED_IN, "this user was just removed"))?;
-    let session =
-        describe(call, Caller { name, role, session: Some(session), scope: Scope::default() });
+    let session = describe(
+        call,
+        Caller {
+            name,
+            role,
+            session: Some(session),
+            scope: Scope::default(),
+            has_certificate: false,
+        },
+    );
     Ok(WithCookies(
-        NewSession { session },
+        api::NewSession { session },
         vec![cookie(SESSION_COOKIE, Some(&secret), SESSION_SECONDS)],
     ))
 }
 
-fn describe(call: &Call, caller: Caller) -> Session {
+fn describe(call: &Call, caller: Caller) -> api::Session {
     // At a login, the caller has no scope yet.
     let has_groups = call.console.read(|state| {
         state.access.users.get(&caller.name).is_some_and(|user| !user.groups.is_empty())
     });
-    Session {
+    api::Session {
         scoped: caller.scope.is_confined() || caller.session.is_some() && has_groups,
         name: caller.name,
         role: caller.role,

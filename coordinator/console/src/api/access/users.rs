@@ -1,12 +1,7 @@
 //! Users and API tokens.
 
-use outrider_api::access::{
-    AccessWithdrawal, ApiToken, ApiTokenList, CreatedApiToken, NewApiToken, NewUser,
-    RemoveAccessRequest, UserAnswer, UserChanges, UserList,
-};
-use outrider_api::list;
+use outrider_api as api;
 use outrider_coordinator::api::operator::access::users;
-use outrider_proto::rpc;
 use outrider_proto::time::DAY_MS;
 
 use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
@@ -17,62 +12,33 @@ use crate::http::route::Route;
 const MAX_TOKEN_DAYS: u64 = 366;
 
 pub(crate) fn routes() -> Vec<Route> {
-    outrider_api::user_calls!(Route)
+    api::user_calls!(Route)
 }
 
-async fn list_users(call: Call) -> ApiResult<UserList> {
-    Ok(UserList { users: list(&users::list(&call.console.leader)) })
+async fn list_users(call: Call) -> ApiResult<api::UserList> {
+    Ok(call.operator().list_users())
 }
 
-async fn add_user(call: Call, new: NewUser) -> ApiResult<UserAnswer> {
-    let NewUser { name, role, password, groups } = new;
-    if groups.as_ref().is_some_and(Vec::is_empty) {
-        let message = "`groups` is empty; name a group, or omit the field for all of them";
-        return Err(ApiError::bad_request(message).hint(""));
-    }
-
-    let request = rpc::AddUserRequest { name, role, password, groups: groups.unwrap_or_default() };
-    Ok((&call.operator().add_user(request).await?).into())
+async fn add_user(call: Call, new: api::NewUser) -> ApiResult<api::UserAnswer> {
+    Ok(call.operator().add_user(new).await?)
 }
 
-async fn change_user(call: Call, changes: UserChanges) -> ApiResult<UserAnswer> {
-    let UserChanges { role, password, second_factor, groups, all_groups, keep_tokens } = changes;
-    if groups.as_ref().is_some_and(Vec::is_empty) && !all_groups {
-        let message = "`groups` is empty; name a group, or send `all_groups` for all of them";
-        return Err(ApiError::bad_request(message).hint(""));
-    }
-    if second_factor == Some(true) {
-        return Err(ApiError::bad_request(
-            "users set their second factor themselves; `false` removes it",
-        ));
-    }
-    let request = rpc::ChangeUserRequest {
-        name: call.parameter("user"),
-        role,
-        password,
-        remove_second_factor: second_factor.is_some(),
-        all_groups,
-        keep_tokens,
-        force: false,
-        groups: groups.unwrap_or_default(),
-    };
-    Ok((&users::change(&call.console.leader, request, None).await?).into())
+async fn change_user(call: Call, changes: api::UserChanges) -> ApiResult<api::UserAnswer> {
+    Ok(call.operator().change_user(&call.parameter("user"), changes).await?)
 }
 
-async fn remove_user(call: Call, request: RemoveAccessRequest) -> ApiResult<AccessWithdrawal> {
-    let request = rpc::RemoveUserRequest {
-        name: call.parameter("user"),
-        keep_tokens: request.keep_tokens,
-        force: false,
-    };
-    Ok((&users::remove(&call.console.leader, request).await?).into())
+async fn remove_user(
+    call: Call,
+    request: api::RemoveUserRequest,
+) -> ApiResult<api::AccessWithdrawal> {
+    Ok(call.operator().remove_user(&call.parameter("user"), request).await?)
 }
 
-async fn list_tokens(call: Call) -> ApiResult<ApiTokenList> {
+async fn list_tokens(call: Call) -> ApiResult<api::ApiTokenList> {
     let now = call.console.now_ms();
     let tokens = call.console.read(|state| {
         let valid = state.access.tokens.values().filter(|token| now < token.expires_ms);
-        let tokens = valid.map(|token| ApiToken {
+        let tokens = valid.map(|token| api::ApiToken {
             name: token.name.clone(),
             role: token.role,
             created_unix_ms: token.created_ms,
@@ -82,10 +48,10 @@ async fn list_tokens(call: Call) -> ApiResult<ApiTokenList> {
         });
         tokens.collect()
     });
-    Ok(ApiTokenList { tokens })
+    Ok(api::ApiTokenList { tokens })
 }
 
-async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken> {
+async fn create_token(call: Call, new: api::NewApiToken) -> ApiResult<api::CreatedApiToken> {
     if !(1..=MAX_TOKEN_DAYS).contains(&new.valid_days) {
         return Err(ApiError::bad_request(format!(
             "an API token is valid for 1 to {MAX_TOKEN_DAYS} days"
@@ -93,10 +59,13 @@ async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken
     }
     let token = format!("{TOKEN_PREFIX}{}", new_secret());
     users::add_token(&call.console.leader, digest(&token), &new, new.valid_days * DAY_MS).await?;
-    Ok(CreatedApiToken { name: new.name, role: new.role, token })
+    Ok(api::CreatedApiToken { name: new.name, role: new.role, token })
 }
 
-async fn remove_token(call: Call, request: RemoveAccessRequest) -> ApiResult<AccessWithdrawal> {
+async fn remove_token(
+    call: Call,
+    request: api::RemoveAccessRequest,
+) -> ApiResult<api::AccessWithdrawal> {
     let name = call.parameter("token");
-    Ok((&users::remove_token(&call.console.leader, name, request.keep_tokens).await?).into())
+    Ok(users::remove_token(&call.console.leader, name, request.keep_tokens).await?)
 }

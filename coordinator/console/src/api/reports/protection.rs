@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use outrider_api::reports::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
+use outrider_api::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
 use outrider_coordinator::reports::{self, document, monthly};
 use outrider_settings::role::UserRole;
 use outrider_state::State;
@@ -101,6 +101,10 @@ impl Output for FormattedReport {
                     .respond()
             }
             ReportFormat::Json => {
+                let changes = report.changes.as_ref().map_or(0, Vec::len);
+                let longest = report.vms.len().max(report.restores.len()).max(changes);
+                report.has_more = longest > MAX_PAGE_SIZE;
+
                 report.vms.truncate(MAX_PAGE_SIZE);
                 report.restores.truncate(MAX_PAGE_SIZE);
                 report.changes.iter_mut().for_each(|changes| changes.truncate(MAX_PAGE_SIZE));

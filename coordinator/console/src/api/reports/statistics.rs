@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use outrider_api::reports::{
+use outrider_api::{
     BackupStatistics, BackupTotals, PeriodTotals, StatisticsAnswer, StatisticsQuery,
 };
 use outrider_proto::ids::VmKey;

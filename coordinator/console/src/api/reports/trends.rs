@@ -1,6 +1,6 @@
 //! How many VMs were protected over time, and how old their newest recovery points are.
 
-use outrider_api::reports::{PointAgeClass, ProtectionSample, ProtectionTrends};
+use outrider_api::{PointAgeClass, ProtectionSample, ProtectionTrends};
 use outrider_control::protection::Protection;
 use outrider_coordinator::reports::history::is_reported;
 use outrider_coordinator::reports::recorder;

@@ -178,7 +178,7 @@ export const people = definePage({
 export const audit = definePage({
   topics: ["people", "jobs", "groups"],
   load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "", search: query.get("search") ?? "" })}`),
-  render({ entries }, _, query) {
+  render({ entries, has_more: hasMore }, _, query) {
     const search = query.get("search") ?? "";
     const last = entries.at(-1)?.number;
     return [
@@ -197,7 +197,7 @@ export const audit = definePage({
           entries,
           { label: t("audit"), key: (entry) => entry.number },
         ),
-      last > 0 && entries.length >= 100 && h("p", null, h("a", { href: `#/audit${toQuery({ before: last, search })}` }, t("older"))),
+      hasMore && h("p", null, h("a", { href: `#/audit${toQuery({ before: last, search })}` }, t("older"))),
     ];
   },
 });

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { choice, pager } from "../filters.js";
 import { bytes, date, duration, instant } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
-import { card, condition, empty, facts, pageTitle, tabs, vmName, vmProblem } from "../parts.js";
+import { badge, card, condition, empty, facts, pageTitle, tabs, vmName, vmProblem } from "../parts.js";
 import { definePage } from "../routes.js";
 import { dayStrip, resultCounts, retryButton, runDuration, runName, runTable, zone } from "../run-parts.js";
 import { table } from "../table.js";
@@ -50,7 +50,7 @@ export const run = definePage({
   topics: ["jobs"],
   load: ({ run: wanted }) => ask("GET", `/runs/${encodeURIComponent(wanted)}`),
   job: (data, news) => updateJob(data.jobs, news),
-  render({ run: shown, jobs, replaced_jobs: replaced, left_out: leftOut }) {
+  render({ run: shown, jobs, replaced_jobs: replaced, left_out: leftOut, has_more: hasMore }) {
     const name = shown.group_name
       ? h("a", { class: "name", href: `#/groups/${shown.group_id}` }, shown.group_name)
       : runName(shown);
@@ -64,6 +64,7 @@ export const run = definePage({
         [t("read"), bytes(shown.read_bytes)],
         [t("sent"), bytes(shown.sent_bytes)],
       ]),
+      hasMore && h("p", null, badge("warn", t("run.cut", { command: `outrider group runs --run ${shown.run_id}` }))),
       jobTable(jobs, { label: t("jobs"), hasButtons: false }),
       leftOut.length > 0 && card(t("run.leftOut"), leftOutTable(leftOut)),
       replaced.length > 0 &&

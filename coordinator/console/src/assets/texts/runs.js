@@ -33,5 +33,10 @@ addTexts({
     "Mitglieder, die nicht in diesem Lauf sind",
     "未包含在此次运行中的成员",
   ],
+  "run.cut": [
+    "Each table shows its first 1000 rows. {command} lists all.",
+    "Jede Tabelle zeigt ihre ersten 1000 Zeilen. {command} listet alle auf.",
+    "每个表仅显示前 1000 行。{command} 可列出全部。",
+  ],
   "run.replaced": ["Jobs that were retried", "Aufträge, die wiederholt wurden", "已重试的任务"],
 });

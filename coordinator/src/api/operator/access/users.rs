@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use outrider_api::access::NewApiToken;
+use outrider_api as api;
+use outrider_proto::error_code;
 use outrider_proto::ids::GroupId;
 use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
-use outrider_proto::{error_code, rpc};
 use outrider_settings::role::UserRole;
 use outrider_state::access::users::{
     ExternalSubject, User, UserChange, UserDirectory, UserRefusal,
@@ -23,43 +23,47 @@ use crate::leader::Leader;
 const SETUP_LINK_VALID_MS: u64 = 3_600_000;
 
 impl OperatorService {
-    pub async fn list_users(
+    /// All users, ordered by name.
+    pub fn list_users(&self) -> api::UserList {
+        let now_ms = self.leader.now().unix_ms;
+        let users = self.read(|state| {
+            state.access.users.iter().map(|(name, user)| view(state, name, user, now_ms)).collect()
+        });
+
+        api::UserList { users }
+    }
+
+    pub async fn add_user(&self, request: api::NewUser) -> Result<api::UserAnswer, Status> {
+        Ok(api::UserAnswer { user: add(&self.leader, request).await?, withdrawal: None })
+    }
+
+    pub async fn change_user(
         &self,
-        _: rpc::ListUsersRequest,
-    ) -> Result<rpc::ListUsersReply, Status> {
-        Ok(rpc::ListUsersReply { users: list(&self.leader) })
+        name: &str,
+        mut changes: api::UserChanges,
+    ) -> Result<api::UserAnswer, Status> {
+        changes.force &= self.caller.certificate.is_some();
+
+        change(&self.leader, name, changes, None).await
     }
 
-    pub async fn add_user(&self, request: rpc::AddUserRequest) -> Result<rpc::User, Status> {
-        let by = actor::name();
-        add(&self.leader, request, by).await
-    }
-
-    pub async fn change_user(&self, request: rpc::ChangeUserRequest) -> Result<rpc::User, Status> {
-        change(&self.leader, request, None).await
-    }
-
+    /// Removes a user with all sessions and tokens.
     pub async fn remove_user(
         &self,
-        request: rpc::RemoveUserRequest,
-    ) -> Result<rpc::RemoveUserReply, Status> {
-        Ok(rpc::RemoveUserReply { withdrawal: Some(remove(&self.leader, request).await?) })
+        name: &str,
+        request: api::RemoveUserRequest,
+    ) -> Result<api::AccessWithdrawal, Status> {
+        let removal = UserChange::RemoveUser { name: name.to_owned() };
+        let force = request.force && self.caller.certificate.is_some();
+
+        apply(&self.leader, name, vec![removal], request.keep_tokens, force).await
     }
 }
 
-/// All users, ordered by name.
-pub fn list(leader: &Leader) -> Vec<rpc::User> {
-    let now = leader.member().clock().unix_millis();
-    let all = |state: &State| {
-        state.access.users.iter().map(|(name, user)| view(state, name, user, now)).collect()
-    };
-    leader.member().replica().read(all)
-}
-
-fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
+fn view(state: &State, name: &str, user: &User, now: u64) -> api::User {
     let sessions = state.access.sessions.values();
     let open = sessions.filter(|session| session.user == name && now < session.expires_ms).count();
-    rpc::User {
+    api::User {
         name: name.to_owned(),
         role: user.role.to_string(),
         created_unix_ms: user.created_ms,
@@ -69,7 +73,6 @@ fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
         second_factor: user.second_factor.is_some(),
         groups: group_names(state, &user.groups),
         provider: user.subject.as_ref().map(|who| who.issuer.clone()).unwrap_or_default(),
-        withdrawal: None,
     }
 }
 
@@ -95,12 +98,18 @@ pub fn scope_of(
     names.iter().map(id).collect()
 }
 
-/// Adds a user.
-pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<rpc::User, Status> {
-    let name = valid_name(&r.name)?;
-    let role = role(&r.role)?;
-    let groups = scope_of(leader, &r.groups, role)?;
-    let password = passwords::hash(r.password).await?;
+async fn add(leader: &Leader, new: api::NewUser) -> Result<api::User, Status> {
+    if new.groups.as_ref().is_some_and(Vec::is_empty) {
+        return Err(Status::invalid_argument(
+            "`groups` is empty; name a group, or omit the field for all of them",
+        ));
+    }
+
+    let name = valid_name(&new.name)?;
+    let role = role(&new.role)?;
+    let groups = scope_of(leader, &new.groups.unwrap_or_default(), role)?;
+    let password = passwords::hash(new.password).await?;
+    let by = actor::name();
 
     let change = AccessChange::begin(leader).await;
     let mut names = change.state.access.users.keys();
@@ -150,39 +159,52 @@ pub async fn add_first(
 /// sessions except the one with the digest `keep`.
 pub async fn change(
     leader: &Leader,
-    r: rpc::ChangeUserRequest,
+    name: &str,
+    request: api::UserChanges,
     keep: Option<String>,
-) -> Result<rpc::User, Status> {
-    let new_role = if r.role.is_empty() { None } else { Some(role(&r.role)?) };
-    let subject = |state: &State| state.access.users.get(&r.name)?.subject.clone();
-    let changes = new_role.is_some() || !r.password.is_empty();
-    let sets_scope = r.all_groups || !r.groups.is_empty();
-    if r.all_groups && !r.groups.is_empty() {
+) -> Result<api::UserAnswer, Status> {
+    if request.groups.as_ref().is_some_and(Vec::is_empty) && !request.all_groups {
+        return Err(Status::invalid_argument(
+            "`groups` is empty; name a group, or send `all_groups` for all of them",
+        ));
+    }
+    if request.second_factor == Some(true) {
+        return Err(Status::invalid_argument(
+            "users set their second factor themselves; `false` removes it",
+        ));
+    }
+
+    let group_names = request.groups.unwrap_or_default();
+    let removes_factor = request.second_factor == Some(false);
+    let new_role = if request.role.is_empty() { None } else { Some(role(&request.role)?) };
+    let subject = |state: &State| state.access.users.get(name)?.subject.clone();
+    let changes = new_role.is_some() || !request.password.is_empty();
+    let sets_scope = request.all_groups || !group_names.is_empty();
+    if request.all_groups && !group_names.is_empty() {
         return Err(Status::invalid_argument("name some groups or all of them, not both"));
     }
-    let role = |state: &State| state.access.users.get(&r.name).map(|user| user.role);
+    let role = |state: &State| state.access.users.get(name).map(|user| user.role);
     let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
-    let groups = scope_of(leader, &r.groups, role)?;
+    let groups = scope_of(leader, &group_names, role)?;
     let subject = leader.member().replica().read(subject);
     if subject.as_ref().is_some_and(ExternalSubject::is_of_directory) {
         return Err(Status::failed_precondition(format!(
-            "the directory decides about the password, role and groups of {}; change them there, \
-             or `roles` and `scopes` in [console.directory]",
-            r.name
+            "the directory decides about the password, role and groups of {name}; change them \
+             there, or `roles` and `scopes` in [console.directory]"
         )));
     }
     if let Some(subject) = subject.filter(|_| changes) {
         return Err(Status::failed_precondition(format!(
-            "{:?} comes from the identity provider {}, which decides about password and role; change them there, or `roles` in \
-             [console.openid]",
-            r.name, subject.issuer
+            "{name:?} comes from the identity provider {}, which decides about password and role; \
+             change them there, or `roles` in [console.openid]",
+            subject.issuer
         )));
     }
-    let password = match r.password {
+    let password = match request.password {
         password if password.is_empty() => None,
         password => Some(passwords::hash(password).await?),
     };
-    if !changes && !sets_scope && !r.remove_second_factor {
+    if !changes && !sets_scope && !removes_factor {
         return Err(Status::invalid_argument(
             "nothing would change: name a new role or a new password",
         ));
@@ -190,31 +212,20 @@ pub async fn change(
 
     let mut steps = Vec::new();
     if changes {
-        let name = r.name.clone();
+        let name = name.to_owned();
         steps.push(UserChange::ChangeUser { name, role: new_role, password, keep });
     }
     if sets_scope {
         // Between two steps, the user never may do more than before or afterwards.
         let position = if groups.is_empty() { steps.len() } else { 0 };
-        steps.insert(position, UserChange::SetScope { user: r.name.clone(), groups });
+        steps.insert(position, UserChange::SetScope { user: name.to_owned(), groups });
     }
-    if r.remove_second_factor {
-        steps.push(UserChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 });
+    if removes_factor {
+        steps.push(UserChange::SetSecondFactor { user: name.to_owned(), sealed: None, used: 0 });
     }
 
-    let withdrawal = apply(leader, &r.name, steps, r.keep_tokens, r.force).await?;
-    Ok(rpc::User { withdrawal: Some(withdrawal), ..one(leader, &r.name)? })
-}
-
-/// Removes a user with all sessions and tokens.
-pub async fn remove(
-    leader: &Leader,
-    request: rpc::RemoveUserRequest,
-) -> Result<rpc::AccessWithdrawal, Status> {
-    let rpc::RemoveUserRequest { name, keep_tokens, force } = request;
-    let removal = UserChange::RemoveUser { name: name.clone() };
-
-    apply(leader, &name, vec![removal], keep_tokens, force).await
+    let withdrawal = apply(leader, name, steps, request.keep_tokens, request.force).await?;
+    Ok(api::UserAnswer { user: one(leader, name)?, withdrawal: Some(withdrawal) })
 }
 
 /// Gives a user the role that the identity provider has sent, and ends the tokens that allow more.
@@ -229,7 +240,7 @@ async fn apply(
     steps: Vec<UserChange>,
     keep_tokens: bool,
     force: bool,
-) -> Result<rpc::AccessWithdrawal, Status> {
+) -> Result<api::AccessWithdrawal, Status> {
     let mut change = AccessChange::begin(leader).await;
     let before = &change.state.access;
     let mut after = before.clone();
@@ -303,7 +314,7 @@ fn check_administrators(
 pub async fn add_token(
     leader: &Leader,
     digest: String,
-    new: &NewApiToken,
+    new: &api::NewApiToken,
     valid_ms: u64,
 ) -> Result<(), Status> {
     let change = AccessChange::begin(leader).await;
@@ -335,7 +346,7 @@ pub async fn remove_token(
     leader: &Leader,
     name: String,
     keep_tokens: bool,
-) -> Result<rpc::AccessWithdrawal, Status> {
+) -> Result<api::AccessWithdrawal, Status> {
     let mut change = AccessChange::begin(leader).await;
 
     let token = change.state.access.tokens.values().find(|token| token.name == name);
@@ -384,8 +395,11 @@ fn check_authority(leader: &Leader, change: &UserChange) -> Result<(), Status> {
     Ok(())
 }
 
-fn one(leader: &Leader, name: &str) -> Result<rpc::User, Status> {
-    let found = list(leader).into_iter().find(|user| user.name == name);
+fn one(leader: &Leader, name: &str) -> Result<api::User, Status> {
+    let now_ms = leader.now().unix_ms;
+    let look_up = |state: &State| Some(view(state, name, state.access.users.get(name)?, now_ms));
+    let found = leader.member().replica().read(look_up);
+
     found.ok_or_else(|| Status::unavailable(format!("user {name:?} was just removed")))
 }
 

@@ -1,8 +1,8 @@
 //! Makes a withdrawal of access final. The tokens of whoever loses access end with it, and the answer
 //! waits for a state backup, so that a recovery of the coordinators does not undo it.
 
+use outrider_api as api;
 use outrider_proto::ids::token_id;
-use outrider_proto::rpc::AccessWithdrawal;
 use outrider_state::access::enrolment::TokenState;
 use outrider_state::access::users::{ApiToken, UserChange};
 use outrider_state::{Change, Outcome, State};
@@ -28,7 +28,7 @@ pub(super) struct AccessChange<'l> {
     turn: MutexGuard<'l, ()>,
     /// The state at its beginning.
     pub(super) state: State,
-    withdrawal: AccessWithdrawal,
+    withdrawal: api::AccessWithdrawal,
 }
 
 impl<'l> AccessChange<'l> {
@@ -36,7 +36,7 @@ impl<'l> AccessChange<'l> {
         let turn = leader.changing_access.lock().await;
         let state = leader.member().replica().read(State::clone);
 
-        Self { leader, turn, state, withdrawal: AccessWithdrawal::default() }
+        Self { leader, turn, state, withdrawal: api::AccessWithdrawal::default() }
     }
 
     /// The tokens of a user or an operator, except those that `may_stay`.
@@ -50,7 +50,7 @@ impl<'l> AccessChange<'l> {
             directory.person_behind(&token.created_by) == person && !may_stay(token)
         });
 
-        // Over gRPC, an operator's name is recorded without the role.
+        // A join token records an operator's name without the role.
         let short_name = person.strip_prefix("operator/").unwrap_or(person);
         tokens.join_tokens = self.join_tokens(|creator| {
             creator == short_name || directory.person_behind(creator) == person
@@ -149,9 +149,12 @@ impl<'l> AccessChange<'l> {
     }
 
     /// Lets the next change begin, and waits until this one would survive a recovery.
-    pub(super) async fn make_final(self) -> AccessWithdrawal {
+    pub(super) async fn make_final(self) -> api::AccessWithdrawal {
         drop(self.turn);
 
-        AccessWithdrawal { not_durable: self.leader.await_durability().await, ..self.withdrawal }
+        api::AccessWithdrawal {
+            not_durable: self.leader.await_durability().await,
+            ..self.withdrawal
+        }
     }
 }

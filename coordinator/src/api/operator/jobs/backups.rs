@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
+use outrider_api as api;
 use outrider_control::schedule::MAX_MIGRATION_GAP_MS;
 use outrider_control::schedule::timing::span;
+use outrider_proto::error_code;
 use outrider_proto::ids::VmKey;
 use outrider_proto::status::status;
 use outrider_proto::workload::WorkloadAction;
-use outrider_proto::{error_code, rpc};
 use outrider_state::State;
 use outrider_state::jobs::{JobEnd, JobStage};
 use tonic::Status;
@@ -29,10 +30,10 @@ pub(crate) struct BackupSelection {
 /// What is wrong with the request, or with the single VM that it names.
 pub(crate) fn choose(
     state: &State,
-    request: &rpc::RunBackupRequest,
+    request: &api::BackupRequest,
     now_ms: u64,
 ) -> Result<BackupSelection, Status> {
-    let compares = request.kind() == rpc::BackupKind::ConsistencyCheck;
+    let compares = request.kind == api::BackupKind::ConsistencyCheck;
     let action = if compares { WorkloadAction::Compare } else { WorkloadAction::BackUp };
     match (request.vm.as_str(), request.group.as_str()) {
         (vm, "") if !vm.is_empty() => {
@@ -130,10 +131,10 @@ fn failed(state: &State, vm: &VmKey) -> bool {
 }
 
 /// Converts skipped VMs for the reply.
-pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<rpc::SkippedVm> {
-    let shown = skipped.into_iter().map(|(key, error)| rpc::SkippedVm {
+pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<api::SkippedVm> {
+    let shown = skipped.into_iter().map(|(key, error)| api::SkippedVm {
         name: state.vms.get(&key).map(|vm| vm.name.clone()).unwrap_or_default(),
-        vm: Some((&key).into()),
+        vm: key.to_string(),
         reason: outrider_proto::status::detail(&error)
             .map_or_else(|| error.message().to_owned(), |detail| detail.message),
     });
@@ -168,7 +169,7 @@ mod tests {
         w.apply(Change::Group(Box::new(create)));
         w.apply(Change::VmGone { vm: off.clone() });
         let choose = |vm: &str, group: &str, failed_only| {
-            let request = rpc::RunBackupRequest {
+            let request = api::BackupRequest {
                 vm: vm.into(),
                 group: group.into(),
                 failed_only,

@@ -1,17 +1,90 @@
 //! Lists the jobs of hosts and of storage nodes together.
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
 
-use outrider_api::text;
+use outrider_api as api;
 use outrider_proto::ids::{JobId, VmKey};
-use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 use outrider_state::jobs::{Job, JobEnd, JobStage};
 use tonic::Status;
 
-use crate::api::operator::view;
+use super::view;
+use crate::api::operator::names::{self, NameError};
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, group_named};
 use crate::leader::{JobOutlook, Leader};
+
+const DEFAULT_PAGE_SIZE: usize = 100;
+
+impl OperatorService {
+    pub fn list_jobs(&self, query: api::JobQuery) -> Result<api::JobPage, Status> {
+        let limit = if query.limit == 0 { DEFAULT_PAGE_SIZE } else { query.limit };
+
+        self.read_copy(|state| {
+            let mut found = self.matching_jobs(state, query)?;
+            let pruned = state.jobs.pruned();
+
+            Ok(api::JobPage {
+                jobs: found.by_ref().take(limit).collect(),
+                has_more: found.next().is_some(),
+                removed: api::PrunedJobs {
+                    jobs: pruned.jobs,
+                    ended_until_unix_ms: pruned.ended_until_ms,
+                },
+                filters: list_filters(state),
+            })
+        })
+    }
+
+    /// Passes the jobs of a query to `export` one by one, so that they are never all in memory.
+    pub fn export_jobs<T>(
+        &self,
+        query: api::JobQuery,
+        export: impl FnOnce(&mut dyn Iterator<Item = api::Job>) -> T,
+    ) -> Result<T, Status> {
+        let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+
+        self.read_copy(|state| Ok(export(&mut self.matching_jobs(state, query)?.take(limit))))
+    }
+
+    /// From the query's offset on, whatever its limit is.
+    fn matching_jobs(
+        &self,
+        visible: &State,
+        query: api::JobQuery,
+    ) -> Result<impl Iterator<Item = api::Job>, Status> {
+        let api::JobQuery { vm, search, state, kind, host, group, days, offset, .. } = query;
+        let vm = (!vm.is_empty()).then(|| vm_with_jobs(visible, &vm)).transpose().map_err(named)?;
+        let group = (!group.is_empty()).then(|| group_named(visible, &group)).transpose()?;
+        let host = names::host_spelling(visible, &host).map_err(named)?;
+
+        let named_vm = vm.map(|vm| BTreeSet::from([vm]));
+        let members = group.map(|id| BTreeSet::from_iter(visible.members(id)));
+        let vms = named_vm.into_iter().chain(members).reduce(|a, b| &a & &b);
+        let now_ms = self.leader.now().unix_ms;
+        let since_ms = days.map_or(0, |days| now_ms.saturating_sub(u64::from(days) * DAY_MS));
+
+        let filter = JobFilter { vms, search, state, kind, host, since_ms };
+        Ok(filter.select(&self.leader, visible)?.skip(offset.unwrap_or(0)))
+    }
+}
+
+/// A VM that was forgotten is still known by its recovery points.
+fn vm_with_jobs(state: &State, name: &str) -> Result<VmKey, NameError> {
+    names::vm(state, name).or_else(|_| names::vm_with_points(state, name))
+}
+
+/// The names by which lists can be filtered.
+pub fn list_filters(state: &State) -> api::ListFilters {
+    let groups: BTreeSet<String> = state.groups.values().map(|group| group.name.clone()).collect();
+
+    api::ListFilters {
+        groups: groups.into_iter().collect(),
+        hosts: state.hosts.keys().cloned().collect(),
+    }
+}
 
 /// Selects jobs. An empty field selects all.
 #[derive(Debug, Default)]
@@ -20,13 +93,11 @@ pub struct JobFilter {
     /// A part of the name of the job's VM, in any letter case.
     pub search: String,
     pub state: String,
-    /// One of [`text::JOB_TYPES`]; `restore` stands for all types of restore.
+    /// One of [`api::JobType::FILTERS`]; `restore` stands for all types of restore.
     pub kind: String,
     /// A host or a storage node.
     pub host: String,
     pub since_ms: u64,
-    /// For clients that know only the jobs of hosts.
-    pub hosts_only: bool,
 }
 
 impl JobFilter {
@@ -38,9 +109,10 @@ impl JobFilter {
         mut self,
         leader: &Leader,
         visible: &State,
-    ) -> Result<impl Iterator<Item = rpc::Job>, Status> {
-        if !self.kind.is_empty() && !text::JOB_TYPES.contains(&self.kind.as_str()) {
-            let (kind, known) = (&self.kind, text::JOB_TYPES.join(", "));
+    ) -> Result<impl Iterator<Item = api::Job>, Status> {
+        let kinds = api::JobType::FILTERS.map(api::JobType::as_str);
+        if !self.kind.is_empty() && !kinds.contains(&self.kind.as_str()) {
+            let (kind, known) = (&self.kind, kinds.join(", "));
             return Err(Status::invalid_argument(format!(
                 "{kind:?} is no kind of job; choose one of {known}"
             )));
@@ -53,21 +125,22 @@ impl JobFilter {
         }
         // Why a job waits also depends on jobs that the caller may not see.
         let (outlook, whole) = (leader.outlook(), leader.member().replica().read(State::clone));
-        let of_hosts = visible.jobs.iter().filter(|job| self.takes(job));
-        let mut of_hosts: BinaryHeap<_> =
-            of_hosts.map(|job| (job.number, job.created_ms, job.id)).collect();
         let mut of_storage: Vec<_> =
             visible.job_log.storage_jobs().filter(|job| self.takes_storage_job(job)).collect();
         of_storage.sort_by_key(|job| job.started_ms);
+        let wanted_state = self.state.clone();
+        let mut of_hosts =
+            visible.jobs.in_order().rev().filter(move |job| self.takes(job)).peekable();
+
         let next = move || {
-            let created_ms = of_hosts.peek().map(|(_, created_ms, _)| *created_ms);
+            let created_ms = of_hosts.peek().map(|job| job.created_ms);
             match of_storage.pop_if(|job| Some(job.started_ms) > created_ms) {
                 Some(job) => Some(storage_job_view(job, &outlook)),
-                None => Some(view::job(&whole, &outlook, visible.jobs.get(of_hosts.pop()?.2)?)),
+                None => Some(view::job(&whole, &outlook, of_hosts.next()?)),
             }
         };
         Ok(std::iter::from_fn(next)
-            .filter(move |job| ["", "running", &job.state].contains(&self.state.as_str())))
+            .filter(move |job| ["", "running", &job.state].contains(&wanted_state.as_str())))
     }
 
     fn takes(&self, job: &Job) -> bool {
@@ -80,18 +153,17 @@ impl JobFilter {
         may_be_in_state
             && self.takes_name(&job.vm_name)
             && job.created_ms >= self.since_ms
-            && ["", job.work.name(), text::job_type(view::job_type(job.work.kind()))]
+            && ["", job.work.name(), view::job_type(job.work.kind()).as_str()]
                 .contains(&self.kind.as_str())
             && self.vms.as_ref().is_none_or(|vms| vms.contains(&job.vm))
             && (self.host.is_empty() || job.was_held_by(&self.host))
     }
 
     fn takes_storage_job(&self, job: &StorageJob) -> bool {
-        !self.hosts_only
-            && self.takes_name(&job.vm_name)
+        self.takes_name(&job.vm_name)
             && job.end.is_none_or(|(end, _)| self.takes_end(end, job.vm.as_ref()))
             && job.started_ms >= self.since_ms
-            && ["", text::job_type(job_type(job.kind))].contains(&self.kind.as_str())
+            && ["", job_type(job.kind).as_str()].contains(&self.kind.as_str())
             && self
                 .vms
                 .as_ref()
@@ -113,20 +185,20 @@ impl JobFilter {
 }
 
 /// The job of a host or of storage nodes.
-pub(crate) fn find(state: &State, outlook: &JobOutlook, id: JobId) -> Option<rpc::Job> {
+pub(crate) fn find(state: &State, outlook: &JobOutlook, id: JobId) -> Option<api::Job> {
     let of_host = state.jobs.get(id).map(|job| view::job(state, outlook, job));
     of_host.or_else(|| Some(storage_job_view(state.job_log.storage_job(id)?, outlook)))
 }
 
-fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> rpc::Job {
+fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> api::Job {
     let progress = outlook.storage_progress.get(&job.id).filter(|_| job.end.is_none());
     let bytes = progress.map_or(job.bytes, |progress| progress.done_bytes);
-    let mut stats = rpc::JobStats::default();
+    let mut stats = api::BackupStats::default();
     *if job.kind == StorageJobKind::Copy { &mut stats.sent_bytes } else { &mut stats.read_bytes } =
         bytes;
     let (state, ended_unix_ms) =
         job.end.map_or(("running", 0), |(end, at_ms)| (end_name(end), at_ms));
-    let attempt = rpc::Attempt {
+    let attempt = api::JobAttempt {
         number: 1,
         host: job.node.clone(),
         lease_epoch: 0,
@@ -137,11 +209,11 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> rpc::Job {
             .map_or("", |(end, _)| if end == JobEnd::Completed { "done" } else { state })
             .to_owned(),
     };
-    rpc::Job {
+    api::Job {
         job_id: job.id.to_string(),
-        kind: text::job_type(job_type(job.kind)).replace('_', " "),
-        job_type: job_type(job.kind).into(),
-        vm: job.vm.as_ref().map(Into::into),
+        kind: job_type(job.kind).as_str().replace('_', " "),
+        job_type: job_type(job.kind),
+        vm: job.vm.as_ref().map(ToString::to_string).unwrap_or_default(),
         vm_name: job.vm_name.clone(),
         state: state.to_owned(),
         reason: job.message.clone(),
@@ -155,17 +227,17 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> rpc::Job {
         host_clean: true,
         point_id: job.point.map(|id| id.to_string()).unwrap_or_default(),
         target_name: job.target.clone(),
-        ..rpc::Job::default()
+        ..api::Job::default()
     }
 }
 
-fn job_type(kind: StorageJobKind) -> rpc::JobType {
+fn job_type(kind: StorageJobKind) -> api::JobType {
     match kind {
-        StorageJobKind::Copy => rpc::JobType::Copy,
-        StorageJobKind::Retrieval => rpc::JobType::Retrieval,
-        StorageJobKind::Verification => rpc::JobType::Verification,
-        StorageJobKind::Maintenance => rpc::JobType::Maintenance,
-        StorageJobKind::GarbageCollection => rpc::JobType::GarbageCollection,
+        StorageJobKind::Copy => api::JobType::Copy,
+        StorageJobKind::Retrieval => api::JobType::Retrieval,
+        StorageJobKind::Verification => api::JobType::Verification,
+        StorageJobKind::Maintenance => api::JobType::Maintenance,
+        StorageJobKind::GarbageCollection => api::JobType::GarbageCollection,
     }
 }
 

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc;
 use outrider_proto::status::not_leader;
 use outrider_state::jobs::JobStage;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::api::guard::CallerCertificate;
-
 use crate::leader::Leader;
 
 /// Interval between two updates. Smooth for users, and cheap for the leader.
@@ -34,11 +33,11 @@ pub(crate) async fn watch(
     leader: &Leader,
     ids: Vec<JobId>,
     caller: Option<&CallerCertificate>,
-    sender: mpsc::Sender<Result<rpc::Job, Status>>,
+    sender: mpsc::Sender<Result<api::Job, Status>>,
 ) {
     let mut applied = leader.member().replica().changes();
     let mut progressed = leader.progresses();
-    let mut sent: BTreeMap<JobId, rpc::Job> = BTreeMap::new();
+    let mut sent: BTreeMap<JobId, api::Job> = BTreeMap::new();
     for round in 0.. {
         applied.mark_unchanged();
         progressed.mark_unchanged();
@@ -61,7 +60,7 @@ pub(crate) async fn watch(
                 return;
             }
             // Without ids, a job that has ended is never looked at again.
-            if ids.is_empty() && job.ended_unix_ms > 0 {
+            if ids.is_empty() && job.has_ended() {
                 sent.remove(&id);
             } else {
                 sent.insert(id, job);
@@ -89,19 +88,19 @@ pub(crate) async fn watch(
 fn look(
     leader: &Leader,
     ids: &[JobId],
-    sent: &BTreeMap<JobId, rpc::Job>,
+    sent: &BTreeMap<JobId, api::Job>,
     round: usize,
-) -> (Vec<(JobId, rpc::Job)>, u32) {
+) -> (Vec<(JobId, api::Job)>, u32) {
     let outlook = leader.outlook();
     leader.member().replica().read(|state| {
         let named: Vec<JobId> = if ids.is_empty() {
             let mut all: Vec<JobId> = state.jobs.unfinished().map(|job| job.id).collect();
-            all.extend(sent.iter().filter(|(_, job)| job.ended_unix_ms == 0).map(|(id, _)| *id));
+            all.extend(sent.iter().filter(|(_, job)| !job.has_ended()).map(|(id, _)| *id));
             all.sort();
             all.dedup();
             all
         } else {
-            let is_open = |id: &&JobId| sent.get(*id).is_none_or(|job| job.ended_unix_ms == 0);
+            let is_open = |id: &&JobId| sent.get(*id).is_none_or(|job| !job.has_ended());
             ids.iter().filter(is_open).copied().collect()
         };
         let still_waits = |id: &JobId| {
@@ -115,7 +114,7 @@ fn look(
         let mut changed = Vec::new();
         for &id in others.iter().chain(due) {
             let Some(shown) = super::list::find(state, &outlook, id) else { continue };
-            unfinished += u32::from(shown.ended_unix_ms == 0);
+            unfinished += u32::from(!shown.has_ended());
             if sent.get(&id) != Some(&shown) {
                 changed.push((id, shown));
             }

@@ -4,8 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_api::general::Empty;
-use outrider_api::setup::setup_calls;
+use outrider_api as api;
 use outrider_console::SitePaths;
 use outrider_proto::error_code::USER_REFUSED;
 use outrider_proto::shell::quote;
@@ -61,7 +60,10 @@ impl Greeting {
                 .to_owned());
         };
         let operator = Connection::of_file(self.operator.clone(), LEADER_TIMEOUT).open()?;
-        match operator.call(setup_calls::create_link(), &Empty {}).await.map_err(CommandError::from)
+        match operator
+            .call(api::setup_calls::create_link(), &api::Empty {})
+            .await
+            .map_err(CommandError::from)
         {
             Ok(link) => Ok(format!(
                 "open this link to create the administrator. It works once, until {}.\n\n  {console}{}\n\n\
@@ -70,7 +72,7 @@ impl Greeting {
                 link.path
             )),
             Err(error) if error.code() == Some(USER_REFUSED.code) => {
-                let status = operator.call(setup_calls::status(), &()).await?;
+                let status = operator.call(api::setup_calls::status(), &()).await?;
                 Ok(match status.groups {
                     0 => format!("log in, and protect your VMs: {console}/#/setup"),
                     _ => format!("log in at {console}"),
