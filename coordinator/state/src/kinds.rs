@@ -51,7 +51,7 @@ impl State {
         match key.profile().history {
             HistoryShape::Scheduled => size(&vm.disks),
             HistoryShape::HostDriven => self.latest(key).map_or(0, |point| size(&point.disks)),
-            HistoryShape::Log => self.points.of(key).map(|point| size(&point.disks)).sum(),
+            HistoryShape::Log => self.points.totals(key).disk_bytes(),
         }
     }
 }

@@ -6,11 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use outrider_api::inventory::{
-    ForgottenHost, Host, HostAnswer, HostList, HostRetirement, OrphanList, Vm, host_calls,
-};
+use outrider_api as api;
 use outrider_proto::quantity::{rate, rate_words, size};
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -133,8 +130,8 @@ pub(super) struct Forget {
 
 #[derive(Serialize)]
 struct HostOutput {
-    host: Host,
-    vms: Vec<Vm>,
+    host: api::Host,
+    vms: Vec<api::Vm>,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
@@ -155,7 +152,7 @@ async fn list(only_guests: bool, connection: &Connection, json: bool) -> Command
     let mut hosts = connection.open()?.hosts().await?;
     hosts.retain(|host| !only_guests || outrider_proto::source::is_guest(&host.name));
     if json {
-        output::result(true, &HostList { hosts: outrider_api::list(&hosts) });
+        output::result(true, &api::HostList { hosts });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = hosts.into_iter().map(row);
@@ -166,10 +163,10 @@ async fn list(only_guests: bool, connection: &Connection, json: bool) -> Command
 async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
     let host = show::host("host", name, operator.hosts().await?, |host| &host.name)?;
-    let mut vms = operator.vms("").await?;
-    vms.retain(|vm| vm.host == host.name);
+    let query = api::VmQuery { host: host.name.clone(), ..api::VmQuery::default() };
+    let vms = operator.matching_vms(query).await?;
     if json {
-        output::result(true, &HostOutput { host: (&host).into(), vms: outrider_api::list(&vms) });
+        output::result(true, &HostOutput { host, vms });
         return Ok(ExitCode::SUCCESS);
     }
     let names: Vec<String> = vms.into_iter().map(|vm| vm.name).collect();
@@ -188,11 +185,10 @@ async fn limit(args: Limit, json: bool) -> CommandResult {
         quota,
         connection,
     } = args;
-    let request =
-        rpc::LimitHostRequest { host, backup_limit, restore_limit, job_limit, quota, vm: None };
-    let host = connection.open()?.limit_host(request).await?;
+    let request = api::LimitHostRequest { backup_limit, restore_limit, job_limit, quota, vm: None };
+    let host = connection.open()?.call(api::host_calls::limit().of(&host), &request).await?.host;
     if json {
-        output::result(true, &HostAnswer { host: (&host).into() });
+        output::result(true, &api::HostAnswer { host });
     } else {
         match limits(&host).as_str() {
             "" => eprintln!("host {} has no limits but those in its node.toml", host.name),
@@ -208,11 +204,10 @@ async fn link(
     connection: &Connection,
     json: bool,
 ) -> CommandResult {
-    let request =
-        rpc::LimitHostRequest { host, vm: Some(vm.unwrap_or_default()), ..Default::default() };
-    let host = connection.open()?.limit_host(request).await?;
+    let request = api::LimitHostRequest { vm: Some(vm.unwrap_or_default()), ..Default::default() };
+    let host = connection.open()?.call(api::host_calls::limit().of(&host), &request).await?.host;
     if json {
-        output::result(true, &HostAnswer { host: (&host).into() });
+        output::result(true, &api::HostAnswer { host });
     } else {
         eprintln!("{} runs in {}", host.name, if host.vm.is_empty() { "no VM" } else { &host.vm });
     }
@@ -220,7 +215,7 @@ async fn link(
 }
 
 /// Empty if the coordinators set no limits for the host.
-fn limits(host: &rpc::Host) -> String {
+fn limits(host: &api::Host) -> String {
     let limits = [("backups", host.backup_limit), ("restores", host.restore_limit)];
     let set = limits.into_iter().filter(|(_, limit)| *limit > 0);
     let texts = set.map(|(jobs, limit)| format!("{jobs} {}", rate_words(limit)));
@@ -230,18 +225,18 @@ fn limits(host: &rpc::Host) -> String {
 }
 
 async fn orphans(args: Orphans, json: bool) -> CommandResult {
-    let request = rpc::ListOrphansRequest { host: args.host.clone().unwrap_or_default() };
-    let reply = args.connection.open()?.list_orphans(request).await?;
-    let blind = reply.looked.iter().filter(|l| !l.failure.is_empty()).count();
+    let query = api::OrphanQuery { host: args.host.unwrap_or_default() };
+    let reply = args.connection.open()?.call(api::host_calls::orphans(), &query).await?;
+    let blind = reply.hosts.iter().filter(|l| !l.failure.is_empty()).count();
     if json {
-        output::result(blind == 0, &OrphanList::from(&reply));
+        output::result(blind == 0, &reply);
     } else {
         show(&reply);
     }
     Ok(if blind == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn show(reply: &rpc::ListOrphansReply) {
+fn show(reply: &api::OrphanList) {
     if !reply.orphans.is_empty() {
         let rows = reply.orphans.iter().map(|o| {
             let name = if o.name.is_empty() { o.id.clone() } else { o.name.clone() };
@@ -272,7 +267,7 @@ fn show(reply: &rpc::ListOrphansReply) {
         }
         println!("  next  {}", o.next);
     }
-    for looked in &reply.looked {
+    for looked in &reply.hosts {
         if looked.failure.is_empty() {
             eprintln!(
                 "{}: {} checkpoints and reference points are explained",
@@ -282,13 +277,13 @@ fn show(reply: &rpc::ListOrphansReply) {
             eprintln!("{} was not looked at in full: {}", looked.host, looked.failure);
         }
     }
-    if reply.orphans.is_empty() && reply.looked.iter().all(|host| host.failure.is_empty()) {
+    if reply.orphans.is_empty() && reply.hosts.iter().all(|host| host.failure.is_empty()) {
         eprintln!("nothing unexplained was found");
     }
 }
 
 async fn discard_disks(job: &str, connection: &Connection, json: bool) -> CommandResult {
-    let discarded = connection.open()?.call(host_calls::discard_disks().of(job), &()).await?;
+    let discarded = connection.open()?.call(api::host_calls::discard_disks().of(job), &()).await?;
     if json {
         output::result(true, &discarded);
         return Ok(ExitCode::SUCCESS);
@@ -303,8 +298,9 @@ async fn discard_disks(job: &str, connection: &Connection, json: bool) -> Comman
 
 async fn retire(args: Retire, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let request = |cancel| rpc::RetireHostRequest { host: args.host.clone(), cancel };
-    let mut reply = operator.retire_host(request(args.cancel)).await?;
+    let request = api::RetireHostRequest { cancel: args.cancel };
+    let ask = || operator.call(api::host_calls::retire().of(&args.host), &request);
+    let mut reply = ask().await?;
     if args.cancel {
         return describe(&reply, json, "stays");
     }
@@ -326,17 +322,16 @@ async fn retire(args: Retire, json: bool) -> CommandResult {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         let time_left = until.saturating_duration_since(Instant::now());
-        reply = work.poll_within(time_left, || operator.retire_host(request(false))).await?;
+        reply = work.poll_within(time_left, ask).await?;
     }
     describe(&reply, json, "is clean; it gets no work any more")
 }
 
-fn describe(reply: &rpc::RetireHostReply, json: bool, what: &str) -> CommandResult {
-    let host = reply.host.clone().unwrap_or_default();
+fn describe(reply: &api::HostRetirement, json: bool, what: &str) -> CommandResult {
     if json {
-        output::result(true, &HostRetirement::from(reply));
+        output::result(true, reply);
     } else {
-        eprintln!("host {} {what}", host.name);
+        eprintln!("host {} {what}", reply.host.name);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -348,10 +343,11 @@ fn not_clean(host: &str, waits: &[String]) -> CommandError {
 }
 
 async fn forget(args: Forget, json: bool) -> CommandResult {
-    let request = rpc::ForgetHostRequest { host: args.host.clone(), force: args.force };
-    let reply = args.connection.open()?.forget_host(request).await?;
+    let request = api::ForgetHostRequest { force: args.force };
+    let reply =
+        args.connection.open()?.call(api::host_calls::forget().of(&args.host), &request).await?;
     if json {
-        output::result(true, &ForgottenHost { host: args.host, left: reply.left });
+        output::result(true, &reply);
         return Ok(ExitCode::SUCCESS);
     }
     for left in &reply.left {
@@ -364,7 +360,7 @@ async fn forget(args: Forget, json: bool) -> CommandResult {
 const HEADERS: [&str; 9] =
     ["host", "realm", "state", "hypervisor", "vms", "jobs", "heard", "version", "limits"];
 
-fn row(h: rpc::Host) -> [String; 9] {
+fn row(h: api::Host) -> [String; 9] {
     let limits = output::or_dash(&limits(&h));
     let heard = match h.last_heard_unix_ms {
         0 => "not by this leader".to_owned(),

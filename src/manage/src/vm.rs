@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use outrider_api::inventory::{ForgottenVm, StartedVm, Vm, VmAnswer};
+use outrider_api as api;
 use outrider_api::text;
-use outrider_proto::rpc;
+use outrider_proto::ids::VmRole;
 use outrider_proto::shell::quote;
 use outrider_proto::workload::WorkloadKind;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::connect::Connection;
 use super::show;
-use super::targets::losses::{self, PlannedChange};
+use super::targets::losses;
 use super::wait::AwaitedWork;
 
 /// How long a host has to remove change tracking, and how often the command looks.
@@ -130,7 +130,7 @@ pub(super) enum Command {
 
 #[derive(Serialize)]
 struct VmListOutput {
-    vms: Vec<Vm>,
+    vms: Vec<api::Vm>,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
@@ -138,63 +138,84 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::List { name, kind, connection } => list(name, kind, &connection, json).await,
         Command::Show { vm, connection } => show_vm(&vm, &connection, json).await,
         Command::Disks { vm, connection } => disks::list(&vm, &connection, json).await,
-        Command::ExcludeDisk(args) => disks::set(args, false, json).await,
-        Command::IncludeDisk(args) => disks::set(args, true, json).await,
+        Command::ExcludeDisk(args) => disks::exclude(args, json).await,
+        Command::IncludeDisk(args) => disks::include(args, json).await,
         Command::ClearChange(args) => unusual_change::clear(args, json).await,
         Command::ConfirmGuardians { vm, withdraw, connection } => {
-            let request = rpc::ConfirmGuardiansRequest { vm, withdraw };
-            let vm = connection.open()?.confirm_guardians(request).await?;
-            if json {
-                output::result(true, &VmAnswer { vm: (&vm).into() });
-            } else {
-                eprintln!("guardian keys of VM {:?}: {}", vm.name, vm.guardian_keys);
-            }
-            Ok(ExitCode::SUCCESS)
+            confirm_guardians(&vm, withdraw, &connection, json).await
         }
         Command::Moves { connection } => super::history::moves(&connection, json).await,
         Command::Pause { vm, connection } => pause(&vm, true, &connection, json).await,
         Command::Resume { vm, connection } => pause(&vm, false, &connection, json).await,
-        Command::Forget { vm, connection } => {
-            let operator = connection.open()?;
-            losses::warn_before(&operator, PlannedChange::ForgetVm(vm.clone()), json).await?;
-            let forgotten = operator.forget_vm(rpc::ForgetVmRequest { vm }).await?;
-            let (name, points) = (&forgotten.name, forgotten.points);
-            if json {
-                output::result(true, &ForgottenVm::from(&forgotten));
-            } else {
-                eprintln!("VM {name:?} is forgotten; its {points} recovery points are kept");
-                if let Some(successor) = &forgotten.successor {
-                    let successor = text::vm_key(Some(successor));
-                    eprintln!(
-                        "{successor}, which was restored from it, has its place in the group"
-                    );
-                }
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Forget { vm, connection } => forget(&vm, &connection, json).await,
         Command::Inherit(args) => inherit::run(args, json).await,
-        Command::Start { vm, connection } => {
-            let operator = connection.open()?;
-            warn_of_copy(&operator, &vm).await;
-            let started = operator.start_vm(rpc::StartVmRequest { vm }).await?;
-            if json {
-                output::result(true, &StartedVm::from(&started));
-            } else {
-                eprintln!("VM {:?} runs on host {}", started.name, started.host);
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Start { vm, connection } => start(&vm, &connection, json).await,
         Command::Release { vm, connection } => release(&vm, &connection, json).await,
-        Command::Settle { vm, connection } => {
-            let settled = connection.open()?.settle_vm(rpc::SettleVmRequest { vm }).await?;
-            if json {
-                output::result(true, &VmAnswer { vm: (&settled).into() });
-            } else {
-                eprintln!("the cleanup alarm of VM {} is dismissed", settled.name);
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Settle { vm, connection } => settle(&vm, &connection, json).await,
     }
+}
+
+async fn confirm_guardians(
+    name: &str,
+    withdraw: bool,
+    connection: &Connection,
+    json: bool,
+) -> CommandResult {
+    let operator = connection.open()?;
+    let answer = if withdraw {
+        operator.call(api::vm_calls::withdraw_guardians().of(name), &()).await?
+    } else {
+        operator.call(api::vm_calls::confirm_guardians().of(name), &api::Empty {}).await?
+    };
+
+    if json {
+        output::result(true, &answer);
+    } else {
+        eprintln!("guardian keys of VM {:?}: {}", answer.vm.name, answer.vm.guardian_keys);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn forget(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let operator = connection.open()?;
+    let change = api::CopyLossRequest { forget_vm: Some(name.to_owned()), ..Default::default() };
+    losses::warn_before(&operator, change, json).await?;
+
+    let forgotten = operator.call(api::vm_calls::forget().of(name), &()).await?;
+    if json {
+        output::result(true, &forgotten);
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let api::ForgottenVm { name, points, successor, .. } = forgotten;
+    eprintln!("VM {name:?} is forgotten; its {points} recovery points are kept");
+    if !successor.is_empty() {
+        eprintln!("{successor}, which was restored from it, has its place in the group");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn settle(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let settled = connection.open()?.call(api::vm_calls::settle().of(name), &api::Empty {}).await?;
+    if json {
+        output::result(true, &settled);
+    } else {
+        eprintln!("the cleanup alarm of VM {} is dismissed", settled.vm.name);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn start(name: &str, connection: &Connection, json: bool) -> CommandResult {
+    let operator = connection.open()?;
+    warn_of_copy(&operator, name).await;
+
+    let started = operator.call(api::vm_calls::start().of(name), &api::Empty {}).await?;
+    if json {
+        output::result(true, &started);
+    } else {
+        eprintln!("VM {:?} runs on host {}", started.name, started.host);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The coordinators do not know to which switches a VM is connected.
@@ -239,7 +260,7 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
                 ("next", vm.condition_next.clone()),
             ],
         );
-    show::print(json, ("vm", Vm::from(&vm)), fields.chain(windows));
+    show::print(json, ("vm", &vm), fields.chain(windows));
     if !json && vm.workload_kind().profile().has_disks {
         println!();
         disks::show(&vm, false);
@@ -248,10 +269,10 @@ async fn show_vm(name: &str, connection: &Connection, json: bool) -> CommandResu
 }
 
 async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) -> CommandResult {
-    let vm =
-        connection.open()?.pause_vm(rpc::PauseVmRequest { vm: name.to_owned(), paused }).await?;
+    let call = api::vm_calls::pause().of(name);
+    let vm = connection.open()?.call(call, &api::PauseRequest { paused }).await?.vm;
     if json {
-        output::result(true, &VmAnswer { vm: (&vm).into() });
+        output::result(true, &api::VmAnswer { vm });
     } else if paused {
         eprintln!(
             "VM {:?} is paused: it has no scheduled backups until `outrider vm resume {}`",
@@ -266,8 +287,8 @@ async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) ->
 
 async fn release(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
-    let mut vm = operator.release_vm(rpc::ReleaseVmRequest { vm: name.to_owned() }).await?;
-    let id = text::vm_key(vm.key.as_ref());
+    let mut vm = operator.call(api::vm_calls::release().of(name), &api::Empty {}).await?.vm;
+    let id = vm.vm.clone();
     let until = Instant::now() + RELEASE_TIMEOUT;
     let status = format!("outrider job list --vm {}", quote(&id));
     let work = AwaitedWork::new(&operator, "the removal of the change tracking", &status);
@@ -283,7 +304,7 @@ async fn release(name: &str, connection: &Connection, json: bool) -> CommandResu
         vm = show::one("vm", &id, work.poll(|| operator.vms(&id)).await?)?;
     }
     if json {
-        output::result(true, &VmAnswer { vm: (&vm).into() });
+        output::result(true, &api::VmAnswer { vm });
     } else {
         eprintln!(
             "VM {:?} is free of Outrider's change tracking until its next backup, which reads everything",
@@ -299,10 +320,14 @@ async fn list(
     connection: &Connection,
     json: bool,
 ) -> CommandResult {
-    let mut vms = connection.open()?.vms(&name.unwrap_or_default()).await?;
-    vms.retain(|vm| kind.as_ref().is_none_or(|kind| kind == vm.workload_kind().as_str()));
+    let query = api::VmQuery {
+        name: name.unwrap_or_default(),
+        kind: kind.unwrap_or_default(),
+        ..api::VmQuery::default()
+    };
+    let mut vms = connection.open()?.matching_vms(query).await?;
     if json {
-        output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });
+        output::result(true, &VmListOutput { vms });
         return Ok(ExitCode::SUCCESS);
     }
     vms.sort_by_cached_key(|vm| vm.name.to_lowercase());
@@ -312,7 +337,7 @@ async fn list(
 }
 
 /// How long ago a restore or a test restore passed, or that the last test failed.
-fn proof(v: &rpc::Vm) -> String {
+fn proof(v: &api::Vm) -> String {
     match &v.proof {
         Some(proof) if proof.result == "failed" => {
             format!("FAILED {}", output::ago(proof.ended_unix_ms))
@@ -324,13 +349,13 @@ fn proof(v: &rpc::Vm) -> String {
     }
 }
 
-fn note(v: &rpc::Vm) -> String {
-    let role = v.key.as_ref().map_or(rpc::VmRole::Primary, rpc::VmKey::role);
-    if role == rpc::VmRole::TestReplica {
+fn note(v: &api::Vm) -> String {
+    let role = v.key().map_or(VmRole::Primary, |key| key.role);
+    if role == VmRole::TestReplica {
         "test failover: never backed up".to_owned()
-    } else if role == rpc::VmRole::Replica && v.group_name.is_empty() {
+    } else if role == VmRole::Replica && v.group_name.is_empty() {
         format!("replica: protected only as {:?}", format!("{}@replica", v.name))
-    } else if role == rpc::VmRole::Replica {
+    } else if role == VmRole::Replica {
         "replica".to_owned()
     } else if v.duplicate {
         "seen on two hosts".to_owned()
@@ -369,9 +394,9 @@ fn age(unix_ms: u64) -> String {
     if unix_ms == 0 { "-".to_owned() } else { output::ago(unix_ms) }
 }
 
-fn row(v: &rpc::Vm, past: fn(u64) -> String) -> [String; 15] {
+fn row(v: &api::Vm, past: fn(u64) -> String) -> [String; 15] {
     let recovery = v.recovery.clone().unwrap_or_default();
-    let (profile, size) = (v.workload_kind().profile(), Vm::from(v).size_bytes);
+    let profile = v.workload_kind().profile();
     [
         v.name.clone(),
         profile.noun.to_owned(),
@@ -382,7 +407,7 @@ fn row(v: &rpc::Vm, past: fn(u64) -> String) -> [String; 15] {
             (false, _) => "-".to_owned(),
         },
         text::condition(&v.condition).to_owned(),
-        output::bytes(size),
+        output::bytes(v.size_bytes),
         output::or_dash(&v.group_name),
         v.points.to_string(),
         past(v.last_point_unix_ms),
@@ -391,6 +416,6 @@ fn row(v: &rpc::Vm, past: fn(u64) -> String) -> [String; 15] {
         proof(v),
         age(v.compared_unix_ms),
         output::summary(&note(v)),
-        text::vm_key(v.key.as_ref()),
+        v.vm.clone(),
     ]
 }

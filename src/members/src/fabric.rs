@@ -14,9 +14,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use outrider_api::coordinators::ClockConfirmation;
+use outrider_api as api;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, FabricSpec, IssuedIdentity, NewFabric};
 use outrider_setup::member::{MemberSpec, member};
 use serde::Serialize;
@@ -275,15 +274,9 @@ fn start_command(issued: &IssuedIdentity, is_new: bool) -> Option<String> {
     }
 }
 
-#[derive(Serialize)]
-struct ConfirmOutput {
-    confirmed: bool,
-}
-
 async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
-    let confirmation = ClockConfirmation::from(
-        connection.open()?.confirm_clock(rpc::ConfirmClockRequest {}).await?,
-    );
+    let call = api::coordinator_calls::confirm_clock();
+    let confirmation = connection.open()?.call(call, &api::Empty {}).await?;
     let now = output::time(confirmation.now_unix_ms);
     match confirmation.misdated_points {
         _ if json => output::result(true, &confirmation),
@@ -296,11 +289,11 @@ async fn confirm_clock(connection: &Connection, json: bool) -> CommandResult {
 }
 
 async fn confirm_recovery(connection: &Connection, json: bool) -> CommandResult {
-    let confirmed =
-        connection.open()?.confirm_recovery(rpc::ConfirmRecoveryRequest {}).await?.confirmed;
+    let call = api::coordinator_calls::confirm_recovery();
+    let confirmation = connection.open()?.call(call, &api::Empty {}).await?;
     if json {
-        output::result(true, &ConfirmOutput { confirmed });
-    } else if confirmed {
+        output::result(true, &confirmation);
+    } else if confirmation.confirmed {
         println!("confirmed: recovery points may be deleted again");
     } else {
         println!("there was no recovery to confirm");

@@ -1,5 +1,6 @@
 //! The files of restores that have ended and have left files. Pure.
 
+use outrider_api as api;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{Job, JobEnd, JobStage};
@@ -19,7 +20,7 @@ pub fn is_abandoned(state: &State, folder: &rpc::RestoreFolder) -> bool {
 }
 
 /// Describes an abandoned folder to the operator.
-pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> rpc::Orphan {
+pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> api::Orphan {
     let discard = format!("`outrider host discard-disks {}`", folder.job_id);
     let next = if !folder.reason.is_empty() {
         format!("if you no longer need these files, delete them with {discard}")
@@ -42,9 +43,9 @@ pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> rpc::Orphan {
     }
 
     let vm: Option<outrider_proto::ids::VmKey> = folder.vm.parse().ok();
-    rpc::Orphan {
+    api::Orphan {
         host: host.to_owned(),
-        vm: vm.as_ref().map(Into::into),
+        vm: vm.map(|key| key.to_string()).unwrap_or_default(),
         vm_name: folder.vm_name,
         what: "kept disks".to_owned(),
         id: folder.job_id,
@@ -54,6 +55,7 @@ pub fn orphan(host: &str, folder: rpc::RestoreFolder) -> rpc::Orphan {
         chain: folder.disks,
         why,
         next,
+        remedies: Vec::new(),
         point_id: folder.point_id,
         size_bytes: folder.size_bytes,
     }

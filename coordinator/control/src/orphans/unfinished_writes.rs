@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::vm_key;
 use outrider_proto::rpc;
@@ -50,16 +51,16 @@ impl UnfinishedWrite {
     }
 
     /// Describes it to the operator.
-    pub fn orphan(self, host: &str) -> rpc::Orphan {
+    pub fn orphan(self, host: &str) -> api::Orphan {
         let why = if self.blocks_start {
             "a write into the VM's disks has not finished, so the VM cannot start"
         } else {
             "a write into the VM's disks has left these files, which do not keep it from starting"
         };
 
-        rpc::Orphan {
+        api::Orphan {
             host: host.to_owned(),
-            vm: Some((&self.vm).into()),
+            vm: self.vm.to_string(),
             vm_name: self.vm_name,
             what: "unfinished write".to_owned(),
             id: self.vm.guid.to_string(),
@@ -68,7 +69,7 @@ impl UnfinishedWrite {
             chain: self.files,
             why: why.to_owned(),
             next: self.explanation,
-            ..rpc::Orphan::default()
+            ..api::Orphan::default()
         }
     }
 }
@@ -121,8 +122,12 @@ impl BlockingWrites {
                     "VM {vm_name:?} on {host} cannot start, because a write into its disks has \
                      not finished"
                 );
-                let alarm =
-                    Alarm::new(AlarmCode::WriteUnfinished, format!("vm/{vm}"), what, explanation);
+                let alarm = Alarm::new(
+                    AlarmCode::WriteUnfinished,
+                    format!("vm/{vm}"),
+                    what,
+                    explanation.as_str(),
+                );
                 alarms.entry(vm).or_insert(alarm);
             }
         }

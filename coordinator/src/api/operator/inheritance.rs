@@ -1,11 +1,9 @@
 //! Passes the history of a VM to another one on an operator's word, and previews that.
 
-use outrider_api::copy_loss::{check_losses, describe_losses};
-use outrider_api::inventory::InheritancePreview;
+use outrider_api as api;
 use outrider_control::instances::answers;
 use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
@@ -18,18 +16,19 @@ use crate::api::refused;
 impl OperatorService {
     pub async fn inherit_vm(
         &self,
-        request: rpc::InheritVmRequest,
-    ) -> Result<rpc::InheritVmReply, Status> {
-        let (change, heir) = self.inheritance_change(&request)?;
+        vm: &str,
+        request: api::InheritRequest,
+    ) -> Result<api::InheritedHistory, Status> {
+        let (change, heir) = self.inheritance_change(vm, &request.from)?;
         // A refused command is proposed, too, so that the audit log has it.
         let tried = self.try_inheritance(change.clone(), &heir);
-        if let Ok(rpc::InheritVmReply { copy_loss: Some(loss), .. }) = &tried {
-            check_losses(&describe_losses(loss), request.reduce_protection)?;
+        if let Ok(api::InheritedHistory { copy_loss: Some(loss), .. }) = &tried {
+            api::check_losses(&api::describe_losses(loss), request.reduce_protection)?;
         }
 
         match change {
             Some(change) => self.propose(change).await.map(drop)?,
-            None => self.note("confirm continued history", &request.vm).await?,
+            None => self.note("confirm continued history", vm).await?,
         }
         tracing::info!(
             operator = self.caller.name,
@@ -40,32 +39,38 @@ impl OperatorService {
 
         // The state may have changed between the trial and the proposal.
         let mut reply = tried.or_else(|_| self.try_inheritance(None, &heir))?;
-        let retention = reply.retention.take().unwrap_or_default();
-        reply.retention = Some(self.made_durable(retention).await);
+        reply.effect = self.made_durable(reply.effect).await;
         Ok(reply)
     }
 
     pub fn preview_inheritance(
         &self,
-        request: &rpc::InheritVmRequest,
-    ) -> Result<InheritancePreview, Status> {
-        let (change, heir) = self.inheritance_change(request)?;
+        vm: &str,
+        request: &api::InheritRequest,
+    ) -> Result<api::InheritancePreview, Status> {
+        let (change, heir) = self.inheritance_change(vm, &request.from)?;
+        let api::InheritedHistory { inheritance, effect, .. } =
+            self.try_inheritance(change, &heir)?;
 
-        Ok((&self.try_inheritance(change, &heir)?).into())
+        Ok(api::InheritancePreview {
+            inheritance,
+            former_policy: effect.former_policy.unwrap_or(0),
+        })
     }
 
     /// The command for a request, unless the history has passed on already, and the key under which
     /// the history continues.
     pub(super) fn inheritance_change(
         &self,
-        request: &rpc::InheritVmRequest,
+        vm_name: &str,
+        former_name: &str,
     ) -> Result<(Option<Change>, VmKey), Status> {
         let live = self.leader.live();
 
         self.read(|state| {
-            let vm = names::vm(state, &request.vm).map_err(named)?;
-            let from = names::former_vm(state, &request.from).map_err(named)?;
-            if names::successor(state, &request.from) == Some(&vm) {
+            let vm = names::vm(state, vm_name).map_err(named)?;
+            let from = names::former_vm(state, former_name).map_err(named)?;
+            if names::successor(state, former_name) == Some(&vm) {
                 return Ok((None, vm));
             }
             // A clone continues under the id of the VM whose place it takes.
@@ -82,7 +87,7 @@ impl OperatorService {
         &self,
         change: Option<Change>,
         heir: &VmKey,
-    ) -> Result<rpc::InheritVmReply, Status> {
+    ) -> Result<api::InheritedHistory, Status> {
         let before = self.read(State::clone);
         let mut after = before.clone();
         let at_ms = self.now();
@@ -95,13 +100,16 @@ impl OperatorService {
         let kept_points = after.points.of(heir).filter(|point| inherited.contains(&point.id));
         let kept_copies = after.copied_points(heir).into_iter().filter(|id| inherited.contains(id));
 
-        Ok(rpc::InheritVmReply {
+        let inheritance = api::Inheritance {
             name: after.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
-            points: after.points.of(heir).count() as u64,
+            points: after.points.totals(heir).count(),
             group: after.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
             kept_points: kept_points.count() as u64,
             kept_copies: kept_copies.count() as u64,
-            retention: Some(effects::of_vms(&before, &after, std::slice::from_ref(heir), at_ms)),
+        };
+        Ok(api::InheritedHistory {
+            inheritance,
+            effect: effects::of_vms(&before, &after, std::slice::from_ref(heir), at_ms),
             copy_loss: Some(losses::between(&before, &after)),
         })
     }

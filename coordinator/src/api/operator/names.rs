@@ -2,6 +2,7 @@
 //! unique. A name may be written in any letter case, by the rule of [`letter_case`].
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use outrider_control::restores::successions;
@@ -108,7 +109,7 @@ pub(super) fn receiver_spelling(state: &State, name: &str) -> Result<String, Nam
 /// A VM's name as the state spells it. The names in recovery points count too, so that the exact
 /// name of a lost VM never means another VM.
 pub(super) fn vm_spelling(state: &State, text: &str) -> Result<String, NameError> {
-    // This spares the search of all points.
+    // This spares the search of the names in points.
     if text.parse::<VmKey>().is_ok() || state.vms.values().any(|vm| vm.name == text) {
         return Ok(text.to_owned());
     }
@@ -122,14 +123,14 @@ pub(super) fn vm_spelling(state: &State, text: &str) -> Result<String, NameError
 fn vm_names_like<'s>(state: &'s State, name: &'s str) -> impl Iterator<Item = &'s String> {
     let is_alike = move |other: &str| letter_case::is_alike(other, name);
     // A VM whose name changed only in case does not compete with itself.
-    let is_listed_alike = move |point: &Point| {
-        state.vms.get(state.workloads.current(&point.vm)).is_some_and(|vm| is_alike(&vm.name))
+    let is_listed_alike = move |key: &VmKey| {
+        state.vms.get(state.workloads.current(key)).is_some_and(|vm| is_alike(&vm.name))
     };
 
     let listed_names = state.vms.values().map(|vm| &vm.name).filter(move |other| is_alike(other));
-    let points = state.points.values();
-    let points = points.filter(move |point| is_alike(&point.vm_name) && !is_listed_alike(point));
-    listed_names.chain(points.map(|point| &point.vm_name))
+    let in_points =
+        state.points.names().filter(move |(key, other)| is_alike(other) && !is_listed_alike(key));
+    listed_names.chain(in_points.map(|(_, other)| other))
 }
 
 /// Checks that a name has 1 to 100 characters and no control characters.
@@ -258,11 +259,10 @@ pub(super) fn vm_to_forget(state: &State, text: &str) -> Result<VmKey, NameError
 pub(super) fn former_vm(state: &State, text: &str) -> Result<VmKey, NameError> {
     let text: &str = &vm_spelling(state, text)?;
     let gone = vms(state, text).into_iter().filter(|key| !is_there(state, key));
-    let forgotten = state.points.values().filter(|point| {
-        !state.vms.contains_key(&point.vm)
-            && (point.vm.to_string() == text || is_named(point, text))
+    let forgotten = state.points.names().filter(|(key, name)| {
+        !state.vms.contains_key(*key) && (key.to_string() == text || is_named(key, name, text))
     });
-    let mut former: Vec<VmKey> = gone.chain(forgotten.map(|point| point.vm.clone())).collect();
+    let mut former: Vec<VmKey> = gone.chain(forgotten.map(|(key, _)| key.clone())).collect();
     former.sort();
     former.dedup();
     match one("VM", text, former)? {
@@ -324,12 +324,14 @@ pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameErr
         }
         Ok(key) if is_running_somewhere(state, &key) || key.to_string() == text => return Ok(key),
         Ok(key) => {
-            let latest = state.latest(&key);
             let mut later = vms_of_points(state, text);
+            later.retain(|other| *other != key);
             later.retain(|other| {
                 // A VM that was renamed since does not compete for the name.
-                let theirs = state.latest(other).filter(|point| is_named(point, text));
-                theirs.zip(latest).is_some_and(|(theirs, own)| order::is_later(theirs, own))
+                let theirs =
+                    state.latest(other).filter(|point| is_named(other, &point.vm_name, text));
+                let own = state.latest(&key);
+                theirs.zip(own).is_some_and(|(theirs, own)| order::is_later(theirs, own))
             });
             later.insert(0, key);
             later
@@ -395,18 +397,18 @@ pub(super) fn vms_of_points(state: &State, text: &str) -> Vec<VmKey> {
     let spellings = letter_case::candidates(name, vm_names_like(state, name));
     let texts = Vec::from_iter(spellings.iter().map(|spelling| format!("{spelling}{suffix}")));
 
-    let of = |fits: &dyn Fn(&Point) -> bool| -> BTreeSet<&VmKey> {
-        state.points.values().filter(|point| fits(point)).map(|point| &point.vm).collect()
+    let of = |fits: &dyn Fn(&VmKey, &String) -> bool| -> BTreeSet<&VmKey> {
+        state.points.names().filter(|(vm, name)| fits(vm, name)).map(|(vm, _)| vm).collect()
     };
     let (key, guid) = (successor(state, text).cloned().or(text.parse().ok()), text.parse().ok());
-    let has_guid = |point: &Point| Some(point.vm.guid) == guid;
-    let mut found = of(&|point| {
-        Some(&point.vm) == key.as_ref()
-            || texts.iter().any(|text| is_named(point, text))
-            || is_primary(&point.vm) && has_guid(point)
+    let has_guid = |vm: &VmKey| Some(vm.guid) == guid;
+    let mut found = of(&|vm, name| {
+        Some(vm) == key.as_ref()
+            || texts.iter().any(|text| is_named(vm, name, text))
+            || is_primary(vm) && has_guid(vm)
     });
     if found.is_empty() {
-        found = of(&|point| texts.contains(&point.vm_name) || has_guid(point));
+        found = of(&|vm, name| texts.contains(name) || has_guid(vm));
     }
     found.into_iter().cloned().collect()
 }
@@ -420,12 +422,12 @@ pub(super) fn with_latest_point(state: &State, key: &VmKey) -> String {
     }
 }
 
-/// Whether a point of a removed VM matches the name. Without the suffix, a name refers to the VM
-/// itself and not to its replica.
-fn is_named(point: &Point, text: &str) -> bool {
+/// Whether the name in a point of a removed VM matches the text. Without the suffix, a name refers
+/// to the VM itself and not to its replica.
+fn is_named(key: &VmKey, name: &str, text: &str) -> bool {
     match text.strip_suffix(REPLICA) {
-        Some(of) => point.vm.role == VmRole::Replica && point.vm_name == of,
-        None => is_primary(&point.vm) && point.vm_name == text,
+        Some(of) => key.role == VmRole::Replica && name == of,
+        None => is_primary(key) && name == text,
     }
 }
 
@@ -483,9 +485,22 @@ pub(super) fn job(state: &State, text: &str) -> Result<Option<JobId>, NameError>
 
 /// The id of a point, also of a deleted one, given by at least its first 8 characters.
 pub(super) fn point_id(state: &State, text: &str) -> Result<PointId, NameError> {
-    let known = state.points.values().map(|point| point.id);
-    let known = known.chain(state.retention.deleted.keys().copied());
+    let known = ids_begun_by(text).into_iter().flat_map(|range| {
+        let deleted = state.retention.deleted.range::<_, PointId>(range.clone());
+        state.points.ids_within(range).chain(deleted.map(|(id, _)| *id))
+    });
+
     begun("recovery point", text, known)?.ok_or_else(|| NameError::UnknownPoint(text.to_owned()))
+}
+
+/// The ids that begin with a text, if it is long enough.
+fn ids_begun_by(text: &str) -> Option<RangeInclusive<PointId>> {
+    let padded = |byte: u8| {
+        let filler = PointId::from_bytes([byte; 16]).to_string();
+        format!("{text}{}", filler.get(text.len()..)?).parse().ok()
+    };
+
+    (text.len() >= MIN_ID_PREFIX).then_some(padded(0)?..=padded(0xff)?)
 }
 
 /// A point by its id, or the one that the name of a VM means if the id is empty or "latest".
@@ -530,9 +545,10 @@ fn is_of_other_vm(state: &State, point: &Point, vm: &str) -> bool {
 fn offsite_point(state: &State, id: &str) -> Option<NameError> {
     let mut readable = state.offsite.targets.values().filter(|t| t.settings.reader().is_none());
     readable.find_map(|target| {
-        let mut copies = target.repositories.values().flat_map(|r| r.copies.keys());
-        let point =
-            *copies.find(|copy| id.len() >= MIN_ID_PREFIX && copy.to_string().starts_with(id))?;
+        let ids = ids_begun_by(id)?;
+        let mut repositories = target.repositories.values();
+        let (&point, _) = repositories
+            .find_map(|repository| repository.copies.range::<_, PointId>(ids.clone()).next())?;
         let target = target.settings.name.clone();
         (!state.retention.deleted.contains_key(&point))
             .then_some(NameError::OffsitePoint { point, target })
@@ -542,7 +558,7 @@ fn offsite_point(state: &State, id: &str) -> Option<NameError> {
 /// Why no point can be selected for a VM name.
 pub(super) fn no_points(state: &State, vm: &str) -> NameError {
     let spelling = vm_spelling(state, vm).unwrap_or_else(|_| vm.to_owned());
-    let same_name = state.points.values().filter(|p| is_named(p, &spelling));
+    let same_name = state.points.values().filter(|p| is_named(&p.vm, &p.vm_name, &spelling));
     match same_name.max_by_key(|p| (p.number, p.committed_ms)) {
         Some(point) => {
             let present = match vm_with_points(state, vm) {

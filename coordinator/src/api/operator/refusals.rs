@@ -2,10 +2,12 @@
 
 use std::fmt::Display;
 
+use outrider_api::{Advice, Remedy, advice};
+use outrider_control::remedies::inherit;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{VmKey, VmRole};
-use outrider_proto::shell::quote;
-use outrider_proto::status::status;
+use outrider_proto::rpc::ErrorDetail;
+use outrider_proto::status::{detailed, status};
 use outrider_state::State;
 use outrider_state::inventory::vms::is_placed;
 use outrider_state::points::Point;
@@ -33,34 +35,32 @@ pub(super) fn refuse_replica(state: &State, key: &VmKey, text: &str) -> Option<S
 /// instead.
 pub(super) fn unworkable(state: &State, key: &VmKey) -> Option<Status> {
     let vm = state.vms.get(key)?;
-    let reason = if let Some(blocker) = vm.backup_blocker() {
-        &format!("cannot be backed up: {}; {}", blocker.cause, blocker.remedy)
+    let reason: Advice = if let Some(blocker) = vm.backup_blocker() {
+        format!("cannot be backed up: {}; {}", blocker.cause, blocker.remedy).into()
     } else if !is_placed(key) {
-        "is a test failover, which is thrown away after the test; back up the VM itself"
+        "is a test failover, which is thrown away after the test; back up the VM itself".into()
     } else if vm.duplicate {
-        &duplicate_reason(state, key)
+        duplicate_reason(state, key)
     } else {
         return None;
     };
-    Some(Status::failed_precondition(format!("VM {} ({key}) {reason}", vm.name)))
+    let name = &vm.name;
+    Some(advice!("VM {name} ({key}) {}", reason).into_status(Status::failed_precondition))
 }
 
 /// After a move, the duplicate has the current data, so a backup of the other VM would not help.
-fn duplicate_reason(state: &State, key: &VmKey) -> String {
+fn duplicate_reason(state: &State, key: &VmKey) -> Advice {
     let reason = "is not backed up, because a VM in another realm had its id first; if they are \
                   different VMs, import this one with a new id";
-    let Some((twin, _)) = state.followed_twin(key) else { return reason.to_owned() };
+    let Some((twin, _)) = state.followed_twin(key) else { return reason.into() };
 
     let remedy = if state.failover_refusal(&twin).is_some() {
-        "first end the failover, which `outrider standby list` shows".to_owned()
+        advice!("first end the failover, which {} shows", Remedy::ListStandbys)
     } else {
-        format!(
-            "turn that VM off and run `outrider vm inherit {} --from {}`",
-            quote(key),
-            quote(&twin)
-        )
+        advice!("turn that VM off and run {}", inherit(state, key, &twin))
     };
-    format!("{reason}; if it takes the place of the VM in {:?}, {remedy}", twin.realm)
+    let realm = &twin.realm;
+    advice!("{reason}; if it takes the place of the VM in {realm:?}, {}", remedy)
 }
 
 /// The VM of a point is no longer on any host.
@@ -89,7 +89,11 @@ pub(super) fn named(error: NameError) -> Status {
         | NameError::OffsitePoint { .. }
         | NameError::NoPoints(_)
         | NameError::FormerPoints { .. } => &error_code::UNKNOWN_POINT,
-        NameError::DoubtfulPoint(_) => &error_code::RISK_NOT_ACCEPTED,
+        NameError::DoubtfulPoint(_) => {
+            let (message, option) = (error.to_string(), "--point".to_owned());
+            let detail = ErrorDetail { message, option, ..ErrorDetail::default() };
+            return detailed(&error_code::RISK_NOT_ACCEPTED, detail);
+        }
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
         NameError::Bad { .. } => &error_code::BAD_NAME,
         NameError::PointOfOtherVm { .. } => return Status::invalid_argument(error.to_string()),

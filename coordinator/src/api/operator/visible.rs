@@ -6,17 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use outrider_api as api;
 use outrider_control::protection::{Condition, Protection, ProtectionOverview};
 use outrider_proto::ids::{GroupId, JobId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-
 use outrider_state::points::Point;
 use tonic::Status;
 
 use super::refusals::{named, unknown_job};
-use super::{OperatorService, names, view};
+use super::{OperatorService, inventory, names, points};
 use crate::access::actor::scope;
 
 /// What one caller may see.
@@ -32,6 +31,18 @@ impl OperatorService {
         let overview = self.leader.protection();
         VisibleState { state: scope().visible(self.read(State::clone)), overview }
     }
+
+    /// Like [`Self::visible_state`], but the targets still have the copies of all VMs, because it
+    /// takes a walk through all of them to leave some out. Only look up those of visible points.
+    pub fn visible_inventory(&self) -> VisibleState {
+        let overview = self.leader.protection();
+        let mut whole = self.read(State::clone);
+        let targets = std::mem::take(&mut whole.offsite.targets);
+
+        let mut state = scope().visible(whole);
+        state.offsite.targets = targets;
+        VisibleState { state, overview }
+    }
 }
 
 impl VisibleState {
@@ -45,6 +56,23 @@ impl VisibleState {
         })
     }
 
+    /// Those of a name, an id or a GUID. Former instances count only if no listed VM matches.
+    pub fn vms_named(&self, name: &str) -> Result<Vec<(&VmKey, &Vm, Option<&Protection>)>, Status> {
+        let state = &self.state;
+        let spelling = names::vm_spelling(state, name).map_err(named)?;
+        let mut keys = names::vms_spelled(state, &spelling);
+        if keys.is_empty() {
+            return Err(named(names::NameError::UnknownVm(name.to_owned())));
+        }
+
+        let is_listed = |key: &VmKey| state.listed_instance(key) == key;
+        if keys.iter().any(is_listed) {
+            keys.retain(is_listed);
+        }
+        let vms = keys.iter().filter_map(|key| state.vms.get_key_value(key));
+        Ok(vms.map(|(key, vm)| (key, vm, self.overview.vms.get(key))).collect())
+    }
+
     /// Number of VMs in each condition that occurs.
     pub fn counts(&self) -> BTreeMap<Condition, usize> {
         let mut counts = BTreeMap::new();
@@ -55,17 +83,17 @@ impl VisibleState {
     }
 
     /// The first `most` VMs in the wanted conditions: the worst first, then by name.
-    pub fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<rpc::Vm> {
+    pub fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<api::Vm> {
         let visible = self.overview.worst(wanted).filter(|key| self.state.vms.contains_key(*key));
         self.show_vms(visible.take(most))
     }
 
-    pub fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<rpc::Vm> {
-        view::vms(&self.state, &self.overview, keys.into_iter().cloned().collect())
+    pub fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<api::Vm> {
+        inventory::view::vms(&self.state, &self.overview, keys.into_iter().cloned().collect())
     }
 
-    pub fn show_point(&self, point: &Point) -> rpc::Point {
-        view::point(&self.state, point)
+    pub fn show_point(&self, point: &Point) -> api::RecoveryPoint {
+        points::view::recovery_point(&self.state, point)
     }
 
     /// The VM of this name or id, also if only its recovery points are left.

@@ -85,10 +85,7 @@ impl State {
     pub fn compared_in_full_ms(&self, vm: &VmKey) -> Option<u64> {
         let reported = self.comparisons.in_full.get(vm).copied().filter(|ms| *ms > 0);
         // The points of 0.1 have no record of a comparison, but their full backups count.
-        reported.or_else(|| {
-            let full = self.points.of(vm).filter(|point| point.parent.is_none());
-            full.map(|point| point.taken_ms).max()
-        })
+        reported.or_else(|| self.points.totals(vm).last_full_ms())
     }
 
     /// Why a point may lack writes, and what to do. `None` if no comparison has marked it.

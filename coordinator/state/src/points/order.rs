@@ -15,7 +15,12 @@ impl State {
     /// The latest point of a VM, by the rule of [`preferred`]. What brings data back asks
     /// [`State::choose_point`] instead.
     pub fn latest(&self, vm: &VmKey) -> Option<&Point> {
-        self.latest_before(vm, u64::MAX)
+        // The usual case needs no sort of the history. No limit includes the time `u64::MAX`.
+        let last = self.points.evidently_last(vm).filter(|point| point.taken_ms < u64::MAX);
+        let is_sound =
+            |point: &&Point| self.missing(&point.id) == 0 && self.suspicion(point).is_none();
+
+        last.filter(is_sound).or_else(|| self.latest_before(vm, u64::MAX))
     }
 
     /// The same for the points that were taken before a time, Unix milliseconds.

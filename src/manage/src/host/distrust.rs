@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use outrider_api::inventory::DistrustResult;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandResult, duration};
 
@@ -27,20 +26,19 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { host, since, plan, connection } = args;
-    let request =
-        rpc::DistrustHostRequest { host: host.clone(), since_unix_ms: since, dry_run: plan };
-    let reply = connection.open()?.distrust_host(request).await?;
+    let request = api::DistrustRequest { since_unix_ms: since, plan };
+    let result = connection.open()?.call(api::host_calls::distrust().of(&host), &request).await?;
     if json {
-        output::result(
-            true,
-            &DistrustResult { plan, host, since_unix_ms: since, consequences: (&reply).into() },
-        );
+        output::result(true, &result);
         return Ok(ExitCode::SUCCESS);
     }
+
+    let api::DistrustConsequences { suspect_points, vms, full_backups, disk_bytes } =
+        result.consequences;
     println!("host            {host}, since {}", output::time(since));
-    println!("worked on       {}", output::or_dash(&reply.vms.join(", ")));
-    println!("suspect points  {}", reply.suspect_points);
-    println!("full backups    {}, of {} of disks", reply.full_backups, bytes(reply.disk_bytes));
+    println!("worked on       {}", output::or_dash(&vms.join(", ")));
+    println!("suspect points  {suspect_points}");
+    println!("full backups    {full_backups}, of {} of disks", bytes(disk_bytes));
     if plan {
         println!(
             "\nNothing was changed. `outrider storage stats` shows whether there is free space for the full backups."

@@ -2,8 +2,7 @@
 
 use std::process::ExitCode;
 
-use outrider_api::inventory::VmAnswer;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::{CommandResult, output};
 
 use crate::connect::Connection;
@@ -23,24 +22,26 @@ pub(super) async fn list(name: &str, connection: &Connection, json: bool) -> Com
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn set(
-    Args { vm, disk, connection }: Args,
-    include: bool,
-    json: bool,
-) -> CommandResult {
-    let vm = connection.open()?.exclude_disk(rpc::ExcludeDiskRequest { vm, disk, include }).await?;
-    show(&vm, json);
-    if !json && !include {
+pub(super) async fn exclude(Args { vm, disk, connection }: Args, json: bool) -> CommandResult {
+    let call = api::vm_calls::exclude_disk().of(&vm);
+    show(&connection.open()?.call(call, &api::DiskChoice { disk }).await?.vm, json);
+    if !json {
         eprintln!("older recovery points still hold the disk, until they expire");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn show(vm: &rpc::Vm, json: bool) {
+pub(super) async fn include(Args { vm, disk, connection }: Args, json: bool) -> CommandResult {
+    let call = api::vm_calls::include_disk().of(&vm);
+    show(&connection.open()?.call(call, &api::DiskChoice { disk }).await?.vm, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn show(vm: &api::Vm, json: bool) {
     if json {
-        return output::result(true, &VmAnswer { vm: vm.into() });
+        return output::result(true, &api::VmAnswer { vm: vm.clone() });
     }
-    let has = |disks: &[rpc::DiskIdentity], id: &str| disks.iter().any(|disk| disk.disk_id == id);
+    let has = |disks: &[api::Disk], id: &str| disks.iter().any(|disk| disk.disk_id == id);
     let attached = vm.disks.iter().map(|disk| {
         (disk, if has(&vm.excluded_disks, &disk.disk_id) { "excluded" } else { "included" })
     });
@@ -53,7 +54,7 @@ pub(super) fn show(vm: &rpc::Vm, json: bool) {
             output::or_dash(&disk.disk_id),
             output::bytes(disk.size_bytes),
             backup.to_owned(),
-            outrider_api::text::slot(&disk.slot),
+            api::text::slot(&disk.slot),
             output::or_dash(vm.disk_names.get(index).map_or("", String::as_str)),
         ]
     });

@@ -2,14 +2,13 @@
 
 use std::process::ExitCode;
 
-use outrider_api::inventory::{InheritRequest, InheritancePreview, InheritedHistory, vm_calls};
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_proto::shell::quote;
 use outrider_terminal::{CommandResult, output};
 
 use crate::connect::Connection;
 use crate::group::effect;
-use crate::targets::losses::{self, PlannedChange};
+use crate::targets::losses;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -32,40 +31,43 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { vm, from, dry_run, reduce_protection, connection } = args;
     let operator = connection.open()?;
-    let request = rpc::InheritVmRequest { vm: vm.clone(), from: from.clone(), reduce_protection };
+    let request = api::InheritRequest { from, reduce_protection };
 
     if dry_run {
-        losses::warn_before(&operator, PlannedChange::InheritVm(request), json).await?;
-        let call = vm_calls::preview_inheritance().of(&vm);
-        let preview = operator.call(call, &InheritRequest { from, reduce_protection }).await?;
+        let change = api::CopyLossRequest {
+            inherit_vm: Some(vm.clone()),
+            from: request.from.clone(),
+            ..api::CopyLossRequest::default()
+        };
+        losses::warn_before(&operator, change, json).await?;
+
+        let preview = operator.call(api::vm_calls::preview_inheritance().of(&vm), &request).await?;
         if json {
             output::result(true, &preview);
         } else {
-            print(&vm, &preview, "would continue");
+            print(&vm, &preview.inheritance, preview.former_policy, "would continue");
             eprintln!("nothing was changed");
         }
         return Ok(ExitCode::SUCCESS);
     }
 
-    let reply = operator.inherit_vm(request).await?;
+    let mut answer = operator.call(api::vm_calls::inherit().of(&vm), &request).await?;
     if json {
-        output::result(true, &InheritedHistory::from(&reply));
+        output::result(true, &answer);
         return Ok(ExitCode::SUCCESS);
     }
 
-    losses::warn(reply.copy_loss.as_ref());
-    print(&vm, &InheritancePreview::from(&reply), "continues");
-    let mut retention = reply.retention;
-    if let Some(retention) = retention.as_mut().filter(|_| reply.kept_points > 0) {
-        retention.former_policy = 0;
+    losses::warn(answer.copy_loss.as_ref());
+    print(&vm, &answer.inheritance, answer.effect.former_policy.unwrap_or(0), "continues");
+    if answer.inheritance.kept_points > 0 {
+        answer.effect.former_policy = None;
     }
-    effect::print(retention.as_ref());
+    effect::print(&answer.effect);
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(vm: &str, preview: &InheritancePreview, verb: &str) {
-    let InheritancePreview { name, points, group, kept_points, kept_copies, former_policy } =
-        preview;
+fn print(vm: &str, inheritance: &api::Inheritance, former_policy: u64, verb: &str) {
+    let api::Inheritance { name, points, group, kept_points, kept_copies } = inheritance;
     let (place, group) = match group.as_str() {
         "" => ("in no protection group".to_owned(), "GROUP".to_owned()),
         group => (format!("in the group {group:?}"), quote(group)),

@@ -2,8 +2,7 @@
 
 use std::process::ExitCode;
 
-use outrider_api::retention::RetainedPoints;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::{CommandResult, output};
 
 use crate::connect::Connection;
@@ -25,10 +24,11 @@ pub(crate) struct Args {
 
 pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
     let Args { vm, expected, dry_run, connection } = args;
-    let request = rpc::ClearUnusualChangeRequest { vm: vm.clone(), expected, dry_run };
-    let reply = connection.open()?.clear_unusual_change(request).await?;
+    let request = api::ClearChangeRequest { expected, dry_run };
+    let reply =
+        connection.open()?.call(api::retention_calls::clear_change().of(&vm), &request).await?;
     if json {
-        output::result(true, &RetainedPoints::from(&reply));
+        output::result(true, &reply);
         return Ok(ExitCode::SUCCESS);
     }
     if !reply.accepted_point_id.is_empty() {
@@ -47,7 +47,7 @@ pub(super) async fn clear(args: Args, json: bool) -> CommandResult {
                  change, and retention applies again"
             );
         }
-        effect::print(reply.effect.as_ref());
+        effect::print(&reply.effect);
         return Ok(ExitCode::SUCCESS);
     }
     if reply.points.is_empty() {
@@ -71,8 +71,8 @@ fn print_abandoned(point_ids: &[String], dry_run: bool) {
     println!("its other points {verb} accepted without the check for unusual change; {end}");
 }
 
-fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {
-    for held in reply.points.iter().filter_map(|kept| kept.point.as_ref()) {
+fn print_clearance(reply: &api::RetainedPoints, dry_run: bool) {
+    for held in reply.points.iter().map(|kept| &kept.point) {
         let id = &held.point_id;
         let taken = output::time(held.taken_unix_ms);
         if dry_run {
@@ -100,12 +100,12 @@ fn print_clearance(reply: &rpc::KeptPoints, dry_run: bool) {
         );
     }
     if dry_run {
-        let expiring = reply.effect.as_ref().map_or(0, |effect| effect.expiring);
+        let expiring = reply.effect.expiring.unwrap_or(0);
         println!(
             "{expiring} recovery points from before the change would expire at once; nothing was \
              changed"
         );
     } else {
-        effect::print(reply.effect.as_ref());
+        effect::print(&reply.effect);
     }
 }

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, IssuedIdentity, PresentMembers, usual_port};
 use outrider_setup::member::{MemberSpec, member};
 use outrider_terminal::{CommandResult, duration, output};
@@ -66,7 +66,7 @@ fn operator_of(fabric: &FabricDir, given: &Connection) -> Option<Operator> {
 }
 
 async fn members(operator: &Operator) -> Result<PresentMembers, tonic::Status> {
-    let listed = operator.list_coordinators(rpc::ListCoordinatorsRequest {}).await?;
+    let listed = operator.call(api::coordinator_calls::membership(), &()).await?;
     let coordinators = listed.coordinators.into_iter().filter(|member| member.role != "outside");
 
     let layout = operator.show_layout().await?;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_api as api;
 use outrider_process::secret::kek::load_kek;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_setup::fabric::FabricDir;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -45,9 +45,9 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
     {
         match operator.status().await {
             Ok(status) => {
-                let nodes = status.storage.into_iter().filter_map(|s| s.node);
+                let nodes = status.storage.into_iter();
                 storage = nodes.filter_map(|node| node.addresses.into_iter().next()).collect();
-                check_keys(&fabric, &operator.show_keys(rpc::ShowKeysRequest {}).await?)?;
+                check_keys(&fabric, &operator.call(api::coordinator_calls::keys(), &()).await?)?;
             }
             Err(status) => {
                 eprintln!("cannot ask the fabric for its storage nodes: {}", status.message());
@@ -69,7 +69,7 @@ pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
 }
 
 /// Refuses a folder that has missed a key rotation: its kit would look new, and not open new backups.
-fn check_keys(fabric: &FabricDir, running: &rpc::KeyStatus) -> Result<(), CommandError> {
+fn check_keys(fabric: &FabricDir, running: &api::KeyStatus) -> Result<(), CommandError> {
     let file = fabric.kek_file();
     let held = load_kek(&file)?.ids();
     let Some(missing) = running.keys.iter().find(|key| !held.contains(&key.id)) else {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use outrider_api::general::Empty;
+use outrider_api::Empty;
 use outrider_kubernetes::{FabricSecrets, ReconcileArgs, ScaleInArgs};
 use outrider_process::runtime::signals;
 use outrider_terminal::{CommandError, CommandResult, output};

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::enrolment::{RevocationList, RevocationResult};
+use outrider_api as api;
 use outrider_process::identity::certificate_at;
 use outrider_process::identity::enrolment::key_id_of;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use crate::connect::Connection;
@@ -41,88 +40,71 @@ fn member(text: &str) -> (Role, &str) {
     typed.unwrap_or((Role::Operator, text))
 }
 
-/// Role, name and key of a certificate file, or of the certificate in an identity folder.
-fn shown_in(path: &Path) -> Result<(Role, String, Vec<u8>), CommandError> {
+/// The member and the key of a certificate file, or of the certificate in an identity folder.
+fn shown_in(path: &Path) -> Result<(String, Option<String>), CommandError> {
     let file = if path.is_dir() { path.join("cert.pem") } else { path.to_owned() };
     let (peer, certificate) = certificate_at(&file)?;
     let key = key_id_of(&certificate)
         .ok_or_else(|| CommandError::new(format!("{} has no readable key", file.display())))?;
-    Ok((peer.role, peer.name, key.to_vec()))
+    Ok((format!("{}/{}", peer.role, peer.name), Some(hex::encode(key))))
 }
 
 pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
-    let (role, name, key) = match (&options.certificate, &options.name) {
-        (Some(path), _) => shown_in(path)?,
-        (None, name) => {
-            let (role, name) = member(name.as_deref().unwrap_or_default());
-            (role, name.to_owned(), Vec::new())
-        }
+    let Revoke { name, certificate, undo, force, keep_tokens, connection } = options;
+    let (member, key) = if let Some(path) = certificate {
+        shown_in(&path)?
+    } else {
+        let (role, name) = member(name.as_deref().unwrap_or_default());
+        (format!("{role}/{name}"), None)
     };
-    let whole = key.is_empty();
-    let who = format!("{role}/{name}");
-    let (accept, force) = (options.undo, options.force);
-    let request = rpc::RevokeRequest {
-        role: role.to_string(),
-        name,
-        key,
-        accept,
-        force,
-        keep_tokens: options.keep_tokens,
-    };
-    let reply = options.connection.open()?.revoke(request).await?;
-    let last = reply.last_action_unix_ms;
-    let withdrawal = reply.withdrawal.as_ref().map(Into::into);
-    withdrawal.iter().for_each(outrider_cli_manage::withdrawal::report);
 
+    let request = api::RevokeRequest { member, key, undo, keep_tokens, force };
+    let result = connection.open()?.call(api::enrolment_calls::revoke(), &request).await?;
+    result.withdrawal.iter().for_each(outrider_cli_manage::withdrawal::report);
     if json {
-        let last = (last != 0).then_some(last);
-        output::result(
-            true,
-            &RevocationResult {
-                member: who,
-                revoked: !accept,
-                last_action_unix_ms: last,
-                withdrawal,
-            },
-        );
+        output::result(true, &result);
         return Ok(ExitCode::SUCCESS);
     }
-    match (accept, whole) {
+
+    let who = &request.member;
+    match (undo, request.key.is_none()) {
         (true, _) => eprintln!("certificates of {who} are accepted again"),
         (false, true) => eprintln!("no certificate of {who} is accepted any more"),
         (false, false) => eprintln!(
             "certificates of {who} with this key are not accepted any more; a new identity may have the same name"
         ),
     }
-    if !accept && who.starts_with("reader/") {
+    if undo {
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    if who.starts_with("reader/") {
         eprintln!("its pulls now fail; `outrider target show` has the name of a target's reader");
-    } else if !accept && last == 0 {
-        eprintln!(
-            "the audit log has no entry of {who}: check the name. `outrider fabric revoke --undo` takes this back"
-        );
-    } else if !accept {
+    } else if let Some(last_ms) = result.last_action_unix_ms {
         eprintln!(
             "it last changed something on {}. \
              Users that it has added stay; see `outrider user list`",
-            output::time(last)
+            output::time(last_ms)
+        );
+    } else {
+        eprintln!(
+            "the audit log has no entry of {who}: check the name. \
+             `outrider fabric revoke --undo` takes this back"
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn revoked(connection: Connection, json: bool) -> CommandResult {
-    let revoked = connection.open()?.list_revoked(rpc::ListRevokedRequest {}).await?.revoked;
-    let key = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let list = connection.open()?.call(api::enrolment_calls::list_revoked(), &()).await?;
     if json {
-        output::result(true, &RevocationList { revoked: outrider_api::list(&revoked) });
+        output::result(true, &list);
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = revoked.into_iter().map(|r| {
-        let key = match r.key.as_slice() {
-            [] => "all".to_owned(),
-            id => key(id.get(..6).unwrap_or(id)),
-        };
-        [format!("{}/{}", r.role, r.name), key, output::time(r.at_unix_ms), r.by]
+
+    let rows = list.revoked.into_iter().map(|revoked| {
+        let key = format!("{:.12}", revoked.key.as_deref().unwrap_or("all"));
+        [revoked.member, key, output::time(revoked.at_unix_ms), revoked.by]
     });
     println!("{}", output::table(["certificates of", "key", "revoked", "by"], rows.collect()));
     Ok(ExitCode::SUCCESS)

@@ -4,10 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
-use outrider_api::enrolment::{CreatedJoinToken, JoinTokenAnswer, JoinTokenList};
+use outrider_api as api;
 use outrider_process::identity::token::JoinToken;
-use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::source::guest_name;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 
@@ -78,41 +76,30 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create(options) => create(options, json).await,
         Command::List(connection) => {
-            let tokens =
-                connection.open()?.list_join_tokens(rpc::ListJoinTokensRequest {}).await?.tokens;
+            let list = connection.open()?.call(api::enrolment_calls::list_tokens(), &()).await?;
             if json {
-                output::result(true, &JoinTokenList { tokens: outrider_api::list(&tokens) });
-                return Ok(ExitCode::SUCCESS);
+                output::result(true, &list);
+            } else {
+                println!("{}", output::table(HEADERS, list.tokens.into_iter().map(row).collect()));
             }
-            let rows = tokens.into_iter().map(row);
-            println!("{}", output::table(HEADERS, rows.collect()));
             Ok(ExitCode::SUCCESS)
         }
         Command::Show { id, connection } => {
-            let tokens = connection
-                .open()?
-                .list_join_tokens(rpc::ListJoinTokensRequest {})
-                .await?
-                .tokens
-                .into_iter();
-            let found = tokens.filter(|token| outrider_client::begins(&token.token_id, &id));
+            let list = connection.open()?.call(api::enrolment_calls::list_tokens(), &()).await?;
+            let found =
+                list.tokens.into_iter().filter(|token| outrider_client::begins(&token.id, &id));
             let token = show::one("fabric token", &id, found)?;
-            let view = JoinTokenAnswer::from(&token).token;
-            show::print(json, ("token", view), HEADERS.into_iter().zip(row(token)));
+            show::print(json, ("token", &token), HEADERS.into_iter().zip(row(token.clone())));
             Ok(ExitCode::SUCCESS)
         }
         Command::Revoke { id, connection } => {
-            let token = connection
-                .open()?
-                .revoke_join_token(rpc::RevokeJoinTokenRequest { token_id: id })
-                .await?;
+            let call = api::enrolment_calls::revoke_token().of(&id);
+            let answer = connection.open()?.call(call, &()).await?;
             if json {
-                output::result(true, &JoinTokenAnswer::from(&token));
+                output::result(true, &answer);
             } else {
-                eprintln!(
-                    "token {} is revoked; no machine can join with it any more",
-                    token.token_id
-                );
+                let id = answer.token.id;
+                eprintln!("token {id} is revoked; no machine can join with it any more");
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -144,8 +131,8 @@ async fn create(mut options: Create, json: bool) -> CommandResult {
     let operator = options.connection.open()?;
     let identity = operator.identity();
     let role = match options.role {
-        Joining::Node | Joining::Guest => Role::Node,
-        Joining::Storage => Role::Storage,
+        Joining::Node | Joining::Guest => api::JoiningRole::Node,
+        Joining::Storage => api::JoiningRole::Storage,
     };
     let addresses = if options.addresses.is_empty() {
         current_addresses(&operator).await?
@@ -156,34 +143,38 @@ async fn create(mut options: Create, json: bool) -> CommandResult {
     let expires_unix = expires.duration_since(UNIX_EPOCH).map_or(0, |t| t.as_secs());
     let token = JoinToken::new(
         identity.peer().fabric.clone(),
-        role,
+        role.into(),
         options.name.clone(),
         identity.ca_cert(),
         expires_unix,
         addresses.clone(),
     );
-    let request = rpc::CreateJoinTokenRequest {
-        public_key: token.public_key().to_vec(),
-        role: role.to_string(),
-        name: options.name.unwrap_or_default(),
-        valid_ms: u64::try_from(options.valid.as_millis()).unwrap_or(u64::MAX),
-        uses: options.uses,
+    let request = api::NewJoinToken {
+        role,
+        name: options.name,
+        valid_ms: Some(u64::try_from(options.valid.as_millis()).unwrap_or(u64::MAX)),
+        uses: Some(options.uses),
         replace: options.replace,
+        addresses: Vec::new(),
         vm: options.vm.unwrap_or_default(),
+        public_key: Some(hex::encode(token.public_key())),
     };
-    let made = operator.create_join_token(request).await?;
+    let made = operator.call(api::enrolment_calls::create_token(), &request).await?.token;
     let text = token.to_text();
     if json {
-        output::result(true, &CreatedJoinToken { join: text, token: (&made).into() });
+        output::result(true, &api::CreatedJoinToken { join: text, token: made });
         return Ok(ExitCode::SUCCESS);
     }
     println!("{text}");
-    let what =
-        if role == Role::Node { "outrider node install --join" } else { "outrider fabric join" };
+    let what = if role == api::JoiningRole::Node {
+        "outrider node install --join"
+    } else {
+        "outrider fabric join"
+    };
     eprintln!(
         "token {}, until {}; anyone who has it can join: treat it as a password. The machine runs `{what} TOKEN` \
          and speaks to {}",
-        made.token_id,
+        made.id,
         output::time(made.expires_unix_ms),
         addresses.join(", ")
     );
@@ -192,7 +183,7 @@ async fn create(mut options: Create, json: bool) -> CommandResult {
 
 const HEADERS: [&str; 8] = ["token", "role", "for", "state", "used", "joined", "ends", "made by"];
 
-fn row(t: rpc::JoinToken) -> [String; 8] {
+fn row(t: api::JoinToken) -> [String; 8] {
     let joined = t.used.iter().map(|u| u.name.clone()).collect::<Vec<_>>().join(", ");
     let name = match (t.name.as_str(), t.replace) {
         ("", _) => "any".to_owned(),
@@ -203,5 +194,5 @@ fn row(t: rpc::JoinToken) -> [String; 8] {
     let state =
         if t.revoked_by.is_empty() { t.state } else { format!("revoked by {}", t.revoked_by) };
     let ends = output::time(t.expires_unix_ms);
-    [t.token_id, t.role, name, state, uses, output::or_dash(&joined), ends, t.created_by]
+    [t.id, t.role, name, state, uses, output::or_dash(&joined), ends, t.created_by]
 }

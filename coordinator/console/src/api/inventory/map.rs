@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_api::inventory::{ClusterMap, MappedHost, MappedVm};
+use outrider_api as api;
 use outrider_control::protection::Protection;
-use outrider_proto::rpc;
 
 use super::vms::latest_migrations;
 use crate::api::jobs;
@@ -18,12 +17,16 @@ const MIN_VMS_PER_HOST: usize = 8;
 const MAX_JOBS: usize = 500;
 const MAX_MIGRATIONS: usize = 20;
 
-pub(super) async fn show(call: Call) -> ApiResult<ClusterMap> {
+pub(super) async fn show(call: Call) -> ApiResult<api::ClusterMap> {
     let visible = call.visible();
-    let hosts = call.operator().list_hosts(rpc::ListHostsRequest {}).await?;
-    let (hosts, state) = (hosts.hosts, &visible.state);
+    let state = &visible.state;
+    let hosts = call.operator().list_hosts().hosts;
+
     let unfinished = state.jobs.unfinished().filter(|job| !job.attempts.is_empty());
-    let jobs: Vec<_> = unfinished.take(MAX_JOBS).collect();
+    let mut jobs: Vec<_> = unfinished.collect();
+    let total_jobs = jobs.len();
+    jobs.truncate(MAX_JOBS);
+
     let busy: BTreeSet<_> = jobs.iter().map(|job| &job.vm).collect();
     let mut placed: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (key, vm, protection) in visible.vms().filter(|(_, vm, _)| vm.gone_since_ms.is_none()) {
@@ -33,24 +36,23 @@ pub(super) async fn show(call: Call) -> ApiResult<ClusterMap> {
             .push((key, vm, protection));
     }
     let limit = (MAX_VMS / hosts.len().max(1)).max(MIN_VMS_PER_HOST);
-    let hosts = hosts.iter().map(|host| {
+    let hosts = hosts.into_iter().map(|host| {
         let mut vms = placed.remove(host.name.as_str()).unwrap_or_default();
         vms.sort_by_key(|&(key, vm, protection)| {
             (!busy.contains(key), Reverse(protection.map(Protection::severity)), &vm.name)
         });
-        let listed = vms.iter().take(limit).map(|&(key, vm, protection)| MappedVm {
+        let listed = vms.iter().take(limit).map(|&(key, vm, protection)| api::MappedVm {
             vm: key.to_string(),
             name: vm.name.clone(),
-            condition: protection.map_or("", |found| found.condition.as_str()),
-            condition_severity: protection.map_or("", |found| found.severity().as_str()),
+            condition: protection.map_or("", |found| found.condition.as_str()).to_owned(),
+            condition_severity: protection.map_or("", |found| found.severity().as_str()).to_owned(),
         });
-        MappedHost { host: host.into(), vms: listed.collect(), total: vms.len() }
+        api::MappedHost { host, vms: listed.collect(), total: vms.len() }
     });
-    Ok(ClusterMap {
+    Ok(api::ClusterMap {
         hosts: hosts.collect(),
-        jobs: jobs::newest_first(&call.console, jobs.into_iter())
-            .map(|job| (&job).into())
-            .collect(),
+        jobs: jobs::newest_first(&call.console, jobs.into_iter()).collect(),
+        total_jobs,
         moves: latest_migrations(state, MAX_MIGRATIONS),
     })
 }

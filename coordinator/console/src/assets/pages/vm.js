@@ -156,7 +156,7 @@ function testCard(/** @type {Api.Vm} */ found) {
   );
 }
 
-function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, kept }, wanted, query) {
+function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, total_points, kept }, wanted, query) {
   const chosen = query.get("day");
   const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : query.has("all") ? points : points.slice(0, POINT_ROWS);
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
@@ -185,6 +185,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     may("admin") && h("p", { class: "quiet" }, t("vm.pointsHint")),
     table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: (point) => moment(point.taken_unix_ms), actions: may("operator") && actions }),
     listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter({ day: "", all: true }) }, t("showAll", { n: points.length }))),
+    points.length < total_points && h("p", { class: "quiet" }, t("vm.morePoints", { n: points.length, total: total_points })),
   );
 }
 
@@ -205,7 +206,7 @@ function waysBackCard(/** @type {Api.VmDetails} */ { vm: found, ways_back: point
 /** What is wrong with a point, what protects it, where its off-site copies are, and which checks it passed. */
 function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.RetainedPoint} */ kept) {
   const checks = point.verified ?? [];
-  const faults = [point.damage && [point.damage, point.remedy], point.suspicion && [point.suspicion], ...checks.filter((check) => !check.ok).map((check) => [check.failure])];
+  const faults = [point.damage && { what: point.damage, next: point.remedy, remedies: point.remedies }, point.suspicion && { what: point.suspicion }, ...checks.filter((check) => !check.ok).map((check) => ({ what: check.failure }))];
   const flaws = [...omissions(point), point.content === "vm" && point.disks_only].filter(Boolean);
   const tag = (text, title = null, level = "") => h("span", { class: `tag ${level}`, title }, text);
   const copy = (one) => {
@@ -222,7 +223,7 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
     point.tracking_unproven && tag(t("unproven")),
     point.stats?.excluded_bytes > 0 && tag(t("excluded", { bytes: bytes(point.stats.excluded_bytes) })),
   ];
-  return [faults.filter(Boolean).map(([what, next]) => problem({ level: "bad", what, next })), flaws.map((what) => problem({ level: "warn", what })), tags];
+  return [faults.filter(Boolean).map((fault) => problem({ level: "bad", ...fault })), flaws.map((what) => problem({ level: "warn", what })), tags];
 }
 
 function deletedCard(/** @type {Api.RetainedPoint[]} */ deleted) {

@@ -14,6 +14,7 @@ addTexts({
   "vm.passed": ["Passed", "Bestanden", "已通过"],
   "vm.testNow": ["Test now", "Jetzt testen", "立即测试"],
   "vm.points": ["Recovery points", "Wiederherstellungspunkte", "恢复点"],
+  "vm.morePoints": ["This page has {n} of {total} recovery points; outrider point list shows all.", "Diese Seite enthält {n} von {total} Wiederherstellungspunkten; outrider point list zeigt alle.", "此页包含 {total} 个恢复点中的 {n} 个；outrider point list 可列出全部。"],
   "vm.waysBack": ["Ways back", "Rückwege", "回退点"],
   "vm.waysBackHint": ["These are the states that rollbacks and replacements have discarded. They are no backups, and are removed after the delete delay unless they are held.", "Diese Zustände wurden beim Zurücksetzen oder Ersetzen verworfen. Sie sind keine Sicherungen und werden nach der Löschfrist entfernt, sofern sie nicht aufbewahrt werden.", "这些是回滚或替换时被丢弃的状态。它们不是备份，除非被保留，否则会在删除延迟期后移除。"],
   "vm.pointsHint": ["Tick recovery points to verify, test, hold, lock or delete them.", "Punkte ankreuzen, um sie zu prüfen, zu testen, aufzubewahren, zu sperren oder zu löschen.", "勾选恢复点即可校验、测试、保留、锁定或删除。"],

@@ -1,9 +1,9 @@
 //! Revokes certificates of operators and coordinators, and the trust in hosts.
 
+use outrider_api as api;
 use outrider_process::identity::PeerName;
-use outrider_proto::error_code::{BAD_NAME, NOT_REVOKED};
+use outrider_proto::error_code::{BAD_NAME, BAD_REQUEST, NOT_REVOKED};
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::status::status;
 use outrider_raft::PeerView;
 use outrider_state::access::distrust::DistrustRequest;
@@ -18,17 +18,19 @@ use crate::api::operator::{OperatorService, no_keys};
 use crate::api::refused;
 
 impl OperatorService {
-    pub async fn revoke(&self, r: rpc::RevokeRequest) -> Result<rpc::RevokeReply, Status> {
+    pub async fn revoke(
+        &self,
+        request: api::RevokeRequest,
+    ) -> Result<api::RevocationResult, Status> {
         let by = self.caller.name.clone();
-        let shown = self.caller.certificate.clone();
-        let certificates = parse(&r)?;
+        let certificates = parse(&request)?;
         let last_action_unix_ms = self.read(|state| last_action(state, &certificates.member));
         let member = certificates.member.clone();
-        let change = if r.accept {
+        let change = if request.undo {
             RevocationChange::Accept { certificates }
         } else {
-            if !r.force {
-                not_own(&certificates, shown.as_ref())?;
+            if !request.force {
+                not_own(&certificates, self.caller.certificate.as_ref())?;
             }
             if let Some(name) = certificates.member.strip_prefix("coordinator/") {
                 self.leader.member().poll_all().await;
@@ -39,31 +41,34 @@ impl OperatorService {
         tracing::info!(operator = by, ?change, "asked to change what certificates are accepted");
 
         let mut access_change = AccessChange::begin(&self.leader).await;
-        if !r.accept && member.starts_with("operator/") {
+        if !request.undo && member.starts_with("operator/") {
             let tokens = access_change.tokens_of_person(&member, |_| false);
-            access_change.end(tokens, r.keep_tokens).await?;
+            access_change.end(tokens, request.keep_tokens).await?;
         }
         access_change.propose(Change::Revocation(Box::new(change))).await?;
 
         let withdrawal = access_change.make_final().await;
-        Ok(rpc::RevokeReply { last_action_unix_ms, withdrawal: Some(withdrawal) })
+        Ok(api::RevocationResult {
+            member,
+            revoked: !request.undo,
+            last_action_unix_ms,
+            withdrawal: Some(withdrawal),
+        })
     }
 
-    pub async fn list_revoked(
-        &self,
-        _: rpc::ListRevokedRequest,
-    ) -> Result<rpc::ListRevokedReply, Status> {
+    pub fn list_revoked(&self) -> api::RevocationList {
         let revoked = self.read(|state| state.enrolment.revoked.iter().map(view).collect());
-        Ok(rpc::ListRevokedReply { revoked })
+        api::RevocationList { revoked }
     }
 
     pub async fn distrust_host(
         &self,
-        request: rpc::DistrustHostRequest,
-    ) -> Result<rpc::DistrustHostReply, Status> {
+        name: &str,
+        request: api::DistrustRequest,
+    ) -> Result<api::DistrustResult, Status> {
         let by = self.caller.name.clone();
-        let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } = request;
-        let host = self.host_spelling(&host)?;
+        let api::DistrustRequest { since_unix_ms: since_ms, plan } = request;
+        let host = self.host_spelling(name)?;
         let at_ms = self.leader.member().clock().unix_millis();
         if since_ms > at_ms {
             return Err(Status::invalid_argument(
@@ -80,24 +85,29 @@ impl OperatorService {
         if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {
             return Err(refused(&refusal));
         }
-        if !dry_run {
+        if !plan {
             self.propose(change).await?;
             self.leader.forget_host(&host).await;
             tracing::warn!(host, since_ms, "a host is distrusted");
             self.leader.await_durability().await;
         }
-        Ok(consequences(&state, &host))
+        Ok(api::DistrustResult {
+            plan,
+            host: name.to_owned(),
+            since_unix_ms: since_ms,
+            consequences: consequences(&state, &host),
+        })
     }
 }
 
 /// What the distrust of a host means in this state.
-fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
+fn consequences(state: &State, host: &str) -> api::DistrustConsequences {
     let incident = state.incidents.iter().rfind(|incident| incident.host == host);
     let vms = incident.into_iter().flat_map(|incident| &incident.vms);
     let outdated = state.bases.iter().filter(|(vm, base)| base.domain != state.domain_of(vm));
     let sizes: Vec<u64> =
         outdated.map(|(_, base)| base.binding.disks.iter().map(|disk| disk.size).sum()).collect();
-    rpc::DistrustHostReply {
+    api::DistrustConsequences {
         suspect_points: state.points.values().filter_map(|point| state.incident_of(point)).count()
             as u64,
         vms: vms
@@ -108,8 +118,14 @@ fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
     }
 }
 
-fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
-    let role = match r.role.parse() {
+fn parse(request: &api::RevokeRequest) -> Result<CertificateSelector, Status> {
+    let member = &request.member;
+    let Some((role, name)) = member.split_once('/') else {
+        let why = format!("`member` is `operator/NAME` or `coordinator/NAME`, not {member:?}");
+        return Err(status(&BAD_REQUEST, why));
+    };
+
+    let role = match role.parse() {
         Ok(role @ (Role::Operator | Role::Coordinator | Role::Reader)) => role,
         Ok(Role::Node) => {
             return Err(status(
@@ -126,24 +142,27 @@ fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
         }
         Err(()) => {
             return Err(Status::invalid_argument(format!(
-                "{:?} is not a role: operator or coordinator",
-                r.role
+                "{role:?} is not a role: operator or coordinator"
             )));
         }
     };
-    if !PeerName::is_valid_name(&r.name) {
-        let why = format!("{:?} cannot be the name in a certificate", r.name);
+    if !PeerName::is_valid_name(name) {
+        let why = format!("{name:?} cannot be the name in a certificate");
         return Err(status(&BAD_NAME, why));
     }
-    let key = match r.key.len() {
+
+    let key = hex::decode(request.key.as_deref().unwrap_or_default()).map_err(|error| {
+        status(&BAD_REQUEST, format!("`key` is not a hexadecimal SHA-256: {error}"))
+    })?;
+    let key = match key.len() {
         0 => None,
-        32 => Some(hex::encode(&r.key)),
+        32 => Some(hex::encode(&key)),
         found => {
             let why = format!("a key's SHA-256 has 32 bytes, not {found}");
             return Err(Status::invalid_argument(why));
         }
     };
-    Ok(CertificateSelector { member: member_key(role, &r.name), key })
+    Ok(CertificateSelector { member: member_key(role, name), key })
 }
 
 /// Keeps operators from locking themselves out by accident.
@@ -181,18 +200,15 @@ fn no_member(name: &str, views: &[PeerView]) -> Result<(), Status> {
 }
 
 /// When the member last changed something. Shows the operator whether the name is spelled correctly.
-fn last_action(state: &State, member: &str) -> u64 {
+fn last_action(state: &State, member: &str) -> Option<u64> {
     let mut entries = state.audit.before(u64::MAX);
-    entries.find(|(_, entry)| entry.by == member).map_or(0, |(_, entry)| entry.at_ms)
+    entries.find(|(_, entry)| entry.by == member).map(|(_, entry)| entry.at_ms)
 }
 
-fn view((entry, revoked): (&String, &RevocationRecord)) -> rpc::RevokedCertificate {
-    let (role, name) = revoked.member.split_once('/').unwrap_or(("", &revoked.member));
-    let whole = *entry == revoked.member;
-    rpc::RevokedCertificate {
-        role: role.to_owned(),
-        name: name.to_owned(),
-        key: if whole { Vec::new() } else { hex::decode(entry).unwrap_or_default() },
+fn view((entry, revoked): (&String, &RevocationRecord)) -> api::RevokedCertificate {
+    api::RevokedCertificate {
+        member: revoked.member.clone(),
+        key: (*entry != revoked.member).then(|| entry.clone()),
         at_unix_ms: revoked.at_ms,
         by: revoked.by.clone(),
     }
@@ -204,9 +220,12 @@ mod tests {
 
     use super::*;
 
-    fn request(role: &str, name: &str, key: &[u8]) -> rpc::RevokeRequest {
-        let (role, name, key) = (role.to_owned(), name.to_owned(), key.to_vec());
-        rpc::RevokeRequest { role, name, key, ..rpc::RevokeRequest::default() }
+    fn request(role: &str, name: &str, key: &[u8]) -> api::RevokeRequest {
+        api::RevokeRequest {
+            member: format!("{role}/{name}"),
+            key: (!key.is_empty()).then(|| hex::encode(key)),
+            ..api::RevokeRequest::default()
+        }
     }
 
     #[test]

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use outrider_api::inventory::DiscardedDisks;
+use outrider_api as api;
 use outrider_control::orphans::controller::parse_survey;
 use outrider_control::orphans::unfinished_writes::UnfinishedWrite;
 use outrider_control::orphans::{
     Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, kept_disks, orphans,
 };
+use outrider_control::remedies::settle_deleted;
 use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
@@ -18,17 +19,29 @@ use outrider_state::jobs::Work;
 use tonic::Status;
 
 use crate::api::operator::OperatorService;
+use crate::api::operator::names;
+use crate::api::operator::refusals::named;
 use crate::leader::Leader;
 
 /// How long the other hosts have to say which files their VMs use.
 const FILE_USERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl OperatorService {
+    pub async fn list_orphans(&self, query: api::OrphanQuery) -> Result<api::OrphanList, Status> {
+        let hosts = self.read(|state| match query.host.as_str() {
+            "" => Ok(state.hosts.keys().cloned().collect()),
+            host => names::host(state, host).map(|host| vec![host]),
+        });
+
+        Ok(list(&self.leader, hosts.map_err(named)?).await)
+    }
+
     /// Deletes the files that a failed restore has kept, on every host that has some.
-    pub async fn discard_kept_disks(&self, job: &str) -> Result<DiscardedDisks, Status> {
+    pub async fn discard_kept_disks(&self, job: &str) -> Result<api::DiscardedDisks, Status> {
         // The disks may outlive their job in the state.
         let job: JobId = job.parse().or_else(|_| self.job_id(job))?;
-        let mut discarded = DiscardedDisks { job_id: job.to_string(), ..DiscardedDisks::default() };
+        let mut discarded =
+            api::DiscardedDisks { job_id: job.to_string(), ..api::DiscardedDisks::default() };
 
         let hosts = self.read(|state| state.hosts.keys().cloned().collect::<Vec<_>>());
         let surveys = hosts.iter().map(|host| self.leader.request_survey(host, None));
@@ -150,21 +163,21 @@ fn check_unused(state: &State, job: JobId, folder: &rpc::RestoreFolder) -> Resul
 }
 
 /// Surveys the hosts, all at once.
-pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphansReply {
-    let mut reply = rpc::ListOrphansReply {
+async fn list(leader: &Leader, hosts: Vec<String>) -> api::OrphanList {
+    let mut reply = api::OrphanList {
         orphans: leader.member().replica().read(|state| {
             let left = state.left_by_deleted().into_iter();
             left.filter(|left| left.host.is_none_or(|host| hosts.iter().any(|h| h == host)))
-                .map(|left| deleted(&left))
+                .map(|left| deleted(state, &left))
                 .collect()
         }),
-        looked: Vec::new(),
+        hosts: Vec::new(),
     };
     let looks = hosts
         .into_iter()
         .map(|host| async move { (leader.request_survey(&host, None).await, host) });
     for (found, host) in join_all(looks).await {
-        let mut looked = rpc::Looked { host: host.clone(), ..rpc::Looked::default() };
+        let mut looked = api::OrphanScan { host: host.clone(), ..api::OrphanScan::default() };
         match found {
             Err(error) => looked.failure = error.to_string(),
             Ok(mut survey) => {
@@ -172,7 +185,7 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
                 folders.append(&mut survey.left_files);
                 for folder in folders {
                     let replica = leader.member().replica();
-                    let is_listed = |orphan: &rpc::Orphan| {
+                    let is_listed = |orphan: &api::Orphan| {
                         orphan.id == folder.job_id
                             && orphan.name == folder.folder
                             && orphan.created_unix_ms == folder.written_unix_ms
@@ -209,14 +222,14 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
                 }
             }
         }
-        reply.looked.push(looked);
+        reply.hosts.push(looked);
     }
     reply
 }
 
 /// Each host of a cluster lists the files on the shared volumes.
-fn add_once(orphans: &mut Vec<rpc::Orphan>, orphan: rpc::Orphan) {
-    let is_same = |other: &rpc::Orphan| {
+fn add_once(orphans: &mut Vec<api::Orphan>, orphan: api::Orphan) {
+    let is_same = |other: &api::Orphan| {
         other.vm == orphan.vm && other.what == orphan.what && other.chain == orphan.chain
     };
     if !orphans.iter().any(is_same) {
@@ -224,10 +237,10 @@ fn add_once(orphans: &mut Vec<rpc::Orphan>, orphan: rpc::Orphan) {
     }
 }
 
-fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
-    rpc::Orphan {
+fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> api::Orphan {
+    api::Orphan {
         host: host.to_owned(),
-        vm: Some((&vm.vm).into()),
+        vm: vm.vm.to_string(),
         vm_name: vm.name.clone(),
         what: orphan.what.as_str().to_owned(),
         id: orphan.id,
@@ -237,15 +250,17 @@ fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
         chain: orphan.chain,
         why: orphan.why,
         next: orphan.next,
-        ..rpc::Orphan::default()
+        ..api::Orphan::default()
     }
 }
 
 /// What a VM that no longer exists may have left on its volume. No host can be asked about it.
-fn deleted(left: &OrphanedCheckpoint<'_>) -> rpc::Orphan {
-    rpc::Orphan {
+fn deleted(state: &State, left: &OrphanedCheckpoint<'_>) -> api::Orphan {
+    let api::Advice { text: next, remedies } = settle_deleted(state, left.vm);
+
+    api::Orphan {
         host: left.host.unwrap_or_default().to_owned(),
-        vm: Some(left.vm.into()),
+        vm: left.vm.to_string(),
         vm_name: left.name.to_owned(),
         what: "deleted VM".to_owned(),
         id: left.task.checkpoint.clone(),
@@ -254,7 +269,8 @@ fn deleted(left: &OrphanedCheckpoint<'_>) -> rpc::Orphan {
         created_unix_ms: 0,
         chain: Vec::new(),
         why: left.why(),
-        next: left.next(),
-        ..rpc::Orphan::default()
+        next,
+        remedies,
+        ..api::Orphan::default()
     }
 }

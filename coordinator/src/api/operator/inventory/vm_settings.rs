@@ -2,7 +2,6 @@
 
 use outrider_proto::ids::{DiskId, VmKey};
 use outrider_proto::model::find_disk;
-use outrider_proto::rpc;
 use outrider_state::facts::DiskInfo;
 use outrider_state::{Change, State};
 use tonic::Status;
@@ -12,20 +11,25 @@ use crate::api::operator::refusals::named;
 
 pub(crate) fn exclusion(
     state: &State,
-    r: &rpc::ExcludeDiskRequest,
+    vm_name: &str,
+    disk: &str,
+    is_excluded: bool,
 ) -> Result<(VmKey, Change), Status> {
-    let key = names::vm(state, &r.vm).map_err(named)?;
-    let vm = state.vms.get(&key).ok_or_else(|| named(names::NameError::UnknownVm(r.vm.clone())))?;
+    let key = names::vm(state, vm_name).map_err(named)?;
+    let vm = state
+        .vms
+        .get(&key)
+        .ok_or_else(|| named(names::NameError::UnknownVm(vm_name.to_owned())))?;
     let excluded = state.excluded_disks(&key);
     let has = |disks: &[DiskInfo], disk: &DiskInfo| disks.iter().any(|other| other.id == disk.id);
     // Detached disks are numbered after the others, as `outrider vm disks` lists them.
     let detached = excluded.iter().filter(|disk| !has(&vm.disks, disk));
     let disks: Vec<&DiskInfo> = vm.disks.iter().chain(detached).collect();
-    let at = find_disk(disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str())), &r.disk);
+    let at = find_disk(disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str())), disk);
     let disk = disks[at.map_err(|e| Status::invalid_argument(e.to_string()))?];
     let host = vm.host.as_ref().and_then(|host| state.hosts.get(host));
     let is_real = |disk: &DiskInfo| disk.id.parse::<DiskId>().is_ok_and(|id| !id.0.is_nil());
-    let obstacle = if r.include {
+    let obstacle = if !is_excluded {
         None
     } else if !host.is_some_and(|host| host.capabilities().stable_disk_ids) {
         Some("its host does not report disk ids that are independent of slots; that needs Hyper-V")
@@ -52,20 +56,21 @@ pub(crate) fn exclusion(
             disk.slot, vm.name
         )));
     }
-    Ok((key.clone(), Change::ExcludeDisk { vm: key, disk: disk.clone(), excluded: !r.include }))
+    Ok((key.clone(), Change::ExcludeDisk { vm: key, disk: disk.clone(), excluded: is_excluded }))
 }
 
 pub(crate) fn confirmation(
     state: &State,
-    r: &rpc::ConfirmGuardiansRequest,
+    vm_name: &str,
+    confirmed: bool,
 ) -> Result<(VmKey, Change), Status> {
-    let key = names::vm(state, &r.vm).map_err(named)?;
+    let key = names::vm(state, vm_name).map_err(named)?;
     let report = state.guardians.vms.get(&key).ok_or_else(|| {
         Status::failed_precondition(format!(
-            "no backup of VM {:?} has found a virtual TPM, so its guardians are unknown; back it up first",
-            r.vm
+            "no backup of VM {vm_name:?} has found a virtual TPM, so its guardians are unknown; \
+             back it up first"
         ))
     })?;
     let subject = report.subject(&key);
-    Ok((key, Change::ConfirmGuardians { subject, confirmed: !r.withdraw }))
+    Ok((key, Change::ConfirmGuardians { subject, confirmed }))
 }
