@@ -262,6 +262,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-node",
             "outrider-lab",
             "outrider-harness",
+            "outrider-cli-manage",
         ],
     ),
     (
@@ -276,6 +277,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-lab",
             "outrider-qemulab",
             "outrider-harness",
+            "outrider-settings",
+            "outrider-cli-manage",
         ],
     ),
     (
@@ -286,6 +289,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-setup",
             "outrider-terminal",
             "outrider-client",
+            "outrider-api",
         ],
     ),
     (
@@ -300,7 +304,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "outrider-kubernetes",
-        &["outrider-client", "outrider-process", "outrider-proto", "outrider-setup"],
+        &["outrider-api", "outrider-client", "outrider-process", "outrider-proto", "outrider-setup"],
     ),
     (
         "outrider-reader",

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use outrider_client::{Follow, Operator, has_succeeded};
+use outrider_api as api;
+use outrider_cli_manage::job;
+use outrider_client::{Follow, Operator};
 use outrider_harness::config::{table, text};
 use outrider_harness::fabric::{CSV, FabricFiles, FabricPlan, WAIT_TIMEOUT, storage_name};
 use outrider_harness::process::{Attachment, Process};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
-use outrider_proto::rpc;
+use outrider_settings::policy::PolicyChanges;
 use outrider_terminal::CommandError;
 use toml::toml;
 
@@ -149,9 +151,7 @@ impl BenchFabric {
             let new =
                 CreateVm::new(&name, &host(index), CSV, vec![DiskSource::InPlace(disk.clone())]);
             let vm = lab.create_vm(new).await?;
-            let (guid, role) = (vm.id.to_string(), rpc::VmRole::Primary.into());
-            let key = rpc::VmKey { realm: REALM.into(), guid, role };
-            keys.push(outrider_api::text::vm_key(Some(&key)));
+            keys.push(format!("{REALM}/{}", vm.id));
             vms.push(vm.name);
         }
         if source.is_some() {
@@ -168,7 +168,11 @@ impl BenchFabric {
         configs.discovered(&operator, vms.len()).await?;
         // No guest writes during a backup. By default, jobs wait for each other unless the volume has
         // room for a share of each running one's disks.
-        let policy = rpc::Policy { chunk_size, checkpoint_space: 1 << 20, ..Default::default() };
+        let policy = PolicyChanges {
+            chunk_size: Some(chunk_size),
+            checkpoint_space: Some(1 << 20),
+            ..Default::default()
+        };
         if !keys.is_empty() {
             operator.create_group(GROUP, keys, policy).await?;
         }
@@ -179,10 +183,10 @@ impl BenchFabric {
     pub(super) async fn back_up(
         &mut self,
         count: usize,
-    ) -> Result<(WorkCost, Vec<rpc::JobStats>), CommandError> {
+    ) -> Result<(WorkCost, Vec<api::BackupStats>), CommandError> {
         let request = |vm: &str, group: &str| {
             let (vm, group) = (vm.to_owned(), group.to_owned());
-            self.operator.run_backup(rpc::RunBackupRequest { vm, group, ..Default::default() })
+            self.operator.run_backup(api::BackupRequest { vm, group, ..Default::default() })
         };
         let requests: Vec<_> = match count == self.vms.len() {
             true => vec![request("", GROUP)],
@@ -203,7 +207,7 @@ impl BenchFabric {
         &mut self,
         target: &Path,
         originals: &[PathBuf],
-    ) -> Result<(WorkCost, Vec<rpc::JobStats>), CommandError> {
+    ) -> Result<(WorkCost, Vec<api::BackupStats>), CommandError> {
         let target = self.restore_target.insert(files::temporary_in(target)?).path().to_owned();
         self.restores += 1;
         let names = self.vms[..originals.len()].iter();
@@ -211,10 +215,10 @@ impl BenchFabric {
         files::forget(&self.segments())?;
         let meter = self.meter();
         let requests = self.vms.iter().zip(&names).map(|(vm, name)| {
-            self.operator.restore(rpc::RestoreRequest {
+            self.operator.restore(api::RestoreRequest {
                 vm: vm.clone(),
-                new_name: name.clone(),
-                target_folder: target.join(name).display().to_string(),
+                name: name.clone(),
+                folder: target.join(name).display().to_string(),
                 ..Default::default()
             })
         });
@@ -239,14 +243,12 @@ impl BenchFabric {
     /// Returns the seconds until the last job has ended.
     pub(super) async fn put_back(
         &mut self,
-        options: &rpc::RestoreRequest,
+        start: impl AsyncFn(&Operator, String) -> Result<api::Job, CommandError>,
     ) -> Result<f64, CommandError> {
         files::forget(&self.segments())?;
         let began = Instant::now();
 
-        let requests = self.vms.iter().map(|vm| {
-            self.operator.restore(rpc::RestoreRequest { vm: vm.clone(), ..options.clone() })
-        });
+        let requests = self.vms.iter().map(|vm| start(&self.operator, vm.clone()));
         let jobs = try_join_all(requests).await?;
         self.finish(&jobs).await?;
         Ok(began.elapsed().as_secs_f64())
@@ -302,8 +304,8 @@ impl BenchFabric {
     /// Waits until the jobs have succeeded. Also returns when the data of the last one was safe.
     async fn finish(
         &mut self,
-        jobs: &[rpc::Job],
-    ) -> Result<(Vec<rpc::Job>, Instant), CommandError> {
+        jobs: &[api::Job],
+    ) -> Result<(Vec<api::Job>, Instant), CommandError> {
         let ids: Vec<_> = jobs.iter().map(|job| job.job_id.clone()).collect();
         let (mut safe, mut durable) = (HashSet::new(), Instant::now());
         let watch = self.operator.watch(&ids, |job| {
@@ -316,8 +318,8 @@ impl BenchFabric {
             jobs = watch => jobs?,
             error = first_exit(&mut self.processes) => return Err(error),
         };
-        match jobs.iter().find(|job| !has_succeeded(job)) {
-            Some(failed) => Err(CommandError::of_job(failed)),
+        match jobs.iter().find(|job| !job.has_succeeded()) {
+            Some(failed) => Err(job::failure(failed)),
             None => Ok((jobs, durable)),
         }
     }

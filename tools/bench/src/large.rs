@@ -10,10 +10,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join;
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_lab::{GateSpec, LabControl, MigrationKind, WaitFor};
 use outrider_process::config::ByteSize;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
@@ -123,7 +123,8 @@ async fn disturbed_backup(fabric: &mut BenchFabric, size: u64) -> Result<WorkCos
             if leader != old_leader && leader != 0 {
                 return Ok(Ok(()));
             }
-            operator.transfer_leader(rpc::TransferLeaderRequest { id: 0 }).await?;
+            let request = api::TransferLeaderRequest { id: 0 };
+            operator.call(api::coordinator_calls::transfer_leader(), &request).await?;
             Ok(Err(format!("coordinator {leader} leads")))
         })
         .await?;
@@ -132,7 +133,7 @@ async fn disturbed_backup(fabric: &mut BenchFabric, size: u64) -> Result<WorkCos
         lab.wait(WaitFor::GateBlocked { gate: second_gate }, READ_TIMEOUT).await?;
         lab.migrate(VM, SECOND_HOST, MigrationKind::Live).await?;
         wait_until("the backup follows its VM", WAIT_TIMEOUT, async || {
-            let jobs = operator.jobs(rpc::ListJobsRequest::default()).await?;
+            let jobs = operator.jobs(api::JobQuery::default()).await?;
             let has_moved = jobs.iter().any(|job| job.host == SECOND_HOST);
             Ok(has_moved.then_some(()).ok_or_else(|| format!("{SECOND_HOST} has no job")))
         })

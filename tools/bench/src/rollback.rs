@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_disk::open_disk;
 use outrider_lab::{GuestWrite, LabControl};
-use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -214,18 +215,31 @@ impl Method {
         }
     }
 
-    fn options(self) -> rpc::RestoreRequest {
-        let overwrite = matches!(self, Self::Overwrite | Self::OverwriteWithWayBack);
+    async fn start(self, operator: &Operator, vm: String) -> Result<api::Job, CommandError> {
+        let discard = matches!(self, Self::Rollback | Self::QuickRollback | Self::Overwrite);
 
-        rpc::RestoreRequest {
-            rollback: !overwrite,
-            quick: matches!(self, Self::QuickRollback | Self::QuickRollbackWithWayBack),
-            overwrite,
-            discard: matches!(self, Self::Rollback | Self::QuickRollback | Self::Overwrite),
+        if matches!(self, Self::Overwrite | Self::OverwriteWithWayBack) {
+            let request = api::RestoreRequest {
+                vm,
+                overwrite: true,
+                discard,
+                again: true,
+                power_on: true,
+                ..Default::default()
+            };
+            return Ok(operator.restore(request).await?);
+        }
+
+        let quick = matches!(self, Self::QuickRollback | Self::QuickRollbackWithWayBack);
+        let request = api::RollbackRequest {
+            vm,
+            quick,
+            discard,
             again: true,
             power_on: true,
-            ..rpc::RestoreRequest::default()
-        }
+            ..Default::default()
+        };
+        Ok(operator.call(api::rollback_calls::start(), &request).await?.job)
     }
 }
 
@@ -259,11 +273,11 @@ impl Site {
 
         let lab = Arc::clone(&self.fabric.lab);
         let first_vm = self.fabric.vms[0].clone();
-        let options = method.options();
+        let start = async |operator: &Operator, vm| method.start(operator, vm).await;
         let mut peak_size = size_before;
         let mut downtime = Duration::ZERO;
         let seconds = tokio::select! {
-            seconds = self.fabric.put_back(&options) => seconds?,
+            seconds = self.fabric.put_back(start) => seconds?,
             never = watch_size(&self.volume, &mut peak_size) => match never {},
             never = watch_downtime(&lab, &first_vm, &mut downtime) => match never {},
         };

@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use bytesize::ByteSize;
 use clap::value_parser;
+use outrider_api as api;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -130,7 +130,7 @@ async fn measure(
         ..FabricSettings::SMALLEST
     };
     let mut fabric = BenchFabric::start(dir, &volume, &disks, settings).await?;
-    let mut record = |work, (cost, jobs): (WorkCost, Vec<rpc::JobStats>)| {
+    let mut record = |work, (cost, jobs): (WorkCost, Vec<api::BackupStats>)| {
         let read_bytes = (work != RESTORE).then(|| jobs.iter().map(|job| job.read_bytes).sum());
         rows.push(ScaleRow { fleet, work, jobs: jobs.len(), read_bytes, cost });
     };

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_client::standbys::result_of;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_harness::fabric::wait_until;
 use outrider_lab::{GuestWrite, HoldSpec, WaitFor, When};
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_proto::rpc::StandbyOperation;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -57,14 +58,10 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     fabric.back_up(1).await?;
     let restore_seconds = fabric.restore(volume.path(), &disks).await?.0.seconds;
 
-    let policy =
-        rpc::StandbyPolicy { hosts: vec!["host-2".into()], ..rpc::StandbyPolicy::default() };
-    fabric
-        .operator
-        .set_standby_policy(rpc::GroupStandbyPolicy { group: GROUP.into(), policy: Some(policy) })
-        .await?;
+    let policy = api::StandbyPolicy { hosts: vec!["host-2".into()], ..Default::default() };
+    fabric.operator.call(api::standby_calls::enable().of(GROUP), &policy).await?;
     wait_until("the standby is built", TIMEOUT, async || {
-        let all = fabric.operator.standbys("").await?.standbys;
+        let all = fabric.operator.standbys().await?.standbys;
         Ok(all
             .iter()
             .find_map(|it| it.last_update.as_ref())
@@ -74,10 +71,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     })
     .await?;
     // So that the update begins only when storage is out of the cache, as it was for the restore.
-    fabric
-        .operator
-        .set_standby_policy(rpc::GroupStandbyPolicy { group: GROUP.into(), policy: None })
-        .await?;
+    fabric.operator.call(api::standby_calls::disable().of(GROUP), &()).await?;
     for mib in (0..data_mib).step_by(100) {
         fabric.lab.guest_write(GuestWrite::at("vm", 0, mib * MIB, MIB, mib)).await?;
     }
@@ -149,10 +143,10 @@ async fn fail_back(
     };
     let (seconds, ()) = tokio::try_join!(operate(fabric, StandbyOperation::Failback), writes)?;
     files::compare(original, &standby.disks[0].chain[0])?;
-    let all = fabric.operator.standbys("").await?.standbys;
+    let all = fabric.operator.standbys().await?.standbys;
     let result = all.into_iter().find_map(|it| it.last_operation).unwrap_or_default();
     let downtime = result.stopped_unix_ms..result.started_unix_ms;
-    let jobs = fabric.operator.jobs(rpc::ListJobsRequest::default()).await?.into_iter();
+    let jobs = fabric.operator.jobs(api::JobQuery::default()).await?.into_iter();
     let during = jobs.filter(|it| it.kind == "standby" && downtime.contains(&it.created_unix_ms));
     let written = during.filter_map(|it| it.stats).map(|it| it.changed_bytes).sum();
     Ok((seconds, downtime.end.saturating_sub(downtime.start) as f64 / 1000.0, written))
@@ -174,13 +168,14 @@ pub(super) fn create(path: &Path, size: u64, data_mib: u64) -> Result<(), Comman
 
 async fn operate(fabric: &BenchFabric, operation: StandbyOperation) -> Result<f64, CommandError> {
     let id = JobId::random().to_string();
-    let request = rpc::OperateStandbysRequest {
+    let request = api::StandbyRequest {
         id: id.clone(),
-        operation: operation.into(),
-        vms: vec![rpc::WantedStandby { vm: "vm".into(), ..Default::default() }],
+        operation,
+        vms: vec![api::WantedStandby { vm: "vm".into(), ..Default::default() }],
         ..Default::default()
     };
-    let mut standbys = fabric.operator.operate_standbys(request).await?.standbys;
+    let mut standbys =
+        fabric.operator.call(api::standby_calls::operate(), &request).await?.standbys;
     fabric.operator.follow_standbys(&id, &mut standbys, |_, _| ()).await?;
     seconds(
         standbys
@@ -190,10 +185,10 @@ async fn operate(fabric: &BenchFabric, operation: StandbyOperation) -> Result<f6
     )
 }
 
-fn seconds(result: &rpc::StandbyResult) -> Result<f64, CommandError> {
+fn seconds(result: &api::StandbyResult) -> Result<f64, CommandError> {
     match result.failure.as_str() {
         "" => Ok(Duration::from_millis(result.ended_unix_ms.saturating_sub(result.began_unix_ms))
             .as_secs_f64()),
-        failure => Err(CommandError::new(format!("the {} failed {failure}", result.operation()))),
+        failure => Err(CommandError::new(format!("the {} failed {failure}", result.operation))),
     }
 }

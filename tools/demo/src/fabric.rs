@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_client::{Follow, Operator, has_ended, has_succeeded};
+use outrider_api as api;
+use outrider_cli_manage::job;
+use outrider_client::{Follow, Operator};
 use outrider_harness::fabric::{FabricFiles, WAIT_TIMEOUT};
 use outrider_lab::{Comparison, GateSpec, GuestWrite, LabControl, VmState, WaitFor};
-use outrider_proto::rpc;
+use outrider_proto::ids::VmKey;
 use outrider_terminal::CommandError;
 use serde::Deserialize;
 use tokio::process::Command;
@@ -127,12 +129,12 @@ impl LabDemo {
     pub(super) async fn start_backup(
         &self,
         vm: Option<usize>,
-        kind: rpc::BackupKind,
-    ) -> Result<Vec<rpc::Job>, CommandError> {
-        let request = rpc::RunBackupRequest {
+        kind: api::BackupKind,
+    ) -> Result<Vec<api::Job>, CommandError> {
+        let request = api::BackupRequest {
             vm: vm.map(|i| self.key(i)).unwrap_or_default(),
             group: if vm.is_none() { super::GROUP.to_owned() } else { String::new() },
-            kind: kind.into(),
+            kind,
             ..Default::default()
         };
         Ok(self.operator.run_backup(request).await?)
@@ -140,30 +142,21 @@ impl LabDemo {
 
     /// The VM's key, as the coordinators use it.
     pub(super) fn key(&self, vm: usize) -> String {
-        let guid = self.vms[vm].id();
-        let key = rpc::VmKey {
-            realm: super::configs::REALM.into(),
-            guid,
-            role: rpc::VmRole::Primary.into(),
-        };
-        outrider_api::text::vm_key(Some(&key))
+        format!("{}/{}", super::configs::REALM, self.vms[vm].id())
     }
 
     /// Waits for jobs and records their points. Fails unless all jobs succeeded and left their
     /// hosts clean.
     pub(super) async fn finish(
         &mut self,
-        jobs: &[rpc::Job],
-    ) -> Result<Vec<rpc::Job>, CommandError> {
+        jobs: &[api::Job],
+    ) -> Result<Vec<api::Job>, CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
         let timeout = self.timeout_for(self.vms.iter().map(Vm::size).sum());
         let watch = self.operator.watch(&ids, |_| Follow::On);
         let Ok(ended) = tokio::time::timeout(timeout, watch).await else {
-            let now = self
-                .operator
-                .jobs(rpc::ListJobsRequest { limit: 20, ..Default::default() })
-                .await?;
-            let stuck = now.into_iter().filter(|j| ids.contains(&j.job_id) && !has_ended(j));
+            let now = self.operator.jobs(api::JobQuery { limit: 20, ..Default::default() }).await?;
+            let stuck = now.into_iter().filter(|j| ids.contains(&j.job_id) && !j.has_ended());
             let failure =
                 CommandError::new(format!("jobs did not end within {} s", timeout.as_secs()));
             return Err(stuck.fold(failure, |f, j| {
@@ -175,16 +168,16 @@ impl LabDemo {
         };
         let ended = ended?;
         for job in &ended {
-            if !has_succeeded(job) {
-                return Err(CommandError::of_job(job));
+            if !job.has_succeeded() {
+                return Err(job::failure(job));
             }
             if job.kind == "backup" && !(job.data_safe && job.host_clean) {
-                return Err(CommandError::of_job(job).because(format!(
+                return Err(job::failure(job).because(format!(
                     "data safe: {}, host clean: {}",
                     job.data_safe, job.host_clean
                 )));
             }
-            let guid = job.vm.as_ref().and_then(|v| v.guid.parse::<Uuid>().ok());
+            let guid = job.vm.parse::<VmKey>().ok().map(|key| key.guid.0);
             if let Some(vm) = self.vms.iter_mut().find(|v| Some(v.guid) == guid)
                 && job.kind == "backup"
             {
@@ -199,7 +192,7 @@ impl LabDemo {
         &self,
         vm: usize,
         point_id: &str,
-    ) -> Result<rpc::Point, CommandError> {
+    ) -> Result<api::RecoveryPoint, CommandError> {
         let points = self.operator.points(&self.key(vm)).await?;
         points.into_iter().find(|p| p.point_id == point_id).ok_or_else(|| {
             CommandError::new(format!(
@@ -244,7 +237,7 @@ impl LabDemo {
     pub(super) async fn compare(
         &self,
         vm: usize,
-        point: &rpc::Point,
+        point: &api::RecoveryPoint,
         files: &[PathBuf],
     ) -> Result<(), CommandError> {
         let checkpoint: Uuid = point.checkpoint_id.parse()?;
@@ -302,16 +295,16 @@ impl LabDemo {
     }
 
     /// Waits until a reader is blocked at the gate. Fails if the jobs end before that.
-    pub(super) async fn held(&self, gate: u64, jobs: &[rpc::Job]) -> Result<(), CommandError> {
+    pub(super) async fn held(&self, gate: u64, jobs: &[api::Job]) -> Result<(), CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
         tokio::select! {
             held = self.lab.wait(WaitFor::GateBlocked { gate }, WAIT_TIMEOUT) => Ok(held?),
             ended = self.operator.watch(&ids, |_| Follow::On) => {
                 let ended = ended?;
-                let failed = ended.iter().find(|j| !has_succeeded(j));
+                let failed = ended.iter().find(|j| !j.has_succeeded());
                 Err(failed.map_or_else(
                     || CommandError::new("the job ended before it had read as much as the gate allows"),
-                    CommandError::of_job,
+                    job::failure,
                 ))
             }
         }

@@ -33,9 +33,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fabric::LabDemo;
+use outrider_api as api;
 use outrider_process::net::ports::Ready;
 use outrider_process::runtime::signals;
-use outrider_proto::rpc;
 use processes::Processes;
 use progress::Progress;
 use report::{DemoReport, StepResult};
@@ -423,13 +423,13 @@ fn write_environment(demo: &LabDemo) -> Result<PathBuf, CommandError> {
 /// Adds an administrator. Returns the console's address, and how to log in.
 async fn console_login(demo: &LabDemo) -> Result<String, CommandError> {
     let password = outrider_client::new_password();
-    let user = rpc::AddUserRequest {
+    let user = api::NewUser {
         name: "demo".to_owned(),
         role: "admin".to_owned(),
         password: password.clone(),
-        groups: Vec::new(),
+        groups: None,
     };
-    demo.operator.add_user(user).await?;
+    demo.operator.call(api::user_calls::add_user(), &user).await?;
     Ok(format!(
         "https://{} and log in as demo with the password {password}; the browser warns once, since the demo's \
          certificate is its own",

@@ -13,10 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_client::Follow;
 use outrider_harness::fabric::CSV;
 use outrider_lab::{CreateVm, GuestWrite, MigrationKind, VmShape};
-use outrider_proto::rpc;
 use outrider_terminal::CommandError;
 
 use crate::configs::HOSTS;
@@ -73,13 +73,10 @@ pub(super) async fn run(
     history.play(&demo, &names).await?;
     #[cfg(unix)]
     let _database = database::start(&demo).await?;
-    for host in HOSTS.map(str::to_owned) {
-        let limit = rpc::LimitHostRequest {
-            host,
-            backup_limit: Some(HOST_BANDWIDTH),
-            ..Default::default()
-        };
-        demo.operator.limit_host(limit).await?;
+    for host in HOSTS {
+        let limit =
+            api::LimitHostRequest { backup_limit: Some(HOST_BANDWIDTH), ..Default::default() };
+        demo.operator.call(api::host_calls::limit().of(host), &limit).await?;
     }
     progress.line(format!("\nOpen {}.", console_login(&demo).await?));
     progress.line(format!("For commands: . {}", write_environment(&demo)?.display()));
@@ -158,7 +155,6 @@ async fn write(demo: &LabDemo, name: &str, bytes: u64, seed: u64) -> Result<(), 
 
 /// Returns the ids of its jobs.
 async fn start_backup(demo: &LabDemo, name: &str) -> Result<Vec<String>, CommandError> {
-    let kind = rpc::BackupKind::Incremental.into();
-    let request = rpc::RunBackupRequest { vm: name.to_owned(), kind, ..Default::default() };
+    let request = api::BackupRequest { vm: name.to_owned(), ..Default::default() };
     Ok(demo.operator.run_backup(request).await?.into_iter().map(|job| job.job_id).collect())
 }

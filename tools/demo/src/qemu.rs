@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use outrider_client::{Follow, Operator, has_succeeded};
+use outrider_api as api;
+use outrider_cli_manage::job;
+use outrider_client::{Follow, Operator};
 use outrider_harness::config::{table, text};
 use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
-use outrider_proto::rpc;
 use outrider_qemulab::{Cluster, Format, Installation, NewVm, Shape};
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
@@ -159,17 +160,15 @@ async fn start_fabric<'a>(
 impl QemuDemo {
     /// The VM's key, as the coordinators use it.
     fn key(&mut self, vm: &str) -> Result<String, CommandError> {
-        let guid = self.cluster.vm(vm)?.machine.guid.to_string();
-        let role = rpc::VmRole::Primary.into();
-        Ok(outrider_api::text::vm_key(Some(&rpc::VmKey { realm: REALM.into(), guid, role })))
+        Ok(format!("{REALM}/{}", self.cluster.vm(vm)?.machine.guid))
     }
 
     /// Requests a backup of a VM, or of the group.
     async fn start_backup(
         &mut self,
         vm: Option<&str>,
-        kind: rpc::BackupKind,
-    ) -> Result<Vec<rpc::Job>, CommandError> {
+        kind: api::BackupKind,
+    ) -> Result<Vec<api::Job>, CommandError> {
         let names = match vm {
             Some(name) => vec![name.to_owned()],
             None => self.cluster.names(),
@@ -182,13 +181,13 @@ impl QemuDemo {
             let on_disk = self.cluster.vm(&name)?.guest.last_committed();
             self.points.entry(name).or_default().1 = on_disk;
         }
-        let request = rpc::RunBackupRequest { vm, group, kind: kind.into(), ..Default::default() };
+        let request = api::BackupRequest { vm, group, kind, ..Default::default() };
         Ok(self.operator.run_backup(request).await?)
     }
 
     /// Waits for jobs and records their points. Fails unless all jobs succeeded and left their
     /// hosts clean.
-    async fn finish(&mut self, jobs: &[rpc::Job]) -> Result<Vec<rpc::Job>, CommandError> {
+    async fn finish(&mut self, jobs: &[api::Job]) -> Result<Vec<api::Job>, CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
         let watch = self.operator.watch(&ids, |_| Follow::On);
         let ended = tokio::time::timeout(JOB_TIMEOUT, watch).await.map_err(|_| {
@@ -196,8 +195,8 @@ impl QemuDemo {
         })??;
         for job in &ended {
             let clean = job.kind != "backup" || (job.data_safe && job.host_clean);
-            if !has_succeeded(job) || !clean {
-                return Err(CommandError::of_job(job).because(format!(
+            if !job.has_succeeded() || !clean {
+                return Err(job::failure(job).because(format!(
                     "data safe: {}, host clean: {}",
                     job.data_safe, job.host_clean
                 )));
@@ -210,11 +209,9 @@ impl QemuDemo {
     }
 
     /// Waits until a running job has read at least `min_bytes` bytes.
-    async fn has_read(&self, job: &rpc::Job, min_bytes: u64) -> Result<(), CommandError> {
-        let request = rpc::ListJobsRequest { job_id: job.job_id.clone(), ..Default::default() };
+    async fn has_read(&self, job: &api::Job, min_bytes: u64) -> Result<(), CommandError> {
         wait_until("the backup is in its middle", WAIT_TIMEOUT, async || {
-            let now = self.operator.jobs(request.clone()).await?.into_iter().next();
-            let now = now.ok_or_else(|| CommandError::new("the job is not listed"))?;
+            let now = self.operator.job(&job.job_id).await?;
             let read = now.stats.unwrap_or_default().read_bytes;
             Ok(if read >= min_bytes || now.ended_unix_ms != 0 {
                 Ok(())

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::ErrorReport;
 use serde::Serialize;
 
 use super::fabric::LabDemo;
 use super::processes::ProcessStatus;
-use super::steps::{JobFigures, StepFigures, sum};
+use super::steps::{StepFigures, sum};
 use outrider_client::Operator;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::{self, bytes, ratio};
@@ -36,7 +36,7 @@ pub(super) struct VmRow {
     name: String,
     host: String,
     points: usize,
-    total: rpc::JobStats,
+    total: api::BackupStats,
     /// Total time of the VM's jobs in milliseconds, from request to end.
     job_ms: u64,
 }
@@ -68,7 +68,7 @@ impl VmRow {
             name: &self.name,
             host: &self.host,
             points: self.points,
-            stats: JobFigures(*s),
+            stats: *s,
             job_ms: self.job_ms,
             dedup_ratio: ratio(s.chunks_new + s.chunks_known, s.chunks_new),
             compression_ratio: ratio(self.new_plain(), s.sent_bytes),
@@ -111,7 +111,7 @@ struct VmOutput<'a> {
     name: &'a str,
     host: &'a str,
     points: usize,
-    stats: JobFigures,
+    stats: api::BackupStats,
     job_ms: u64,
     dedup_ratio: Option<f64>,
     compression_ratio: Option<f64>,
@@ -142,7 +142,7 @@ pub(super) async fn vm_row(
     host: String,
 ) -> Result<VmRow, CommandError> {
     let points = operator.points(key).await?;
-    let request = rpc::ListJobsRequest { vm: key.to_owned(), limit: 100, ..Default::default() };
+    let request = api::JobQuery { vm: key.to_owned(), limit: 100, ..Default::default() };
     let jobs = operator.jobs(request).await?;
     let job_ms = jobs.iter().map(|j| j.ended_unix_ms.saturating_sub(j.created_unix_ms)).sum();
     let total = sum(points.iter().map(|p| p.stats.as_ref()));
@@ -152,8 +152,8 @@ pub(super) async fn vm_row(
 /// What each storage node reports as stored.
 pub(super) async fn storage_rows(operator: &Operator) -> Result<Vec<StorageRow>, CommandError> {
     let status = operator.status().await?;
-    let row = |n: rpc::StorageNodeStatus| StorageRow {
-        name: n.node.map(|n| n.name).unwrap_or_default(),
+    let row = |n: api::StorageNodeStatus| StorageRow {
+        name: n.name,
         stored_bytes: n.stored_bytes,
         chunks: n.chunks,
     };

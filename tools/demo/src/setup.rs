@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_api as api;
 use outrider_disk::{DiskChain, ReadDisk};
 use outrider_harness::fabric::{CSV, FabricFiles};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
 use outrider_process::io::fs;
 use outrider_process::runtime::blocking;
-use outrider_proto::rpc;
 use tokio::task::JoinSet;
 
 use super::configs::{self, HOSTS, KEPT_CHECKPOINTS};
@@ -19,6 +19,7 @@ use super::processes::Processes;
 use super::progress::Progress;
 use super::user_disks::{self, UserDisk};
 use outrider_client::Operator;
+use outrider_settings::policy::PolicyChanges;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
 
@@ -234,9 +235,9 @@ pub(super) async fn settle(
     configs: &FabricFiles,
     operator: &Operator,
     vms: Vec<String>,
-) -> Result<rpc::StatusReply, CommandError> {
+) -> Result<api::FabricStatus, CommandError> {
     let status = configs.discovered(operator, vms.len()).await?;
-    operator.create_group(super::GROUP, vms, rpc::Policy::default()).await?;
+    operator.create_group(super::GROUP, vms, PolicyChanges::default()).await?;
     Ok(status)
 }
 

@@ -13,10 +13,10 @@ mod storage_killed;
 use std::path::PathBuf;
 
 use futures::future::LocalBoxFuture;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::CommandError;
 pub(super) use restore_to::{RestoreTo, check_target, run as restore_to};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::fabric::LabDemo;
 
@@ -27,19 +27,19 @@ pub(super) enum StepFigures {
     Setup {},
     FirstBackup {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         jobs: usize,
         compared_bytes: u64,
     },
     Incremental {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         written_bytes: u64,
         changed_chunks: u64,
     },
     Migration {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         vm: String,
         from: String,
         to: String,
@@ -51,7 +51,7 @@ pub(super) enum StepFigures {
     },
     LeaderKilled {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         vm: String,
         killed_leader: u64,
         new_leader: u64,
@@ -60,7 +60,7 @@ pub(super) enum StepFigures {
     },
     StorageKilled {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         vm: String,
         killed: String,
         attempts: usize,
@@ -129,8 +129,10 @@ pub(super) const STEPS: &[Step] = &[
 ];
 
 /// Sums the statistics of jobs.
-pub(super) fn sum<'a>(stats: impl Iterator<Item = Option<&'a rpc::JobStats>>) -> rpc::JobStats {
-    let mut total = rpc::JobStats::default();
+pub(super) fn sum<'a>(
+    stats: impl Iterator<Item = Option<&'a api::BackupStats>>,
+) -> api::BackupStats {
+    let mut total = api::BackupStats::default();
     for s in stats.flatten() {
         total.disk_bytes += s.disk_bytes;
         total.changed_bytes += s.changed_bytes;
@@ -150,14 +152,4 @@ pub(super) fn sum<'a>(stats: impl Iterator<Item = Option<&'a rpc::JobStats>>) ->
         total.sampled_chunks += s.sampled_chunks;
     }
     total
-}
-
-/// Statistics of jobs, with the keys that `outrider job show --json` has for them.
-#[derive(Debug)]
-pub(super) struct JobFigures(pub(super) rpc::JobStats);
-
-impl Serialize for JobFigures {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        outrider_api::points::BackupStats::from(&self.0).serialize(serializer)
-    }
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::source::{guest_name, guest_realm};
 use outrider_setup::fabric::FabricDir;
 use outrider_terminal::CommandError;
@@ -209,12 +209,11 @@ impl FabricFiles {
         &self,
         operator: &Operator,
         vms: usize,
-    ) -> Result<rpc::StatusReply, CommandError> {
+    ) -> Result<api::FabricStatus, CommandError> {
         let count = |role| self.members.iter().filter(|member| member.role == role).count();
         wait_until("all storage nodes, hosts and VMs are discovered", WAIT_TIMEOUT, async || {
             let status = operator.status().await?;
-            let nodes = status.storage.iter().filter_map(|storage| storage.node.as_ref());
-            let online = nodes.filter(|node| node.online).count();
+            let online = status.storage.iter().filter(|node| node.online).count();
             let (hosts, found) = (status.hosts_up as usize, status.vms as usize);
             let layout = status.layout.as_ref().is_some_and(|layout| layout.epoch > 0);
             let attached = online == count("storage") && hosts == count("node");

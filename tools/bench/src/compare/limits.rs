@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use outrider_api as api;
 use outrider_disk::block_file::BlockFile;
 use outrider_disk::open_disk;
 use outrider_harness::process::CpuUse;
 use outrider_process::io::buffers::BufferPool;
-use outrider_proto::{rpc, seal};
+use outrider_proto::seal;
 use outrider_terminal::CommandError;
 
 use super::disks::DataSet;
@@ -102,8 +103,8 @@ impl StageCosts {
         })
     }
 
-    pub(super) fn of_backups(&self, jobs: &[rpc::JobStats], replicas: u8) -> WorkLimits {
-        let sum = |field: fn(&rpc::JobStats) -> u64| jobs.iter().map(field).sum::<u64>() as f64;
+    pub(super) fn of_backups(&self, jobs: &[api::BackupStats], replicas: u8) -> WorkLimits {
+        let sum = |field: fn(&api::BackupStats) -> u64| jobs.iter().map(field).sum::<u64>() as f64;
         let read = sum(|job| job.read_bytes);
         let hashed = read - sum(|job| job.zero_bytes);
         let sealed = hashed - sum(|job| job.known_bytes + job.patch_saved_bytes);

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::facts::Facts;
 use futures::future::try_join_all;
-use outrider_api::access::{NewApiToken, user_calls};
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
-use outrider_proto::rpc;
 use outrider_settings::group::GroupSettings;
 use outrider_settings::role::UserRole;
 use outrider_settings::schedule::ScheduleChanges;
@@ -51,19 +50,14 @@ pub(super) async fn measure(
         schedule,
         ..Default::default()
     };
-    operator
-        .change_group(rpc::ChangeGroupRequest {
-            changes: Some(group.into_changes(None)),
-            ..Default::default()
-        })
-        .await?;
-    let token = NewApiToken {
+    operator.call(api::group_calls::create(), &group).await?;
+    let token = api::NewApiToken {
         name: "bench".into(),
         role: UserRole::Viewer,
         valid_days: 1,
         groups: Vec::new(),
     };
-    let created = operator.call(user_calls::create_token(), &token).await?;
+    let created = operator.call(api::user_calls::create_token(), &token).await?;
     let (token, identity) = (created.token.as_str(), operator.identity());
 
     let leader = operator.status().await?.leader_id;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use outrider_api as api;
 use outrider_process::identity::Identity;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -18,6 +18,7 @@ use self::agent::SimulatedAgent;
 use super::storage::ReceiptSigners;
 use super::{Args, Distribution};
 use outrider_client::Operator;
+use outrider_settings::policy::PolicyChanges;
 use outrider_terminal::CommandError;
 
 /// Timeout for events that must happen.
@@ -99,10 +100,10 @@ impl Fleet {
         }
         let vms = self.world.guids.iter().take(count as usize);
         let vms = vms.map(|guid| format!("{REALM}/{guid}")).collect();
-        let policy = rpc::Policy { require_all_disks: true, ..Default::default() };
+        let policy = PolicyChanges { require_all_disks: Some(true), ..Default::default() };
         operator.create_group("bench", vms, policy).await?;
         let began = Instant::now();
-        let run = rpc::RunBackupRequest { group: "bench".into(), ..Default::default() };
+        let run = api::BackupRequest { group: "bench".into(), ..Default::default() };
         operator.run_backup(run).await?;
         let mut times = Distribution::default();
         let mut committed = self.committed.lock().await;
@@ -168,7 +169,7 @@ impl Fleet {
         let mut committed = self.committed.lock().await;
         let vms = self.world.guids.iter().enumerate().cycle();
         for (vm, guid) in vms.take(usize::try_from(length.as_secs().max(1))?) {
-            let run = rpc::RunBackupRequest { vm: format!("{REALM}/{guid}"), ..Default::default() };
+            let run = api::BackupRequest { vm: format!("{REALM}/{guid}"), ..Default::default() };
             operator.run_backup(run).await?;
             let ended = tokio::time::timeout(EVENT_TIMEOUT, committed.recv()).await;
             ended.map_err(|_| {

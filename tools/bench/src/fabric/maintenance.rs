@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use outrider_api as api;
 use outrider_harness::fabric::{SPARE_NODE, wait_until};
 use outrider_harness::process::Attachment;
-use outrider_proto::rpc;
 use outrider_terminal::CommandError;
 
 use super::{BenchFabric, STORAGE_NODE};
@@ -21,16 +21,17 @@ impl BenchFabric {
         let mut seen = HashSet::new();
         let older = points.into_iter().filter(|point| !seen.insert(point.vm_name.clone()));
         let point_ids = older.map(|point| point.point_id).collect();
-        let gc =
-            |run| self.operator.collection(rpc::CollectionRequest { run, ..Default::default() });
-        let before = gc(false).await?.last_unix_ms;
+        let request = api::DeletePointsRequest { point_ids, ..Default::default() };
+
+        let gc_status = || self.operator.call(api::storage_calls::gc_status(), &());
+        let before = gc_status().await?.last_unix_ms;
         let meter = self.meter();
-        self.operator.delete_points(rpc::PointsRequest { point_ids, ..Default::default() }).await?;
+        self.operator.call(api::point_calls::delete(), &request).await?;
         wait_until("the space of deleted points is free", GC_TIMEOUT, async || {
-            let now = gc(false).await?;
+            let now = gc_status().await?;
             let is_settled = now.deleted_points == 0 && now.state == "idle";
             if is_settled && now.next_unix_ms != 0 {
-                gc(true).await?;
+                self.operator.call(api::storage_calls::run_gc(), &api::Empty {}).await?;
             } else if is_settled && now.last_unix_ms != before {
                 return Ok(Ok(()));
             }

@@ -3,10 +3,9 @@
 
 use std::ffi::OsStr;
 
-use outrider_client::has_ended;
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_lab::{Fault, FaultKind};
-use outrider_proto::rpc;
 use outrider_proto::time::{DAY_MS, HOUR_MS};
 use outrider_terminal::{CommandError, output};
 
@@ -126,10 +125,9 @@ async fn finish_night(demo: &LabDemo, since_ms: u64) -> Result<(), CommandError>
             let has_failed = vm.name == FAILING_VM && vm.condition == "failing";
             vm.paused_by.is_empty() && !has_failed && vm.last_point_unix_ms < since_ms
         });
-        let request = rpc::ListJobsRequest { limit: 20, ..Default::default() };
+        let request = api::JobQuery { limit: 20, kind: "backup".to_owned(), ..Default::default() };
         let jobs = demo.operator.jobs(request).await?;
-        let busy =
-            jobs.iter().find(|job| job.kind == "backup" && !has_ended(job)).map(|job| &job.vm_name);
+        let busy = jobs.iter().find(|job| !job.has_ended()).map(|job| &job.vm_name);
         tokio::time::sleep(std::time::Duration::from_millis(250)).await;
         Ok(due
             .map(|vm| &vm.name)

@@ -3,14 +3,15 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::LocalBoxFuture;
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, coordinator_name, wait_until};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::ids::VmKey;
 use outrider_qemulab::{Disk, Machine, Shape, image};
 use serde::Serialize;
 
 use super::{BACKGROUND_WRITE_RATE, MIB, QemuDemo};
 use crate::configs::HOSTS;
-use crate::steps::{JobFigures, sum};
+use crate::steps::sum;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
 
@@ -20,16 +21,16 @@ use outrider_terminal::output::bytes;
 pub(crate) enum QemuFigures {
     FirstBackup {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
     },
     Incremental {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         written_bytes: u64,
     },
     Migration {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         vm: String,
         from: String,
         to: String,
@@ -41,13 +42,13 @@ pub(crate) enum QemuFigures {
     },
     LeaderKilled {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         killed_leader: u64,
         new_leader: u64,
     },
     HostKilled {
         #[serde(flatten)]
-        stats: JobFigures,
+        stats: api::BackupStats,
         host: String,
         to: String,
         reasons: String,
@@ -109,7 +110,7 @@ pub(super) const STEPS: &[Step] = &[
 ];
 
 async fn first_backup(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
-    let jobs = demo.start_backup(None, BackupKind::Full).await?;
+    let jobs = demo.start_backup(None, api::BackupKind::Full).await?;
     let jobs = demo.finish(&jobs).await?;
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
     demo.progress.note(format!(
@@ -118,7 +119,7 @@ async fn first_backup(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> 
         bytes(total.read_bytes),
         bytes(total.sent_bytes)
     ));
-    Ok(QemuFigures::FirstBackup { stats: JobFigures(total) })
+    Ok(QemuFigures::FirstBackup { stats: total })
 }
 
 async fn incremental(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
@@ -128,14 +129,13 @@ async fn incremental(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
         written += guest.write(demo.seed.wrapping_add(salt), 2 * MIB).await?;
         guest.write_at(demo.seed.wrapping_add(salt), BACKGROUND_WRITE_RATE).await?;
     }
-    let jobs = demo.start_backup(None, BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(None, api::BackupKind::Incremental).await?;
     let jobs = demo.finish(&jobs).await?;
     for job in &jobs {
-        if job.backup_kind() != BackupKind::Incremental {
+        if job.backup_kind != "incremental" {
             return Err(CommandError::new(format!(
                 "the second point of {:?} must be an incremental one and is {:?}",
-                job.vm_name,
-                job.backup_kind()
+                job.vm_name, job.backup_kind
             )));
         }
     }
@@ -153,7 +153,7 @@ async fn incremental(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
             bytes(total.disk_bytes)
         )));
     }
-    Ok(QemuFigures::Incremental { stats: JobFigures(total), written_bytes: written })
+    Ok(QemuFigures::Incremental { stats: total, written_bytes: written })
 }
 
 async fn migrate(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
@@ -163,7 +163,7 @@ async fn migrate(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
     guest.write_at(demo.seed.wrapping_add(20), BACKGROUND_WRITE_RATE).await?;
     let from = demo.cluster.vm(name)?.host.clone();
     let to = other(&from);
-    let jobs = demo.start_backup(Some(name), BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(name), api::BackupKind::Incremental).await?;
     demo.has_read(&jobs[0], 8 * MIB).await?;
     let moved = demo.cluster.migrate(name, to).await?;
     demo.progress.note(format!(
@@ -191,7 +191,7 @@ async fn migrate(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
     let after = demo.cluster.vm(name)?.guest.last_committed();
     demo.cluster.vm(name)?.guest.commits_beyond(after).await?;
     Ok(QemuFigures::Migration {
-        stats: JobFigures(stats),
+        stats,
         vm: name.to_owned(),
         from,
         to: to.to_owned(),
@@ -208,7 +208,7 @@ async fn leader_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError>
     let guest = &mut demo.cluster.vm(name)?.guest;
     guest.write(demo.seed.wrapping_add(30), 24 * MIB).await?;
     guest.write_at(demo.seed.wrapping_add(30), BACKGROUND_WRITE_RATE).await?;
-    let jobs = demo.start_backup(Some(name), BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(name), api::BackupKind::Incremental).await?;
     demo.has_read(&jobs[0], 4 * MIB).await?;
     let old = demo.operator.status().await?.leader_id;
     let pid = demo.processes.kill(&coordinator_name(old)).await?;
@@ -223,7 +223,7 @@ async fn leader_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError>
     demo.processes.restart(&coordinator_name(old)).await?;
     demo.progress.note(format!("coordinator {new} has taken over; the backup has completed"));
     Ok(QemuFigures::LeaderKilled {
-        stats: JobFigures(job.stats.unwrap_or_default()),
+        stats: job.stats.unwrap_or_default(),
         killed_leader: old,
         new_leader: new,
     })
@@ -264,7 +264,7 @@ async fn host_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
         Ok(if now == to { Ok(()) } else { Err(format!("it is on {now:?}")) })
     })
     .await?;
-    let jobs = demo.start_backup(Some(name), BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(name), api::BackupKind::Incremental).await?;
     let job = demo.finish(&jobs).await?.remove(0);
     let key = demo.key(name)?;
     let points = demo.operator.points(&key).await?;
@@ -273,7 +273,7 @@ async fn host_killed(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
     demo.progress.note(format!("its next backup reports: {reasons}"));
     demo.processes.restart(&format!("node-{host}")).await?;
     Ok(QemuFigures::HostKilled {
-        stats: JobFigures(job.stats.unwrap_or_default()),
+        stats: job.stats.unwrap_or_default(),
         host,
         to: to.to_owned(),
         reasons,
@@ -291,19 +291,19 @@ async fn restore(demo: &mut QemuDemo) -> Result<QemuFigures, CommandError> {
     let from = demo.cluster.vm(name)?.host.clone();
     let to = HOSTS.iter().rev().find(|h| **h != from).copied().unwrap_or(HOSTS[0]);
     let new_name = format!("{name}-restored");
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id,
         to_host: to.into(),
-        new_name: new_name.clone(),
+        name: new_name.clone(),
         power_on: true,
         ..Default::default()
     };
     let job = demo.operator.restore(request).await?;
     let job = demo.finish(&[job]).await?.remove(0);
-    let guid = job.restored_vm.as_ref().map(|v| v.guid.clone()).unwrap_or_default();
+    let guid = job.restored_vm.parse::<VmKey>()?.guid.0;
     let machine = Machine {
         name: new_name.clone(),
-        guid: guid.parse()?,
+        guid,
         disks: Vec::<Disk>::new(),
         shape: Shape::Blockdev,
         agent: false,

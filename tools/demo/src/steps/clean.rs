@@ -58,7 +58,7 @@ async fn problems(demo: &LabDemo) -> Result<Vec<String>, CommandError> {
         }
         let bound = known
             .iter()
-            .find(|k| k.key.as_ref().is_some_and(|k| k.guid.eq_ignore_ascii_case(&vm.id())))
+            .find(|listed| listed.key().is_some_and(|key| key.guid.0 == vm.guid))
             .map(|k| k.bound_reference_point.to_lowercase())
             .unwrap_or_default();
         let exists = state.reference_points.iter().any(|r| bound.contains(&r.id.to_string()));

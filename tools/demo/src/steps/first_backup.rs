@@ -1,14 +1,13 @@
 //! first-backup: reads all allocated data of every VM, and creates one recovery point of each.
 
-use outrider_proto::rpc;
-
-use super::{JobFigures, StepFigures, sum};
+use super::{StepFigures, sum};
 use crate::fabric::LabDemo;
+use outrider_api as api;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::{bytes, ratio};
 
 pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {
-    let jobs = demo.start_backup(None, rpc::BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(None, api::BackupKind::Incremental).await?;
     if jobs.len() != demo.vms.len() {
         return Err(CommandError::new(format!(
             "the group has {} VMs, but {} jobs were started",
@@ -20,11 +19,10 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     for vm in 0..demo.vms.len() {
         let point_id = demo.vms[vm].points.last().cloned().unwrap_or_default();
         let point = demo.point(vm, &point_id).await?;
-        if point.kind() != rpc::BackupKind::Full {
+        if point.kind != "full" {
             return Err(CommandError::new(format!(
                 "the first point of {:?} must be a full one and is {:?}",
-                demo.vms[vm].name,
-                point.kind()
+                demo.vms[vm].name, point.kind
             )));
         }
         let s = point.stats.unwrap_or_default();
@@ -49,9 +47,5 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
         ratio(total.read_bytes, total.sent_bytes),
         demo.vms[smallest].name
     ));
-    Ok(StepFigures::FirstBackup {
-        stats: JobFigures(total),
-        jobs: jobs.len(),
-        compared_bytes: compared,
-    })
+    Ok(StepFigures::FirstBackup { stats: total, jobs: jobs.len(), compared_bytes: compared })
 }

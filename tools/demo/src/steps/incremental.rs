@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
 use outrider_disk::{RawDisk, ReadDisk};
 use outrider_process::runtime::blocking;
-use outrider_proto::rpc;
 
-use super::{JobFigures, StepFigures, sum};
+use super::{StepFigures, sum};
 use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
@@ -25,18 +25,17 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     for vm in 0..demo.vms.len() {
         written += demo.guest_writes(vm, WRITTEN_BYTES, false, 1 + vm as u64).await?;
     }
-    let jobs = demo.start_backup(None, rpc::BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(None, api::BackupKind::Incremental).await?;
     let jobs = demo.finish(&jobs).await?;
     let mut changed = 0;
     let mut disks = 0;
     for vm in 0..demo.vms.len() {
         let point_id = demo.vms[vm].points.last().cloned().unwrap_or_default();
         let point = demo.point(vm, &point_id).await?;
-        if point.kind() != rpc::BackupKind::Incremental {
+        if point.kind != "incremental" {
             return Err(CommandError::new(format!(
                 "the second point of {:?} must be an incremental one and is {:?}",
-                demo.vms[vm].name,
-                point.kind()
+                demo.vms[vm].name, point.kind
             ))
             .because(point.reasons.join("; ")));
         }
@@ -58,11 +57,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
             bytes(total.sent_bytes)
         )));
     }
-    Ok(StepFigures::Incremental {
-        stats: JobFigures(total),
-        written_bytes: written,
-        changed_chunks: changed,
-    })
+    Ok(StepFigures::Incremental { stats: total, written_bytes: written, changed_chunks: changed })
 }
 
 /// Number of chunks that differ between the last two checkpoints of a VM, according to the lab's

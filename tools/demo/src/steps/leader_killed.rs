@@ -1,9 +1,9 @@
 //! leader-killed: kills the leading coordinator; the others and the running job continue.
 
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, coordinator_name, wait_until};
-use outrider_proto::rpc;
 
-use super::{JobFigures, StepFigures};
+use super::StepFigures;
 use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
 use outrider_terminal::output::bytes;
@@ -15,7 +15,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let name = demo.vms[vm].name.clone();
     let written = demo.guest_writes(vm, WRITTEN_BYTES, true, 200).await?;
     let gate = demo.gate(vm, written / 2).await?;
-    let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(vm), api::BackupKind::Incremental).await?;
     demo.held(gate, &jobs).await?;
 
     let old = demo.operator.status().await?.leader_id;
@@ -56,7 +56,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     .await?;
     demo.progress.note(format!("coordinator {old} was started again and has rejoined"));
     Ok(StepFigures::LeaderKilled {
-        stats: JobFigures(jobs[0].stats.unwrap_or_default()),
+        stats: jobs[0].stats.unwrap_or_default(),
         vm: name,
         killed_leader: old,
         new_leader: new,

@@ -1,11 +1,11 @@
 //! migrate-mid-backup: the lab blocks a backup halfway, the VM migrates with its checkpoint, and
 //! the new host finishes the backup.
 
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, wait_until};
 use outrider_lab::{MigrationKind, WaitFor};
-use outrider_proto::rpc;
 
-use super::{JobFigures, StepFigures};
+use super::StepFigures;
 use crate::configs::HOSTS;
 use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
@@ -30,7 +30,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let counted_before = demo.bytes_read(vm).await?;
 
     let gate = demo.gate(vm, written / 2).await?;
-    let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(vm), api::BackupKind::Incremental).await?;
     demo.held(gate, &jobs).await?;
     demo.progress
         .note(format!("{name} wrote {}; its backup on {from} is paused halfway", bytes(written)));
@@ -51,13 +51,9 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     // more before that.
     let job_id = jobs[0].job_id.clone();
     let taken = wait_until("the new host has the job", WAIT_TIMEOUT, async || {
-        let request = rpc::ListJobsRequest { job_id: job_id.clone(), ..Default::default() };
-        let job = demo.operator.jobs(request).await?.into_iter().find(|j| j.job_id == job_id);
-        Ok(match job {
-            Some(job) if job.host == to => Ok(()),
-            Some(job) => Err(format!("the job is {} on {:?}: {}", job.state, job.host, job.reason)),
-            None => Err("the job is not listed".to_owned()),
-        })
+        let job = demo.operator.job(&job_id).await?;
+        let place = || format!("the job is {} on {:?}: {}", job.state, job.host, job.reason);
+        Ok((job.host == to).then_some(()).ok_or_else(place))
     })
     .await;
     demo.lab.release_gate(gate).await?;
@@ -103,7 +99,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let compared = demo.verify(vm, &job.point_id).await?;
     demo.progress.note("the recovery point was read back, and is identical to the checkpoint");
     Ok(StepFigures::Migration {
-        stats: JobFigures(stats),
+        stats,
         vm: name,
         from,
         to: to.to_owned(),

@@ -1,8 +1,8 @@
 //! restore: restores a VM to another host under another name, and compares every byte with the
 //! checkpoint.
 
-use outrider_proto::rpc;
-use uuid::Uuid;
+use outrider_api as api;
+use outrider_proto::ids::VmKey;
 
 use super::StepFigures;
 use crate::configs::HOSTS;
@@ -18,19 +18,19 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let from = demo.lab_vm(vm).await?.host;
     let to = HOSTS.iter().rev().find(|h| **h != from).copied().unwrap_or(HOSTS[0]);
     let new_name = format!("{name} (restored)");
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id,
         to_host: to.into(),
-        new_name: new_name.clone(),
+        name: new_name.clone(),
         power_on: true,
         ..Default::default()
     };
     let job = demo.operator.restore(request).await?;
     let jobs = demo.finish(&[job]).await?;
-    let guid = jobs[0].restored_vm.as_ref().map(|v| v.guid.clone()).unwrap_or_default();
-    let guid: Uuid = guid.parse().map_err(|_| {
+    let reported = &jobs[0].restored_vm;
+    let VmKey { guid, .. } = reported.parse().map_err(|_| {
         CommandError::new(format!(
-            "the restore does not report the VM that it created (it reports {guid:?})"
+            "the restore does not report the VM that it created (it reports {reported:?})"
         ))
     })?;
     let restored = demo.lab.vm(&guid.to_string()).await?;

@@ -1,10 +1,10 @@
 //! storage-killed: kills a storage node during a job. The data is safe on the other nodes, and the
 //! node catches up.
 
+use outrider_api as api;
 use outrider_harness::fabric::{WAIT_TIMEOUT, storage_name, wait_until};
-use outrider_proto::rpc;
 
-use super::{JobFigures, StepFigures};
+use super::StepFigures;
 use crate::configs::STORAGE;
 use crate::fabric::LabDemo;
 use outrider_terminal::CommandError;
@@ -16,7 +16,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     let name = demo.vms[vm].name.clone();
     let written = demo.guest_writes(vm, WRITTEN_BYTES, true, 300).await?;
     let gate = demo.gate(vm, written / 2).await?;
-    let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
+    let jobs = demo.start_backup(Some(vm), api::BackupKind::Incremental).await?;
     demo.held(gate, &jobs).await?;
 
     let node = STORAGE[1];
@@ -32,11 +32,10 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     demo.processes.restart(&storage_name(node)).await?;
     wait_until("the storage node has caught up", WAIT_TIMEOUT, async || {
         let s = demo.operator.status().await?;
-        let find = |n: &&rpc::StorageNodeStatus| n.node.as_ref().is_some_and(|n| n.name == node);
-        let Some(now) = s.storage.iter().find(find) else {
+        let Some(now) = s.storage.iter().find(|listed| listed.name == node) else {
             return Ok(Err("it is not listed".into()));
         };
-        let online = now.node.as_ref().is_some_and(|n| n.online && n.incarnation > before);
+        let online = now.online && now.incarnation > before;
         Ok(
             if online
                 && now.catching_up_ids == 0
@@ -52,7 +51,7 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
     .await?;
     demo.progress.note(format!("{node} was started again and has caught up"));
     Ok(StepFigures::StorageKilled {
-        stats: JobFigures(jobs[0].stats.unwrap_or_default()),
+        stats: jobs[0].stats.unwrap_or_default(),
         vm: name,
         killed: node.to_owned(),
         attempts: jobs[0].attempts.len(),
@@ -62,6 +61,6 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
 
 async fn incarnation(demo: &LabDemo, node: &str) -> Result<u64, CommandError> {
     let status = demo.operator.status().await?;
-    let nodes = status.storage.into_iter().filter_map(|n| n.node);
+    let nodes = status.storage.into_iter();
     Ok(nodes.filter(|n| n.name == node).map(|n| n.incarnation).max().unwrap_or(0))
 }
