@@ -377,7 +377,7 @@ fn access(
 }
 
 /// The fabric from which a target pulls.
-pub fn pull_source(settings: &TargetSettings) -> Option<rpc::PullSource> {
+fn pull_source(settings: &TargetSettings) -> Option<rpc::PullSource> {
     settings.pulls().then(|| rpc::PullSource {
         coordinators: settings.pull_from.clone(),
         identity_dir: settings.pull_identity.clone(),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use outrider_proto::rpc::Standby;
+use outrider_api as api;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -29,7 +29,7 @@ impl StandbyGauges {
         );
     }
 
-    pub(crate) fn update(&self, standbys: &[Standby]) {
+    pub(crate) fn update(&self, standbys: &[api::Standby]) {
         self.states.clear();
         self.lag.clear();
         for standby in standbys {

@@ -2,54 +2,50 @@
 
 use std::collections::BTreeMap;
 
-use outrider_proto::rpc;
+use outrider_proto::rpc::{self, StandbyOperation};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
-use crate::restores::switches;
 use crate::view::view;
 
 calls! {
-    standbys::standby_calls;
+    standby_calls;
 
     /// the standby VMs, and their policies
-    list: GET "/standbys" () -> StandbyList, Viewer, unscoped, grpc(&["Standbys.ListStandbys"]);
+    list: GET "/standbys" () -> StandbyList, Viewer, unscoped;
+    /// the standby of a VM
+    show: GET "/vms/{vm}/standby" () -> Standby, Viewer, unscoped;
     /// begin a test, a failover, a failback or another operation
     operate: POST "/standbys/operations" (StandbyRequest) -> StandbyList, RestoreOperator, unscoped,
-        grpc(&["Standbys.OperateStandbys"]),
         example(r#"{"operation": "test", "group": "nightly"}"#);
     /// what an operation would do; changes nothing
     plan: POST "/standbys/plan" (StandbyRequest) -> StandbyPlans, RestoreOperator, unscoped,
-        unaudited, example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
+        unaudited, idempotent, example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
     /// set the standby policy of a group
-    enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin,
-        grpc(&["Standbys.SetStandbyPolicy"]),
+    enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin, idempotent,
         example(r#"{"hosts": ["dr1"], "switches": {"*": "DR"}}"#);
     /// remove it; the standbys stay
-    disable: DELETE "/groups/{group}/standby" () -> StandbyList, Admin,
-        grpc(&["Standbys.SetStandbyPolicy"]);
+    disable: DELETE "/groups/{group}/standby" () -> StandbyList, Admin, idempotent;
 }
 
-view! {
-    StandbyList from |list: rpc::StandbyList| {
-        standbys: Vec<Standby>,
-        policies: Vec<GroupStandbyPolicy>,
-        /// The VMs that a partial operation has left out.
-        skipped: Vec<SkippedStandby>,
-        /// The workloads to which the policy of their group gives no standby.
-        uncovered: Vec<SkippedStandby>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StandbyList {
+    pub standbys: Vec<Standby>,
+    pub policies: Vec<GroupStandbyPolicy>,
+    /// The VMs that a partial operation has left out.
+    pub skipped: Vec<SkippedStandby>,
+    /// The workloads to which the policy of their group gives no standby.
+    pub uncovered: Vec<SkippedStandby>,
 }
 
-view! {
-    SkippedStandby from |skipped: rpc::SkippedStandby| {
-        name: String,
-        reason: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct SkippedStandby {
+    pub name: String,
+    pub reason: String,
 }
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StandbyPlans {
     /// In the order in which the VMs start.
     pub plans: Vec<StandbyPlan>,
@@ -57,15 +53,19 @@ pub struct StandbyPlans {
     pub is_blocked: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StandbyPlan {
     pub name: String,
     /// Whether no item is an obstacle.
     pub is_possible: bool,
     pub items: Vec<StandbyPlanItem>,
+    /// The key of the request that settles its obstacle, such as `accept_loss` or `point_id`.
+    /// Obstacles that hosts report have none.
+    #[serde(default)]
+    pub option: Option<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StandbyPlanItem {
     /// `host`, `point`, `data`, `downtime`, `steps`, `disk`, `network`, `replace`, `keep`,
     /// `warning` or `obstacle`.
@@ -80,66 +80,70 @@ impl StandbyPlan {
         items.sort_by_key(|it| last.iter().position(|kind| *kind == it.kind));
         let is_possible = items.iter().all(|it| it.kind != rpc::PlanItem::OBSTACLE);
         let items = items.into_iter().map(|it| StandbyPlanItem { kind: it.kind, text: it.text });
-        Self { name, is_possible, items: items.collect() }
+        Self { name, is_possible, items: items.collect(), option: None }
     }
 }
 
-view! {
-    Standby from |standby: rpc::Standby| {
-        /// Key of the original.
-        vm: String,
-        name: String,
-        group: String,
-        host: String,
-        /// `empty`, `ready`, `verifying`, `unreachable`, `failed-over` or `permanent`; with a problem also `lagging`,
-        /// `held`, `same-host`, `misplaced`, `orphaned`, `changed`, `broken`,
-        /// `detached`, `test-failed`, `start-failed`, `interrupted` or `split-brain`.
-        state: String,
-        problem: String,
-        remedy: String,
-        /// The recovery point that it holds, or has started from.
-        point_id: String,
-        taken_unix_ms: u64,
-        /// How long it has lacked a newer point.
-        lag_ms: u64,
-        /// Disks of the original that the point does not hold.
-        missing_disks: u32,
-        /// Key of the VM that has taken over.
-        active_vm: Option<String> = standby.active_vm.as_ref().map(|vm| crate::text::vm_key(Some(vm))),
-        failed_over_unix_ms: u64,
-        progress: Option<StandbyProgress>,
-        last_update: Option<StandbyResult>,
-        last_test: Option<StandbyResult>,
-        /// The last failover, failback, undo, commit or removal.
-        last_operation: Option<StandbyResult>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Standby {
+    /// Key of the original.
+    pub vm: String,
+    pub name: String,
+    pub group: String,
+    pub host: String,
+    /// `empty`, `ready`, `verifying`, `unreachable`, `failed-over` or `permanent`; with a problem also `lagging`,
+    /// `held`, `same-host`, `misplaced`, `orphaned`, `changed`, `broken`,
+    /// `detached`, `test-failed`, `start-failed`, `interrupted` or `split-brain`.
+    pub state: String,
+    pub problem: String,
+    pub remedy: String,
+    /// The actions that `remedy` proposes.
+    #[serde(default)]
+    pub remedies: Vec<crate::Remedy>,
+    /// The recovery point that it holds, or has started from.
+    pub point_id: String,
+    pub taken_unix_ms: u64,
+    /// How long it has lacked a newer point.
+    pub lag_ms: u64,
+    /// Disks of the original that the point does not hold.
+    pub missing_disks: u32,
+    /// Key of the VM that has taken over.
+    pub active_vm: Option<String>,
+    pub failed_over_unix_ms: u64,
+    pub progress: Option<StandbyProgress>,
+    pub last_update: Option<StandbyResult>,
+    pub last_test: Option<StandbyResult>,
+    /// The last failover, failback, undo, commit or removal.
+    pub last_operation: Option<StandbyResult>,
 }
 
-view! {
-    StandbyProgress from |progress: rpc::StandbyProgress| {
-        id: String,
-        operation: String = progress.operation().name(),
-        step: String,
-        job_id: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StandbyProgress {
+    pub id: String,
+    #[serde(with = "operation_name")]
+    #[schema(value_type = String)]
+    pub operation: StandbyOperation,
+    pub step: String,
+    pub job_id: String,
 }
 
-view! {
-    StandbyResult from |result: rpc::StandbyResult| {
-        id: String,
-        operation: String = result.operation().name(),
-        began_unix_ms: u64,
-        ended_unix_ms: u64,
-        /// When the shutdown of the running side began; 0: there was none.
-        stopped_unix_ms: u64,
-        /// When a side had started; 0: none has.
-        started_unix_ms: u64,
-        /// Empty after a success.
-        failure: String,
-        summary: String,
-        warnings: Vec<String>,
-        job_id: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StandbyResult {
+    pub id: String,
+    #[serde(with = "operation_name")]
+    #[schema(value_type = String)]
+    pub operation: StandbyOperation,
+    pub began_unix_ms: u64,
+    pub ended_unix_ms: u64,
+    /// When the shutdown of the running side began; 0: there was none.
+    pub stopped_unix_ms: u64,
+    /// When a side had started; 0: none has.
+    pub started_unix_ms: u64,
+    /// Empty after a success.
+    pub failure: String,
+    pub summary: String,
+    pub warnings: Vec<String>,
+    pub job_id: String,
 }
 
 view! {
@@ -162,14 +166,13 @@ view! {
     }
 }
 
-view! {
-    GroupStandbyPolicy from |of_group: rpc::GroupStandbyPolicy| {
-        group: String,
-        policy: StandbyPolicy = of_group.policy.clone().unwrap_or_default().into(),
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GroupStandbyPolicy {
+    pub group: String,
+    pub policy: StandbyPolicy,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct StandbyPolicy {
     /// The standbys are spread over these.
@@ -211,7 +214,7 @@ impl From<StandbyPolicy> for rpc::StandbyPolicy {
     fn from(policy: StandbyPolicy) -> Self {
         let StandbyPolicy {
             hosts,
-            switches: networks,
+            switches,
             volumes,
             max_lag_ms,
             test_every_ms,
@@ -220,8 +223,8 @@ impl From<StandbyPolicy> for rpc::StandbyPolicy {
         } = policy;
         Self {
             hosts,
-            switches: switches(networks),
-            volumes: switches(volumes),
+            switches: choices(switches),
+            volumes: choices(volumes),
             max_lag_ms,
             test_every_ms,
             start_order,
@@ -231,11 +234,13 @@ impl From<StandbyPolicy> for rpc::StandbyPolicy {
 }
 
 /// Names a group, or VMs.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct StandbyRequest {
     /// `update`, `verify`, `resync`, `test`, `planned_failover`, `unplanned_failover`, `failback`, `undo`, `commit` or `remove`.
-    pub operation: String,
+    #[serde(with = "operation_name")]
+    #[schema(value_type = String, default = "")]
+    pub operation: StandbyOperation,
     /// A UUID that progress and result carry. Repeating a call with it begins nothing twice.
     pub id: String,
     pub group: String,
@@ -244,6 +249,10 @@ pub struct StandbyRequest {
     pub before_unix_ms: u64,
     /// Wait so long for each VM to boot; 0: only a test does.
     pub boot_check_ms: u64,
+    /// Only this text on the serial console counts as a boot (libvirt). With it, every operation
+    /// that starts a VM waits, for five minutes if `boot_check_ms` is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_text: Option<String>,
     /// Turn VMs off instead of asking their guests to shut down.
     pub turn_off: bool,
     /// Start or remove a standby although it was changed outside Outrider, and start a VM although
@@ -261,7 +270,29 @@ pub struct StandbyRequest {
     pub switches: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+impl StandbyRequest {
+    /// What the hosts are told.
+    #[must_use]
+    pub fn options(&self) -> rpc::StandbyOptions {
+        let waits_for_boot = self.boot_check_ms > 0 || self.boot_text.is_some();
+        let boot_check = waits_for_boot.then(|| rpc::BootCheck {
+            patience_ms: self.boot_check_ms,
+            text: self.boot_text.clone().unwrap_or_default(),
+            ..rpc::BootCheck::default()
+        });
+
+        rpc::StandbyOptions {
+            boot_check,
+            turn_off: self.turn_off,
+            force: self.force,
+            accept_loss: self.accept_loss,
+            to_host: self.to_host.clone(),
+            switches: choices(self.switches.clone()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WantedStandby {
     pub vm: String,
@@ -273,45 +304,27 @@ pub struct WantedStandby {
     pub delay_ms: u64,
 }
 
-impl From<StandbyRequest> for rpc::OperateStandbysRequest {
-    fn from(request: StandbyRequest) -> Self {
-        let StandbyRequest {
-            operation,
-            id,
-            group,
-            vms,
-            before_unix_ms,
-            boot_check_ms,
-            turn_off,
-            force,
-            accept_loss,
-            partial,
-            to_host,
-            switches: networks,
-        } = request;
-        let wanted = |WantedStandby { vm, point_id, order, delay_ms }| rpc::WantedStandby {
-            vm,
-            point_id,
-            order,
-            delay_ms,
-        };
-        let boot_check = (boot_check_ms > 0)
-            .then(|| rpc::BootCheck { patience_ms: boot_check_ms, ..rpc::BootCheck::default() });
-        Self {
-            operation: rpc::StandbyOperation::named(&operation).unwrap_or_default().into(),
-            vms: vms.into_iter().map(wanted).collect(),
-            options: Some(rpc::StandbyOptions {
-                boot_check,
-                turn_off,
-                force,
-                accept_loss,
-                to_host,
-                switches: switches(networks),
-            }),
-            partial,
-            id,
-            group,
-            before_unix_ms,
-        }
+fn choices(mappings: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
+    mappings.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to }).collect()
+}
+
+/// An operation as its name in JSON. An unknown name is `Unspecified`, which no standby accepts.
+mod operation_name {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::StandbyOperation;
+
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    pub(super) fn serialize<S: Serializer>(
+        operation: &StandbyOperation,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&operation.name())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<StandbyOperation, D::Error> {
+        Ok(StandbyOperation::named(&String::deserialize(deserializer)?).unwrap_or_default())
     }
 }

@@ -1,6 +1,7 @@
 //! Off-site targets, copy policies, and the copies that they hold.
 
 use outrider_proto::rpc;
+use outrider_proto::target::Usage;
 use outrider_settings::retention::RetentionRule;
 use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 use serde::{Deserialize, Serialize};
@@ -12,12 +13,12 @@ use crate::general::Empty;
 use crate::view::view;
 
 calls! {
-    targets::target_calls;
+    target_calls;
 
     /// the off-site targets, with their policies and jobs
-    list: GET "/targets" () -> TargetList, Viewer, unscoped, grpc(&["Targets.ListTargets"]);
+    list: GET "/targets" () -> TargetList, Viewer, unscoped;
     /// test a target, and add it
-    add: POST "/targets" (NewTarget) -> TargetChange, Admin, grpc(&["Targets.ChangeTarget"]),
+    add: POST "/targets" (NewTarget) -> TargetChange, Admin,
         example(concat!(
             r#"{"name": "cloud", "url": "s3://s3.example.com/backups", "settings": "#,
             r#"{"credentials": {"key_id": "ID", "secret": "SECRET"}, "immutable_for_ms": "#,
@@ -27,46 +28,53 @@ calls! {
     show: GET "/targets/{target}" () -> Target, Viewer, unscoped;
     /// change a target
     edit: PATCH "/targets/{target}" (TargetChanges) -> TargetChange, Admin,
-        grpc(&["Targets.ChangeTarget"]), example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#);
+        example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#);
+    /// test a target with these changes; changes nothing
+    preview_edit: POST "/targets/{target}/preview" (TargetChanges) -> TargetChange, Admin,
+        unaudited, idempotent, example(r#"{"verify_percent": 10}"#);
     /// remove a target; its copies stay there
-    remove: DELETE "/targets/{target}" () -> TargetChange, Admin, grpc(&["Targets.ChangeTarget"]);
+    remove: DELETE "/targets/{target}" () -> TargetChange, Admin;
+    /// the off-site copies that the removal of a target would stop
+    preview_removal: GET "/targets/{target}/removal" () -> TargetChange, Admin;
     /// test access and locks from a storage node
-    test: POST "/targets/{target}/test" (Empty) -> TargetProbe, Operator, unscoped,
-        grpc(&["Targets.TestTarget"]);
+    test: POST "/targets/{target}/test" (Empty) -> TargetProbe, Operator, unscoped, idempotent;
     /// copy, maintain or verify now
     run: POST "/targets/{target}/run" (RunTargetRequest) -> Target, Operator, unscoped,
-        grpc(&["Targets.RunTarget"]), example(r#"{"copy": true}"#);
+        example(r#"{"copy": true}"#);
     /// the recovery points on a target
     points: GET "/targets/{target}/points" (OffsitePointQuery) -> OffsitePointList, Viewer,
-        unscoped, grpc(&["Targets.ListCopies"]);
+        unscoped, example("limit=1000");
     /// remove copies once their locks have ended
     delete_points: POST "/targets/{target}/points/delete" (DeleteCopiesRequest) -> OffsitePointList,
-        Admin, grpc(&["Targets.DeleteCopies"]);
+        Admin;
     /// bring a recovery point back into the fabric
     retrieve: POST "/targets/{target}/retrieve" (RetrieveRequest) -> RetrievalPlan, RestoreOperator,
-        unscoped, grpc(&["Targets.RetrievePoint"]), example(r#"{"vm": "web01"}"#);
+        unscoped, example(r#"{"vm": "web01"}"#);
     /// add a copy policy
     add_policy: POST "/copy-policies" (NewCopyPolicy) -> CopyPolicyChange, Admin,
-        grpc(&["Targets.ChangeCopyPolicy"]),
         example(concat!(
             r#"{"name": "nightly-cloud", "group": "nightly", "target": "cloud", "settings": "#,
             r#"{"keep": {"daily": 30}}}"#,
         ));
     /// change a copy policy
-    edit_policy: PATCH "/copy-policies/{policy}" (CopyPolicyChanges) -> CopyPolicyChange, Admin,
-        grpc(&["Targets.ChangeCopyPolicy"]), example(r#"{"schedule": ["daily at 01:00"]}"#);
+    edit_policy: PATCH "/copy-policies/{policy}" (CopyPolicyChanges) -> CopyPolicyChange,
+        Admin, example(r#"{"schedule": ["daily at 01:00"]}"#);
+    /// the usage and the expiring copies that these changes of a copy policy would lead to
+    preview_policy_edit: POST "/copy-policies/{policy}/preview" (CopyPolicyChanges)
+        -> CopyPolicyChange, Admin, unaudited, idempotent, example(r#"{"keep": {"daily": 7}}"#);
     /// remove a copy policy; its copies no longer expire
-    remove_policy: DELETE "/copy-policies/{policy}" () -> CopyPolicyChange, Admin,
-        grpc(&["Targets.ChangeCopyPolicy"]);
+    remove_policy: DELETE "/copy-policies/{policy}" () -> CopyPolicyChange, Admin;
+    /// the off-site copies that the removal of a copy policy would stop
+    preview_policy_removal: GET "/copy-policies/{policy}/removal" () -> CopyPolicyChange, Admin;
     /// the off-site copies that a change would stop
     preview_loss: POST "/copy-loss/preview" (CopyLossRequest) -> CopyLoss, Admin, unaudited,
-        grpc(&["Targets.PreviewCopyLoss"]), example(r#"{"delete_group": "nightly"}"#);
+        idempotent, example(r#"{"delete_group": "nightly"}"#);
     /// confirm that VMs are no longer copied to a target
     confirm_stop: POST "/targets/{target}/confirm-stop" (ConfirmCopyStopRequest) -> CopyLoss, Admin,
-        grpc(&["Targets.ConfirmCopyStop"]), example(r#"{"vms": ["web01"]}"#);
+        idempotent, example(r#"{"vms": ["web01"]}"#);
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteCopiesRequest {
     pub point_ids: Vec<String>,
@@ -75,98 +83,99 @@ pub struct DeleteCopiesRequest {
     pub force: bool,
 }
 
-view! {
-    Target from |target: rpc::Target| {
-        target_id: String,
-        name: String,
-        url: String,
-        /// `s3`, `azure`, `folder`, `disks` or `reader`.
-        kind: String,
-        /// `idle`, `working`, `paused`, `disconnected` or `failing`.
-        state: String,
-        /// Why its last job failed, and what to do.
-        failure: String,
-        /// The storage node that works on it.
-        node: String,
-        has_credentials: bool,
-        /// 0 without locks.
-        immutable_for_ms: u64,
-        min_billed_age_ms: u64,
-        bandwidth: Vec<String>,
-        zone: String,
-        verify_every_ms: u64,
-        verify_percent: u32,
-        /// The coordinators of the fabric from which it pulls.
-        pull_from: Vec<String> = target.pull.iter().flat_map(|p| p.coordinators.clone()).collect(),
-        /// The bucket or folder, or each removable disk.
-        repositories: Vec<TargetRepository>,
-        policies: Vec<CopyPolicy>,
-        /// What has stopped, unless an operator has confirmed it.
-        copy_loss: Option<CopyLoss>,
-        jobs: Vec<TargetJob>,
-        retrievals: Vec<Retrieval>,
-        /// Since it was added.
-        usage: Option<TargetUsage>,
-        maintenance_requested: bool,
-        verification_requested: bool,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Target {
+    pub target_id: String,
+    pub name: String,
+    pub url: String,
+    /// `s3`, `azure`, `folder`, `disks` or `reader`.
+    pub kind: String,
+    /// `idle`, `working`, `paused`, `disconnected` or `failing`.
+    pub state: String,
+    /// Why its last job failed, and what to do.
+    pub failure: String,
+    /// The storage node that works on it.
+    pub node: String,
+    pub has_credentials: bool,
+    /// 0 without locks.
+    pub immutable_for_ms: u64,
+    pub min_billed_age_ms: u64,
+    pub bandwidth: Vec<String>,
+    pub zone: String,
+    pub verify_every_ms: u64,
+    pub verify_percent: u32,
+    /// The coordinators of the fabric from which it pulls.
+    pub pull_from: Vec<String>,
+    /// The bucket or folder, or each removable disk.
+    pub repositories: Vec<TargetRepository>,
+    pub policies: Vec<CopyPolicy>,
+    /// What has stopped, unless an operator has confirmed it.
+    pub copy_loss: Option<CopyLoss>,
+    pub jobs: Vec<TargetJob>,
+    pub retrievals: Vec<Retrieval>,
+    /// Since it was added.
+    pub usage: Option<TargetUsage>,
+    pub maintenance_requested: bool,
+    pub verification_requested: bool,
+    /// A check of the target is due, or its findings are not recorded yet.
+    pub is_starting: bool,
 }
 
-view! {
-    TargetRepository from |repository: rpc::TargetRepository| {
-        /// Empty for a bucket.
-        identity: String,
-        /// Of a disk.
-        label: String,
-        connected: bool,
-        /// Whether it was added on a file system of the storage node itself.
-        is_local: bool,
-        /// Since a verification was last requested, even if it is repaired.
-        found_damage: bool,
-        /// Why the last maintenance has deleted no data, and what to do; empty otherwise.
-        deletion_obstacle: String,
-        /// Suspicions and holds that it does not have yet.
-        due_verdicts: u64,
-        points: u64,
-        damaged_points: u64,
-        /// As of the last maintenance.
-        stored_bytes: u64,
-        /// Of all copies that retention keeps; 0 without locks.
-        immutable_until_unix_ms: u64,
-        maintained_unix_ms: u64,
-        verified_unix_ms: u64,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct TargetRepository {
+    /// Empty for a bucket.
+    pub identity: String,
+    /// Of a disk.
+    pub label: String,
+    pub connected: bool,
+    /// Whether it was added on a file system of the storage node itself.
+    pub is_local: bool,
+    /// Since a verification was last requested, even if it is repaired.
+    pub found_damage: bool,
+    /// Grows whenever damage is found. No request resets it.
+    pub damage_reports: u64,
+    /// Why the last maintenance has deleted no data, and what to do; empty otherwise.
+    pub deletion_obstacle: String,
+    /// Suspicions and holds that it does not have yet.
+    pub due_verdicts: u64,
+    pub points: u64,
+    pub damaged_points: u64,
+    /// As of the last maintenance.
+    pub stored_bytes: u64,
+    /// Of all copies that retention keeps; 0 without locks.
+    pub immutable_until_unix_ms: u64,
+    pub maintained_unix_ms: u64,
+    pub verified_unix_ms: u64,
 }
 
-view! {
-    TargetJob from |job: rpc::RunningTargetJob| {
-        job_id: String,
-        /// `copy`, `pull`, `maintenance`, `verification`, `retrieval` or `repair`.
-        kind: String,
-        point_id: String,
-        vm_name: String,
-        done_bytes: u64,
-        running_ms: u64,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct TargetJob {
+    pub job_id: String,
+    /// `copy`, `pull`, `maintenance`, `verification`, `retrieval` or `repair`.
+    pub kind: String,
+    pub point_id: String,
+    pub vm_name: String,
+    pub done_bytes: u64,
+    pub running_ms: u64,
 }
 
-view! {
-    Retrieval from |retrieval: rpc::Retrieval| {
-        point_id: String,
-        vm_name: String,
-        /// `running`, `done` or `failed`.
-        state: String,
-        /// The id under which the fabric lists the point.
-        retrieved_as: String,
-        /// The labels of the disks of which one has to be connected.
-        waits_for_disks: Vec<String>,
-        failure: String,
-        usage: Option<TargetUsage>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Retrieval {
+    pub point_id: String,
+    pub vm_name: String,
+    /// `running`, `done` or `failed`.
+    pub state: String,
+    /// The id under which the fabric lists the point.
+    pub retrieved_as: String,
+    /// The labels of the disks of which one has to be connected.
+    pub waits_for_disks: Vec<String>,
+    pub failure: String,
+    pub usage: Option<TargetUsage>,
 }
 
 view! {
     /// Requests and traffic, as providers bill them.
+    #[derive(Copy)]
     TargetUsage from |usage: rpc::TargetUsage| {
         writes: u64,
         reads: u64,
@@ -175,6 +184,12 @@ view! {
         sent_bytes: u64,
         /// Egress.
         received_bytes: u64,
+    }
+}
+
+impl From<Usage> for TargetUsage {
+    fn from(usage: Usage) -> Self {
+        Self::from(&rpc::TargetUsage::from(usage))
     }
 }
 
@@ -190,52 +205,50 @@ view! {
     }
 }
 
-view! {
-    CopyPolicy from |policy: rpc::CopyPolicy| {
-        name: String,
-        target: String,
-        group: String,
-        /// Empty: after each backup.
-        schedule: Vec<String>,
-        /// `all` or `latest`.
-        select: String,
-        keep: RetentionRule = policy.keep.unwrap_or_default().into(),
-        alarm_after_ms: u64,
-        hold_for_ms: u64,
-        next_run_unix_ms: u64,
-        queued_points: u64,
-        /// Queued points that are to be copied now.
-        due_points: u64,
-        oldest_due_unix_ms: u64,
-        last_copy_unix_ms: u64,
-        /// Expired in the fabric before they were copied, since the last copy.
-        missed_points: u64,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CopyPolicy {
+    pub name: String,
+    pub target: String,
+    pub group: String,
+    /// Empty: after each backup.
+    pub schedule: Vec<String>,
+    /// `all` or `latest`.
+    pub select: String,
+    pub keep: RetentionRule,
+    pub alarm_after_ms: u64,
+    pub hold_for_ms: u64,
+    pub next_run_unix_ms: u64,
+    pub queued_points: u64,
+    /// Queued points that are to be copied now.
+    pub due_points: u64,
+    pub oldest_due_unix_ms: u64,
+    pub last_copy_unix_ms: u64,
+    /// Expired in the fabric before they were copied, since the last copy.
+    pub missed_points: u64,
 }
 
-view! {
-    /// A recovery point on a target.
-    OffsitePoint from |point: rpc::OffsitePoint| {
-        point_id: String,
-        vm: String,
-        vm_name: String,
-        taken_unix_ms: u64,
-        /// The identity of its folder or disk.
-        repository: String,
-        /// `kept`, `expired` or `damaged`.
-        state: String,
-        immutable_until_unix_ms: u64,
-        /// Including what it shares with other points.
-        stored_bytes: u64,
-        /// Without any, it is kept until an operator deletes it.
-        policies: Vec<String>,
-        in_fabric: bool,
-        /// Why it may be forged or lack writes; empty if it is trusted.
-        suspicion: String,
-        /// Who holds it, and why; empty if it is not held.
-        hold: String,
-        disk_label: String,
-    }
+/// A recovery point on a target.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OffsitePoint {
+    pub point_id: String,
+    pub vm: String,
+    pub vm_name: String,
+    pub taken_unix_ms: u64,
+    /// The identity of its folder or disk.
+    pub repository: String,
+    /// `kept`, `expired` or `damaged`.
+    pub state: String,
+    pub immutable_until_unix_ms: u64,
+    /// Including what it shares with other points.
+    pub stored_bytes: u64,
+    /// Without any, it is kept until an operator deletes it.
+    pub policies: Vec<String>,
+    pub in_fabric: bool,
+    /// Why it may be forged or lack writes; empty if it is trusted.
+    pub suspicion: String,
+    /// Who holds it, and why; empty if it is not held.
+    pub hold: String,
+    pub disk_label: String,
 }
 
 view! {
@@ -251,50 +264,63 @@ view! {
     }
 }
 
-view! {
-    TargetList from |reply: rpc::ListTargetsReply| {
-        targets: Vec<Target>,
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct TargetList {
+    pub targets: Vec<Target>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct TargetChange {
+    pub target: Option<Target>,
+    /// Absent if the change needed no test.
+    pub probe: Option<TargetProbe>,
+    pub copy_loss: Option<CopyLoss>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CopyPolicyChange {
+    pub policy: Option<CopyPolicy>,
+    /// Copies on the target that no policy keeps afterwards.
+    pub expiring: u64,
+    /// An estimate for the queued points.
+    pub first_copy: Option<TargetUsage>,
+    /// An estimate from the group's backups of the last week.
+    pub daily: Option<TargetUsage>,
+    pub copy_loss: Option<CopyLoss>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OffsitePointList {
+    /// Oldest first, unless it is a page: those are in the order of the ids of VMs and points.
+    pub points: Vec<OffsitePoint>,
+    /// The `after` of the next page; absent if no more points follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl OffsitePointList {
+    /// A complete list.
+    #[must_use]
+    pub fn oldest_first(mut points: Vec<OffsitePoint>) -> Self {
+        fn order(point: &OffsitePoint) -> (u64, &str, &str) {
+            (point.taken_unix_ms, &point.repository, &point.point_id)
+        }
+
+        points.sort_by(|a, b| order(a).cmp(&order(b)));
+        Self { points, next: None }
     }
 }
 
-view! {
-    TargetChange from |reply: rpc::ChangeTargetReply| {
-        target: Option<Target>,
-        /// Absent if the change needed no test.
-        probe: Option<TargetProbe>,
-        copy_loss: Option<CopyLoss>,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RetrievalPlan {
+    pub point: Option<OffsitePoint>,
+    /// If the fabric has none of its data.
+    pub estimate: Option<TargetUsage>,
+    /// The points with the WAL that is retrieved with a base backup.
+    pub log_point_ids: Vec<String>,
 }
 
-view! {
-    CopyPolicyChange from |reply: rpc::ChangeCopyPolicyReply| {
-        policy: Option<CopyPolicy>,
-        /// Copies on the target that no policy keeps afterwards.
-        expiring: u64,
-        /// An estimate for the queued points.
-        first_copy: Option<TargetUsage>,
-        /// An estimate from the group's backups of the last week.
-        daily: Option<TargetUsage>,
-        copy_loss: Option<CopyLoss>,
-    }
-}
-
-view! {
-    OffsitePointList from |reply: rpc::ListCopiesReply| {
-        /// Oldest first.
-        points: Vec<OffsitePoint>,
-    }
-}
-
-view! {
-    RetrievalPlan from |reply: rpc::RetrievePointReply| {
-        point: Option<OffsitePoint>,
-        /// If the fabric has none of its data.
-        estimate: Option<TargetUsage>,
-    }
-}
-
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewTarget {
     pub name: String,
@@ -307,7 +333,7 @@ pub struct NewTarget {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewCopyPolicy {
     pub name: String,
@@ -322,7 +348,7 @@ pub struct NewCopyPolicy {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Default, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RunTargetRequest {
     /// Copy all queued points, and the latest point of each VM.
@@ -333,14 +359,21 @@ pub struct RunTargetRequest {
     pub verify_percent: Option<u32>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct OffsitePointQuery {
     /// Name or id; empty: all VMs.
     pub vm: String,
+    /// Points in a page, at most 1,000; a point on several disks has an entry for each. Without
+    /// `limit` and `after`, the answer has all points.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// The `next` of the page before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetrieveRequest {
     pub point_id: String,

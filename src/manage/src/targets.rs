@@ -11,17 +11,15 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
-use outrider_api::targets::{Target, TargetChange, TargetList, TargetProbe};
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_offsite::Credentials;
 use outrider_process::io::fs::FsError;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_settings::target::{TargetChanges, TargetCredentials};
 use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, CommandResult, output};
 
-use self::losses::PlannedChange;
 pub use self::text::point_copies;
 use super::connect::Connection;
 use super::show;
@@ -129,9 +127,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Command::Test(TargetName { name, connection }) => {
-            let request = rpc::TestTargetRequest { target: name.clone() };
-            let probe = connection.open()?.test_target(request).await?;
-            show::print(json, ("probe", TargetProbe::from(&probe)), text::probe(&probe));
+            let endpoint = api::target_calls::test().of(&name);
+            let probe = connection.open()?.call(endpoint, &api::Empty {}).await?;
+            show::print(json, ("probe", &probe), text::probe(&probe));
             Ok(ExitCode::SUCCESS)
         }
         Command::Remove { target, dry_run } => remove(target, dry_run, json).await,
@@ -146,19 +144,19 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     }
 }
 
-async fn find(operator: &Operator, name: &str) -> Result<rpc::Target, CommandError> {
-    show::one("target", name, operator.targets(name).await?.targets)
+async fn find(operator: &Operator, name: &str) -> Result<api::Target, CommandError> {
+    Ok(operator.call(api::target_calls::show().of(name), &()).await?)
 }
 
-fn print(target: &rpc::Target, json: bool) {
-    show::print(json, ("target", Target::from(target)), text::target(target));
+fn print(target: &api::Target, json: bool) {
+    show::print(json, ("target", target), text::target(target));
 }
 
 /// An empty `url` changes a target that exists.
-async fn change(target: String, url: String, options: TargetOptions, json: bool) -> CommandResult {
+async fn change(name: String, url: String, options: TargetOptions, json: bool) -> CommandResult {
     let TargetOptions { credentials_file, ca_file, mut settings, dry_run, connection } = options;
 
-    // A stored rate of 0 is a pause, so no limit is sent as no rule.
+    // A leader of 0.6.0 stores a rate of 0, which is a pause. So no limit is sent as no rule.
     if let Some(rules) = &mut settings.bandwidth
         && matches!(&rules[..], [only] if outrider_proto::quantity::rate(only.trim()) == Ok(0))
     {
@@ -180,25 +178,24 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
 
     let operator = connection.open()?;
     let is_moved = settings.address.is_some();
-    let request = rpc::ChangeTargetRequest {
-        target,
-        url,
-        changes: Some(settings.into()),
-        dry_run,
-        remove: false,
+    let reply = if is_new {
+        let request = api::NewTarget { name, url, settings, dry_run };
+        operator.call(api::target_calls::add(), &request).await?
+    } else {
+        let endpoint =
+            if dry_run { api::target_calls::preview_edit() } else { api::target_calls::edit() };
+        operator.call(endpoint.of(&name), &settings).await?
     };
-    let reply = operator.change_target(request).await?;
-    // A target is tested at any new address, unless the coordinators have ignored it.
+
+    // A target is tested at any new address.
     if is_moved && reply.probe.is_none() {
-        let what =
-            "the address was not changed: it is the present one, or the coordinators are too old";
-        output::note(what);
+        output::note("the address was not changed: it is the present one");
     }
     for warning in reply.probe.iter().flat_map(|probe| &probe.warnings).filter(|_| !json) {
         output::note(warning);
     }
     if json {
-        output::result(true, &TargetChange::from(&reply));
+        output::result(true, &reply);
         return Ok(ExitCode::SUCCESS);
     }
     let target = reply.target.unwrap_or_default();
@@ -208,7 +205,7 @@ async fn change(target: String, url: String, options: TargetOptions, json: bool)
     if dry_run {
         eprintln!("nothing was changed");
     } else if is_new {
-        let group = if target.pull.is_some() { "" } else { " --group GROUP" };
+        let group = if target.pull_from.is_empty() { " --group GROUP" } else { "" };
         let name = quote(&target.name);
         eprintln!(
             "the target is added; `outrider target policy add NAME{group} --to {name}` copies to it"
@@ -242,8 +239,8 @@ async fn accept_dropped_entries(
         ListEdit { option: "--bandwidth-limit", old: &target.bandwidth, new, kind }
             .accept("--replace", is_accepted)?;
     }
-    if let Some(pull) = target.pull.filter(|_| !pull_from.is_empty()) {
-        ListEdit { option: "--pull-from", old: &pull.coordinators, new: pull_from, kind: |_| "" }
+    if !target.pull_from.is_empty() && !pull_from.is_empty() {
+        ListEdit { option: "--pull-from", old: &target.pull_from, new: pull_from, kind: |_| "" }
             .accept("--replace", is_accepted)?;
     }
     Ok(())
@@ -252,7 +249,7 @@ async fn accept_dropped_entries(
 async fn list(connection: &Connection, json: bool) -> CommandResult {
     let reply = connection.open()?.targets("").await?;
     if json {
-        output::result(true, &TargetList::from(&reply));
+        output::result(true, &reply);
     } else if reply.targets.is_empty() {
         eprintln!("there is no off-site target; add one with `outrider target add`");
     } else {
@@ -268,12 +265,14 @@ async fn remove(
     json: bool,
 ) -> CommandResult {
     let operator = connection.open()?;
-    losses::warn_before(&operator, PlannedChange::RemoveTarget(name.clone()), json).await?;
-    let request =
-        rpc::ChangeTargetRequest { target: name, remove: true, dry_run, ..Default::default() };
-    let reply = operator.change_target(request).await?;
+    let change = api::CopyLossRequest { remove_target: Some(name.clone()), ..Default::default() };
+    losses::warn_before(&operator, change, json).await?;
+
+    let endpoint =
+        if dry_run { api::target_calls::preview_removal() } else { api::target_calls::remove() };
+    let reply = operator.call(endpoint.of(&name), &()).await?;
     if json {
-        output::result(true, &TargetChange::from(&reply));
+        output::result(true, &reply);
         return Ok(ExitCode::SUCCESS);
     }
     let target = reply.target.unwrap_or_default();

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use outrider_api::standbys::{Standby, StandbyList};
-use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_api as api;
+use outrider_proto::rpc::StandbyOperation;
 use outrider_terminal::{CommandResult, output};
 
 use self::operation::{FailbackArgs, FailoverArgs, Selection, StartArgs, UndoArgs};
@@ -80,23 +80,17 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Enable(args) => return Ok(list(&args.enable().await?, json)),
         Command::Edit(args) => return Ok(list(&args.edit().await?, json)),
         Command::Disable { group, connection } => {
-            return Ok(list(
-                &connection
-                    .open()?
-                    .set_standby_policy(rpc::GroupStandbyPolicy { group, policy: None })
-                    .await?,
-                json,
-            ));
+            let endpoint = api::standby_calls::disable().of(&group);
+            return Ok(list(&connection.open()?.call(endpoint, &()).await?, json));
         }
         Command::List(connection) => {
-            return Ok(list(&connection.open()?.standbys("").await?, json));
+            return Ok(list(&connection.open()?.standbys().await?, json));
         }
         Command::Show { vm, connection } => {
-            let standby =
-                show::one("standby", &vm, connection.open()?.standbys(&vm).await?.standbys)?;
+            let standby = connection.open()?.call(api::standby_calls::show().of(&vm), &()).await?;
             show::print(
                 json,
-                ("standby", Standby::from(&standby)),
+                ("standby", &standby),
                 HEADERS.into_iter().zip(row(&standby)).chain(details(&standby)),
             );
             return Ok(ExitCode::SUCCESS);
@@ -112,7 +106,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Verify(selection) => selection.prepare(StandbyOperation::Verify),
         Command::Resync(selection) => selection.prepare(StandbyOperation::Resync),
         Command::Remove { selection, force } => {
-            selection.prepare(StandbyOperation::Remove).with(|it| it.force = force)
+            selection.prepare(StandbyOperation::Remove).with(|request| request.force = force)
         }
     };
     pending.run(json).await
@@ -122,9 +116,9 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
+fn list(all: &api::StandbyList, json: bool) -> ExitCode {
     if json {
-        output::result(true, &StandbyList::from(all));
+        output::result(true, all);
         return ExitCode::SUCCESS;
     }
     match all.standbys.is_empty() {
@@ -133,9 +127,7 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
         ),
         false => println!("{}", output::table(HEADERS, all.standbys.iter().map(row).collect())),
     }
-    for (group, policy) in
-        all.policies.iter().filter_map(|it| Some((&it.group, it.policy.as_ref()?)))
-    {
+    for api::GroupStandbyPolicy { group, policy } in &all.policies {
         println!("{}", output::plain(&format!("group {group} {}", policy::describe(policy))));
     }
     for standby in all.standbys.iter().filter(|it| it.problem.is_empty()) {
@@ -144,7 +136,7 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
             println!("{}", output::plain(&format!("{name}, {when}: {}", sentence(last))));
         }
     }
-    for rpc::SkippedStandby { name, reason } in &all.uncovered {
+    for api::SkippedStandby { name, reason } in &all.uncovered {
         println!("{}", output::plain(&format!("{name}: {reason}")));
     }
     for standby in all.standbys.iter().filter(|it| !it.problem.is_empty()) {
@@ -156,7 +148,7 @@ fn list(all: &rpc::StandbyList, json: bool) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn row(standby: &rpc::Standby) -> [String; 7] {
+fn row(standby: &api::Standby) -> [String; 7] {
     let test = standby.last_test.as_ref().map(|it| {
         format!(
             "{}, {}",
@@ -179,8 +171,8 @@ fn row(standby: &rpc::Standby) -> [String; 7] {
     .map(|it| output::or_dash(&it))
 }
 
-fn details(standby: &rpc::Standby) -> impl Iterator<Item = (&'static str, String)> {
-    let result = |it: &Option<rpc::StandbyResult>| it.as_ref().map(sentence).unwrap_or_default();
+fn details(standby: &api::Standby) -> impl Iterator<Item = (&'static str, String)> {
+    let result = |it: &Option<api::StandbyResult>| it.as_ref().map(sentence).unwrap_or_default();
     let all = [
         ("job", standby.progress.as_ref().map(|it| it.job_id.clone()).unwrap_or_default()),
         ("recovery point", standby.point_id.clone()),
@@ -193,17 +185,17 @@ fn details(standby: &rpc::Standby) -> impl Iterator<Item = (&'static str, String
     all.into_iter().filter(|(_, value)| !value.is_empty())
 }
 
-fn took(result: &rpc::StandbyResult) -> String {
+fn took(result: &api::StandbyResult) -> String {
     output::millis(result.ended_unix_ms.saturating_sub(result.began_unix_ms))
 }
 
-fn sentence(result: &rpc::StandbyResult) -> String {
+fn sentence(result: &api::StandbyResult) -> String {
     let outcome = match result.failure.as_str() {
-        "" => format!("the {} took {}", result.operation(), took(result)),
-        failure => format!("the {} failed {failure}", result.operation()),
+        "" => format!("the {} took {}", result.operation, took(result)),
+        failure => format!("the {} failed {failure}", result.operation),
     };
     let since = |from: u64| output::millis(result.started_unix_ms.saturating_sub(from));
-    let measured = match (result.operation(), result.stopped_unix_ms, result.started_unix_ms) {
+    let measured = match (result.operation, result.stopped_unix_ms, result.started_unix_ms) {
         (StandbyOperation::Test, _, 1..) => {
             format!("time to start: {}", since(result.began_unix_ms))
         }

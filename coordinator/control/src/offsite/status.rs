@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{JobId, PointId, TargetId};
-use outrider_proto::rpc;
 use outrider_state::offsite::{CopyUpdate, OffsiteCopy, Target, TargetChange, TargetFailure};
 
 use super::disks::is_requested;
@@ -32,7 +32,7 @@ pub struct TargetActivity {
     /// Jobs may follow: a node is being assigned, a pull or a check is due, a disk is searched for,
     /// or outcomes are being recorded.
     pub is_starting: bool,
-    pub jobs: Vec<rpc::RunningTargetJob>,
+    pub jobs: Vec<api::TargetJob>,
     /// Why a job has failed that will be tried again.
     pub failure: Option<String>,
     /// Whether that needs an operator.
@@ -184,8 +184,8 @@ impl RunningJob {
         self.copy.as_ref().or_else(|| Some(target.copies_of(self.kind.point()?).next()?.2))
     }
 
-    fn view(&self, id: JobId, target: &Target, cx: &Context<'_>) -> rpc::RunningTargetJob {
-        rpc::RunningTargetJob {
+    fn view(&self, id: JobId, target: &Target, cx: &Context<'_>) -> api::TargetJob {
+        api::TargetJob {
             job_id: id.to_string(),
             kind: self.kind.name().to_owned(),
             point_id: self.kind.point().map(|id| id.to_string()).unwrap_or_default(),

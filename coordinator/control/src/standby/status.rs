@@ -1,17 +1,19 @@
 //! Lists the standbys with their states, for commands, metrics and alarms alike. Pure.
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::{self, StandbyOperation, StandbyPhase};
+use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::standby::{Standby, StandbyPolicy};
+use outrider_state::standby::{Standby, StandbyPolicy, StandbyResult};
 
 use super::problems::{Problem, Subject};
 use super::sides::count_lacking_disks;
 use crate::alarm::{Alarm, AlarmCode};
 use crate::instances::present;
+use crate::remedies::{inherit, vm_by_name};
 use crate::schedule::LeaderFacts;
 
 /// What is known about the hosts of the standbys.
@@ -36,18 +38,18 @@ impl HostView<'_> {
 }
 
 /// All standbys, and the VMs that should have one.
-pub fn list(state: &State, live: &LeaderFacts, now_ms: u64) -> Vec<rpc::Standby> {
+pub fn list(state: &State, live: &LeaderFacts, now_ms: u64) -> Vec<api::Standby> {
     rows(state, HostView::Leader(live), now_ms)
 }
 
-fn rows(state: &State, hosts: HostView<'_>, now_ms: u64) -> Vec<rpc::Standby> {
+fn rows(state: &State, hosts: HostView<'_>, now_ms: u64) -> Vec<api::Standby> {
     let arguments = VmArguments::of(state);
     let mut rows = Vec::new();
 
     for (key, standby) in &state.standbys.vms {
         let listed_side = standby.active().filter(|active| state.vms.contains_key(*active));
-        let name = arguments.get(listed_side.unwrap_or(key));
-        rows.push(standby_row(Subject { state, vm: key, standby, name: &name, now_ms }, hosts));
+        let named = &vm_by_name(&arguments, listed_side.unwrap_or(key));
+        rows.push(standby_row(Subject { state, vm: key, standby, named, now_ms }, hosts));
     }
     for (key, vm, policy) in super::without_standby(state) {
         if state.listed_instance(key) == key {
@@ -59,7 +61,7 @@ fn rows(state: &State, hosts: HostView<'_>, now_ms: u64) -> Vec<rpc::Standby> {
     rows
 }
 
-fn standby_row(subject: Subject<'_>, hosts: HostView<'_>) -> rpc::Standby {
+fn standby_row(subject: Subject<'_>, hosts: HostView<'_>) -> api::Standby {
     let Subject { state, vm: key, standby, now_ms, .. } = subject;
     let lag_ms = lag_ms(state, key, standby, now_ms);
     let (shown_state, problem, remedy) =
@@ -70,23 +72,24 @@ fn standby_row(subject: Subject<'_>, hosts: HostView<'_>) -> rpc::Standby {
     let is_permanent = failover.is_some_and(|failover| failover.is_permanent);
     let replaced = state.vms.get(key).filter(|_| is_permanent);
 
-    rpc::Standby {
-        vm: Some(key.into()),
+    api::Standby {
+        vm: key.to_string(),
         name: replaced.map_or(&standby.name, |vm| &vm.name).clone(),
         group: group_name(state, state.listed_instance(key)),
         host: standby.host.clone(),
         state: shown_state.to_owned(),
         problem,
-        remedy,
+        remedy: remedy.text,
+        remedies: remedy.remedies,
         point_id: standby.report.point_id.clone(),
         taken_unix_ms: standby.report.taken_unix_ms,
         lag_ms,
-        active_vm: failover.map(|failover| (&failover.active).into()),
+        active_vm: failover.map(|failover| failover.active.to_string()),
         failed_over_unix_ms: failover.map_or(0, |failover| failover.since_ms),
         progress: progress(state, standby, hosts),
-        last_update: standby.last_update.clone().map(Into::into),
-        last_test: standby.last_test.clone().map(Into::into),
-        last_operation: standby.last_operation.clone().map(Into::into),
+        last_update: standby.last_update.as_ref().map(result),
+        last_test: standby.last_test.as_ref().map(result),
+        last_operation: standby.last_operation.as_ref().map(result),
         missing_disks: state
             .standby_point(standby)
             .map_or(0, |point| count_lacking_disks(state, key, point) as u32),
@@ -105,7 +108,7 @@ fn intact_state(subject: Subject<'_>, hosts: HostView<'_>) -> Problem {
         None if standby.to_verify.is_some() || state.has_undone_data(vm, standby) => "verifying",
         _ if phase == StandbyPhase::Ready && hosts.cannot_list_vms(host) => {
             let what = format!("host {host} cannot list its VMs, or start the standby");
-            return ("unreachable", what, "run `outrider node doctor` on that host".to_owned());
+            return ("unreachable", what, "run `outrider node doctor` on that host".into());
         }
         _ => phase.name(),
     };
@@ -113,10 +116,10 @@ fn intact_state(subject: Subject<'_>, hosts: HostView<'_>) -> Problem {
     let (what, next) = unwatched_failover(state, standby, hosts)
         .or_else(|| left_behind(state, standby))
         .unwrap_or_default();
-    (shown_state, what, next)
+    (shown_state, what, next.into())
 }
 
-fn progress(state: &State, standby: &Standby, hosts: HostView<'_>) -> Option<rpc::StandbyProgress> {
+fn progress(state: &State, standby: &Standby, hosts: HostView<'_>) -> Option<api::StandbyProgress> {
     let operation = standby.operation.as_ref()?;
     let host = &standby.host;
     let is_between_jobs = operation.is_shared && operation.job.is_none();
@@ -139,22 +142,37 @@ fn progress(state: &State, standby: &Standby, hosts: HostView<'_>) -> Option<rpc
     };
 
     let job = operation.job.as_ref().or(operation.log.jobs.last());
-    Some(rpc::StandbyProgress {
+    Some(api::StandbyProgress {
         id: operation.id.to_string(),
-        operation: operation.kind.into(),
+        operation: operation.kind,
         step,
         job_id: job.map(ToString::to_string).unwrap_or_default(),
     })
 }
 
+fn result(stored: &StandbyResult) -> api::StandbyResult {
+    api::StandbyResult {
+        id: stored.id.clone(),
+        operation: stored.operation(),
+        began_unix_ms: stored.began_unix_ms,
+        ended_unix_ms: stored.ended_unix_ms,
+        stopped_unix_ms: stored.stopped_unix_ms,
+        started_unix_ms: stored.started_unix_ms,
+        failure: stored.failure.clone(),
+        summary: stored.summary.clone(),
+        warnings: stored.warnings.clone(),
+        job_id: stored.job_id.clone(),
+    }
+}
+
 /// A VM that has not got the standby for which its policy asks.
-fn empty_row(state: &State, key: &VmKey, vm: &Vm, policy: &StandbyPolicy) -> rpc::Standby {
-    let mut row = rpc::Standby {
-        vm: Some(key.into()),
+fn empty_row(state: &State, key: &VmKey, vm: &Vm, policy: &StandbyPolicy) -> api::Standby {
+    let mut row = api::Standby {
+        vm: key.to_string(),
         name: vm.name.clone(),
         group: group_name(state, key),
         state: "empty".into(),
-        ..rpc::Standby::default()
+        ..api::Standby::default()
     };
 
     if super::suitable_hosts(state, key, vm, policy).next().is_none() {
@@ -170,19 +188,18 @@ fn group_name(state: &State, vm: &VmKey) -> String {
 }
 
 pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
-    let alarm = |it: rpc::Standby| {
+    let alarm = |it: api::Standby| {
         let code = match it.state.as_str() {
             "split-brain" => AlarmCode::SplitBrain,
             "interrupted" => AlarmCode::FailoverFailed,
             _ => AlarmCode::StandbyNotReady,
         };
-        let key = VmKey::try_from(it.vm.as_ref()?).ok()?;
-        Some(Alarm::new(
+        Alarm::new(
             code,
-            format!("vm/{key}"),
+            format!("vm/{}", it.vm),
             format!("the standby of VM {:?}: {}", it.name, it.problem),
-            it.remedy,
-        ))
+            api::Advice { text: it.remedy, remedies: it.remedies },
+        )
     };
     // Only the lineage tells of a failover in a new fabric, or once its lost original was rebuilt.
     let running = |key| present(state, key).filter(|vm| vm.state.is_running());
@@ -194,11 +211,9 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
         let what = format!(
             "VM {name:?} was failed over to {current}, but its original is running on host {host}"
         );
-        let next = format!(
-            "turn one of them off; to keep the original, delete the other one and run \
-             `outrider vm inherit {} --from {}`",
-            quote(key),
-            quote(current)
+        let next = api::advice!(
+            "turn one of them off; to keep the original, delete the other one and run {}",
+            inherit(state, key, current)
         );
         Some(Alarm::new(AlarmCode::SplitBrain, format!("vm/{key}"), what, next))
     });
@@ -219,7 +234,7 @@ pub(crate) fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
     rows(state, HostView::AllWorking, now_ms)
         .into_iter()
         .filter(|it| !it.problem.is_empty())
-        .filter_map(alarm)
+        .map(alarm)
         .chain(imported)
         .chain(cloned)
         .collect()

@@ -1,9 +1,10 @@
 //! Finds the recovery point that an unplanned failover is asked to start from.
 
+use outrider_api as api;
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::start_point::{self, UndecidedStart};
 use outrider_proto::ids::{PointId, VmKey};
-use outrider_proto::rpc::{self, StandbyOperation as Kind};
+use outrider_proto::rpc::StandbyOperation as Kind;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::choice::PointChoice;
@@ -19,20 +20,20 @@ pub(super) fn chosen_point(
     live: &LeaderFacts,
     original: &VmKey,
     id: &str,
-    request: &rpc::OperateStandbysRequest,
+    request: &api::StandbyRequest,
 ) -> Result<Option<PointId>, Status> {
     let standby = &state.standbys.vms[original];
     let side = standby.active().unwrap_or(original);
 
     let point = match (id, request.before_unix_ms) {
-        ("", 0) if request.operation() != Kind::UnplannedFailover => return Ok(None),
+        ("", 0) if request.operation != Kind::UnplannedFailover => return Ok(None),
         ("", 0) => {
             return start_point::by_default(state, live, original).map_err(|why| match why {
                 UndecidedStart::Doubt(doubt) => named(doubt.into()),
                 UndecidedStart::FlawedStandby(risk) => risk.into(),
             });
         }
-        _ if request.operation() != Kind::UnplannedFailover => {
+        _ if request.operation != Kind::UnplannedFailover => {
             return Err(Status::invalid_argument(
                 "only an unplanned failover takes a recovery point",
             ));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
-use outrider_api::standbys::{StandbyPlan, StandbyPlans};
+use outrider_api as api;
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::standby::warnings::warnings;
 use outrider_control::standby::{
@@ -58,44 +58,53 @@ struct Selection {
     dormant: Vec<(String, Status)>,
 }
 
-type Answer = Result<rpc::StandbyList, Status>;
+type Answer = Result<api::StandbyList, Status>;
 
 impl OperatorService {
     /// Without `wanted`, all of them.
-    fn standby_list(&self, wanted: &[VmKey]) -> rpc::StandbyList {
+    fn standby_list(&self, wanted: &[VmKey]) -> api::StandbyList {
         let (live, now_ms) = (self.leader.live(), self.leader.now().unix_ms);
-        let wanted: Vec<Option<rpc::VmKey>> = wanted.iter().map(|it| Some(it.into())).collect();
+        let wanted = Vec::from_iter(wanted.iter().map(ToString::to_string));
         self.read(|state| {
             let mut standbys = status::list(state, &live, now_ms);
             standbys.retain(|it| wanted.is_empty() || wanted.contains(&it.vm));
             let policies = state.standbys.policies.iter().filter_map(|(id, policy)| {
-                Some(rpc::GroupStandbyPolicy {
+                Some(api::GroupStandbyPolicy {
                     group: state.groups.get(id)?.name.clone(),
-                    policy: Some(policy.clone().into()),
+                    policy: rpc::StandbyPolicy::from(policy.clone()).into(),
                 })
             });
             let groups = state.standbys.policies.keys().filter(|_| wanted.is_empty());
             let others = groups.flat_map(|group| uncovered(state, *group));
-            rpc::StandbyList {
+            api::StandbyList {
                 standbys,
                 policies: policies.collect(),
                 skipped: Vec::new(),
                 uncovered: others
-                    .map(|(name, reason)| rpc::SkippedStandby { name, reason })
+                    .map(|(name, reason)| api::SkippedStandby { name, reason })
                     .collect(),
             }
         })
     }
 
-    pub async fn list_standbys(&self, request: rpc::ListStandbysRequest) -> Answer {
-        let vm = Some(request.vm).filter(|it| !it.is_empty());
-        let key = vm.map(|vm| self.read(|state| original(state, &vm))).transpose()?;
-        Ok(self.standby_list(key.as_slice()))
+    pub fn list_standbys(&self) -> api::StandbyList {
+        self.standby_list(&[])
     }
 
-    pub async fn set_standby_policy(&self, request: rpc::GroupStandbyPolicy) -> Answer {
-        let rpc::GroupStandbyPolicy { group, policy } = request;
-        let group = self.read(|state| names::group(state, &group)).map_err(named)?;
+    /// `vm` is the name or the key of either side.
+    pub fn show_standby(&self, vm: &str) -> Result<api::Standby, Status> {
+        let key = self.read(|state| original(state, vm))?;
+
+        self.standby_list(&[key]).standbys.pop().ok_or_else(|| no_standby(vm))
+    }
+
+    /// Without a policy, removes that of the group. Its standbys stay.
+    pub async fn set_standby_policy(
+        &self,
+        group: &str,
+        policy: Option<api::StandbyPolicy>,
+    ) -> Answer {
+        let group = self.read(|state| names::group(state, group)).map_err(named)?;
         let policy = policy.map(|policy| self.read(|state| checked(state, policy))).transpose()?;
         self.propose(Change::Standby(Box::new(StandbyChange::SetPolicy(group, policy)))).await?;
         // So that the next command finds the standbys. Their hosts may be unreachable.
@@ -113,7 +122,7 @@ impl OperatorService {
         Ok(self.standby_list(&[]))
     }
 
-    pub async fn operate_standbys(&self, request: rpc::OperateStandbysRequest) -> Answer {
+    pub async fn operate_standbys(&self, request: api::StandbyRequest) -> Answer {
         let Selection { operations, mut refusals, dormant } = self.select(&request).await?;
         if needs_all(&request) && !operations.is_empty() && !refusals.is_empty() {
             let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message())).join("; ");
@@ -134,16 +143,16 @@ impl OperatorService {
         self.propose(Change::Standby(Box::new(begin))).await?;
         let skipped = refusals
             .into_iter()
-            .map(|(name, it)| rpc::SkippedStandby { name, reason: it.message().to_owned() });
-        Ok(rpc::StandbyList { skipped: skipped.collect(), ..self.standby_list(&keys) })
+            .map(|(name, it)| api::SkippedStandby { name, reason: it.message().to_owned() });
+        Ok(api::StandbyList { skipped: skipped.collect(), ..self.standby_list(&keys) })
     }
 
     pub async fn plan_standbys(
         &self,
-        request: rpc::OperateStandbysRequest,
-    ) -> Result<StandbyPlans, Status> {
+        request: api::StandbyRequest,
+    ) -> Result<api::StandbyPlans, Status> {
         let needs_all = needs_all(&request);
-        let request = rpc::OperateStandbysRequest { partial: true, ..request };
+        let request = api::StandbyRequest { partial: true, ..request };
         let deadline = tokio::time::Instant::now() + PLAN_TIMEOUT;
         let Selection { mut operations, refusals, dormant } = self.select(&request).await?;
         operations.sort_by_key(|(_, it)| it.order);
@@ -162,23 +171,27 @@ impl OperatorService {
         for (name, mut items, own_ms) in outlines {
             let downtime_ms = if needs_all { own_ms.and(longest_ms) } else { own_ms };
             items.extend(downtime_ms.map(downtime::plan_item));
-            plans.push(StandbyPlan::new(name, items));
+            plans.push(api::StandbyPlan::new(name, items));
         }
 
         let left_out = |(name, why): (String, Status)| {
-            StandbyPlan::new(name, vec![PlanItem::new(PlanItem::OBSTACLE, why.message())])
+            let items = vec![PlanItem::new(PlanItem::OBSTACLE, why.message())];
+            api::StandbyPlan {
+                option: api::settling_key(&why),
+                ..api::StandbyPlan::new(name, items)
+            }
         };
         plans.extend(refusals.into_iter().map(left_out));
         let is_blocked = needs_all && plans.iter().any(|it| !it.is_possible);
         plans.extend(dormant.into_iter().map(left_out));
-        Ok(StandbyPlans { plans, is_blocked })
+        Ok(api::StandbyPlans { plans, is_blocked })
     }
 
     /// An unplanned failover also needs the word of the originals' clusters.
-    async fn select(&self, request: &rpc::OperateStandbysRequest) -> Result<Selection, Status> {
+    async fn select(&self, request: &api::StandbyRequest) -> Result<Selection, Status> {
         let live = self.leader.live();
         let mut selection = self.read(|state| operations(state, &live, request))?;
-        if request.operation() != Kind::UnplannedFailover {
+        if request.operation != Kind::UnplannedFailover {
             return Ok(selection);
         }
 
@@ -204,13 +217,13 @@ impl OperatorService {
     }
 }
 
-fn needs_all(request: &rpc::OperateStandbysRequest) -> bool {
-    request.operation().is_planned() && !request.partial
+fn needs_all(request: &api::StandbyRequest) -> bool {
+    request.operation.is_planned() && !request.partial
 }
 
 pub(super) fn checked(
     state: &State,
-    mut policy: rpc::StandbyPolicy,
+    mut policy: api::StandbyPolicy,
 ) -> Result<StandbyPolicy, Status> {
     if policy.hosts.is_empty() || (1..MIN_TEST_INTERVAL_MS).contains(&policy.test_every_ms) {
         return Err(Status::invalid_argument(
@@ -225,8 +238,8 @@ pub(super) fn checked(
             )));
         }
     }
-    policy.volumes.iter().try_for_each(|it| names::host_folder(it.to.clone()).map(drop))?;
-    if policy.switches.iter().any(|it| it.to.eq_ignore_ascii_case(&policy.test_network)) {
+    policy.volumes.values().try_for_each(|folder| names::host_folder(folder.clone()).map(drop))?;
+    if policy.switches.values().any(|switch| switch.eq_ignore_ascii_case(&policy.test_network)) {
         return Err(Status::invalid_argument(
             "the test network is also the target of a --switch: choose an isolated one",
         ));
@@ -234,7 +247,7 @@ pub(super) fn checked(
     if policy.max_lag_ms == 0 {
         policy.max_lag_ms = DEFAULT_MAX_LAG_MS;
     }
-    Ok(policy.into())
+    Ok(rpc::StandbyPolicy::from(policy).into())
 }
 
 /// The key of a standby. Its original may be forgotten, or share its name with another VM.
@@ -252,25 +265,27 @@ fn original(state: &State, text: &str) -> Result<VmKey, Status> {
     let vm = names::vm(state, text).map_err(named)?;
     let failed_over = state.standbys.vms.iter().find(|(_, it)| it.active() == Some(&vm));
     let found = failed_over.or(state.standbys.of(&vm)).map(|(key, _)| key.clone());
-    found.ok_or_else(|| {
-        refused(&Refusal::Standby {
-            name: text.to_owned(),
-            why: "does not exist: `outrider standby enable` gives one to each VM of a group".into(),
-        })
+    found.ok_or_else(|| no_standby(text))
+}
+
+fn no_standby(vm: &str) -> Status {
+    refused(&Refusal::Standby {
+        name: vm.to_owned(),
+        why: "does not exist: `outrider standby enable` gives one to each VM of a group".into(),
     })
 }
 
 fn operations(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::OperateStandbysRequest,
+    request: &api::StandbyRequest,
 ) -> Result<Selection, Status> {
     let id = if request.id.is_empty() {
         JobId::random()
     } else {
-        parse("OperateStandbysRequest", "id", &request.id)?
+        parse("StandbyRequest", "id", &request.id)?
     };
-    let (kind, mut options) = (request.operation(), request.options.clone().unwrap_or_default());
+    let (kind, mut options) = (request.operation, request.options());
     match (options.to_host.as_str(), kind) {
         ("", _) => {}
         (host, Kind::Failback) => options.to_host = names::host(state, host).map_err(named)?,
@@ -297,7 +312,7 @@ fn operations(
         for (key, name, why) in members(state, live, request)? {
             match why {
                 _ if named_keys.contains_key(&key) => {}
-                None => wanted.push((key, rpc::WantedStandby::default())),
+                None => wanted.push((key, api::WantedStandby::default())),
                 Some(why) => {
                     let list = if why == Omission::Dormant { &mut dormant } else { &mut refusals };
                     list.push((name.clone(), why.refusal(name)));
@@ -362,8 +377,8 @@ fn is_switching(state: &State, group: &str) -> bool {
 
 /// Whether a request has named this VM before. It must not ask for two different things.
 fn is_repetition(
-    earlier: Option<&rpc::WantedStandby>,
-    wanted: &rpc::WantedStandby,
+    earlier: Option<&api::WantedStandby>,
+    wanted: &api::WantedStandby,
 ) -> Result<bool, Status> {
     let Some(earlier) = earlier else { return Ok(false) };
     let is_same = earlier.point_id == wanted.point_id
@@ -386,9 +401,9 @@ type Member = (VmKey, String, Option<Omission>);
 fn members(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::OperateStandbysRequest,
+    request: &api::StandbyRequest,
 ) -> Result<Vec<Member>, Status> {
-    let (group, kind) = (names::group(state, &request.group).map_err(named)?, request.operation());
+    let (group, kind) = (names::group(state, &request.group).map_err(named)?, request.operation);
     let is_member = |vm: &VmKey| state.group_of(vm).is_some_and(|(it, _)| it == group);
     let is_failover = matches!(kind, Kind::PlannedFailover | Kind::UnplannedFailover);
     let mut members = Vec::new();

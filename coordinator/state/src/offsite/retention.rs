@@ -105,6 +105,31 @@ impl State {
         &expired - &self.window_openers_in(repository, &expired)
     }
 
+    /// What all policies expire among the copies of these VMs. Only their own histories decide that,
+    /// and for a database those of its base backups and its WAL.
+    pub fn expired_copies_of(
+        &self,
+        target: &Target,
+        repository: &Repository,
+        vms: &BTreeSet<&VmKey>,
+    ) -> BTreeSet<PointId> {
+        let mut deciding_vms = BTreeSet::new();
+        for vm in vms {
+            deciding_vms.insert((*vm).clone());
+            if !vm.profile().has_disks {
+                deciding_vms.insert(vm.base_backups().unwrap_or_else(|| vm.wal_archive()));
+            }
+        }
+
+        let deciding = repository.copies.iter().filter(|(_, copy)| deciding_vms.contains(&copy.vm));
+        let copies = deciding.map(|(id, copy)| (*id, copy.clone())).collect();
+        let part = Repository { copies, ..repository.clone() };
+
+        let mut expired = self.expired_copies(target, &part, |_| true);
+        expired.retain(|id| vms.contains(&part.copies[id].vm));
+        expired
+    }
+
     /// Sorts the copies that have a commit number or a listed point. The others keep their places.
     fn in_commit_order<'c>(
         &self,

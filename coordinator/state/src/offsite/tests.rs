@@ -92,8 +92,16 @@ impl Scene {
         self.target().policies["p"].queue.keys().copied().collect()
     }
 
+    /// Also checks that lists, which look at one VM at a time, come to the same result.
     fn expired(&self) -> BTreeSet<PointId> {
-        self.w.state.expired_copies(self.target(), &self.target().repositories[""], |_| true)
+        let state = &self.w.state;
+        let repository = &self.target().repositories[""];
+        let expired = state.expired_copies(self.target(), repository, |_| true);
+
+        let vms = BTreeSet::from_iter(repository.copies.values().map(|copy| &copy.vm));
+        let of_vm = |vm| state.expired_copies_of(self.target(), repository, &[vm].into());
+        assert_eq!(BTreeSet::from_iter(vms.into_iter().flat_map(of_vm)), expired);
+        expired
     }
 }
 

@@ -54,19 +54,6 @@ stored! {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         accept_loss: bool,
     }
-    StandbyResult {
-        id: String,
-        operation: i32,
-        order: u32,
-        began_unix_ms: u64,
-        ended_unix_ms: u64,
-        failure: String,
-        summary: String,
-        job_id: String,
-        warnings: Vec<String>,
-        stopped_unix_ms: u64,
-        started_unix_ms: u64,
-    }
     StandbyWork {
         action: i32,
         name: String,
@@ -107,6 +94,23 @@ stored! {
         #[serde(skip_serializing_if = "String::is_empty")]
         folder: String,
     }
+}
+
+/// How an operation has ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StandbyResult {
+    pub id: String,
+    pub operation: i32,
+    pub order: u32,
+    pub began_unix_ms: u64,
+    pub ended_unix_ms: u64,
+    pub failure: String,
+    pub summary: String,
+    pub job_id: String,
+    pub warnings: Vec<String>,
+    pub stopped_unix_ms: u64,
+    pub started_unix_ms: u64,
 }
 
 /// The stored names of operations.

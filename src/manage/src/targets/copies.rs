@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::targets::{OffsitePointList, Retrieval, RetrievalPlan};
-use outrider_api::text::vm_key;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_proto::shell::quote;
 use outrider_terminal::output::{self, bytes, or_dash, time};
 use outrider_terminal::{CommandError, CommandResult};
@@ -64,14 +62,14 @@ pub(crate) struct DeleteArgs {
 #[derive(Serialize)]
 struct RetrieveOutput {
     #[serde(flatten)]
-    plan: RetrievalPlan,
+    plan: api::RetrievalPlan,
     /// Present after `--wait`.
-    retrieval: Option<Retrieval>,
+    retrieval: Option<api::Retrieval>,
 }
 
 pub(super) async fn list(ListArgs { target, vm }: ListArgs, json: bool) -> CommandResult {
-    let request = rpc::ListCopiesRequest { target: target.name, vm: vm.unwrap_or_default() };
-    print(&target.connection.open()?.list_copies(request).await?, json);
+    let operator = target.connection.open()?;
+    print(&operator.copies(&target.name, &vm.unwrap_or_default()).await?, json);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -79,28 +77,28 @@ pub(super) async fn delete(
     DeleteArgs { target, points, force }: DeleteArgs,
     json: bool,
 ) -> CommandResult {
-    let request = rpc::DeleteCopiesRequest { target: target.name, point_ids: points, force };
-    let reply = target.connection.open()?.delete_copies(request).await?;
+    let endpoint = api::target_calls::delete_points().of(&target.name);
+    let request = api::DeleteCopiesRequest { point_ids: points, force };
+    let reply = target.connection.open()?.call(endpoint, &request).await?;
     print(&reply, json);
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(reply: &rpc::ListCopiesReply, json: bool) {
+fn print(reply: &api::OffsitePointList, json: bool) {
     if json {
-        return output::result(true, &OffsitePointList::from(reply));
+        return output::result(true, reply);
     }
-    let mut vms_by_name: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut vms_by_name: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for point in &reply.points {
-        vms_by_name.entry(&point.vm_name).or_default().insert(vm_key(point.vm.as_ref()));
+        vms_by_name.entry(&point.vm_name).or_default().insert(&point.vm);
     }
     let rows = reply.points.iter().map(|p| {
         let suspect = if p.suspicion.is_empty() { "" } else { "SUSPECT, " };
         let held = if p.hold.is_empty() { "" } else { ", held" };
-        let key = vm_key(p.vm.as_ref());
         let vm = match p.vm_name.as_str() {
             // A fabric that pulls learns no names.
-            "" => key,
-            name if vms_by_name[name].len() > 1 => format!("{name} ({key})"),
+            "" => p.vm.clone(),
+            name if vms_by_name[name].len() > 1 => format!("{name} ({})", p.vm),
             name => name.to_owned(),
         };
         let label = Some(p.disk_label.as_str()).filter(|label| !label.is_empty());
@@ -132,12 +130,14 @@ fn print(reply: &rpc::ListCopiesReply, json: bool) {
 
 pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     let RetrieveArgs { target: TargetName { name, connection }, which, dry_run, wait } = args;
-    let (operator, point_id, vm) =
-        (connection.open()?, which.point.unwrap_or_default(), which.vm.unwrap_or_default());
-    let history = rpc::ListCopiesRequest { target: name.clone(), vm: vm.clone() };
-    let reply = operator
-        .retrieve_point(rpc::RetrievePointRequest { target: name.clone(), point_id, vm, dry_run })
-        .await?;
+    let operator = connection.open()?;
+    let request = api::RetrieveRequest {
+        point_id: which.point.unwrap_or_default(),
+        vm: which.vm.unwrap_or_default(),
+        dry_run,
+    };
+    let reply = operator.call(api::target_calls::retrieve().of(&name), &request).await?;
+
     let point = reply.point.clone().unwrap_or_default();
     if !json {
         let (vm, taken) = (output::plain(&point.vm_name), time(point.taken_unix_ms));
@@ -152,9 +152,9 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
             point.point_id, point.suspicion
         ));
     }
-    if !history.vm.is_empty() {
+    if !request.vm.is_empty() {
         // An unusual change holds the last point before it.
-        for held in operator.list_copies(history).await?.points {
+        for held in operator.copies(&name, &request.vm).await?.points {
             if !held.hold.is_empty() && held.taken_unix_ms < point.taken_unix_ms {
                 let hold = output::plain(&held.hold);
                 eprintln!("note: --point {} is earlier, and {hold}", held.point_id);
@@ -163,11 +163,11 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
     }
     let mut retrieval = None;
     if wait.wait {
-        let ended = |target: &rpc::Target| {
-            let is_base = |r: &rpc::Retrieval| r.point_id == point.point_id;
+        let ended = |target: &api::Target| {
+            let is_base = |r: &api::Retrieval| r.point_id == point.point_id;
             let all = target.retrievals.iter();
             let own = all.filter(|r| is_base(r) || reply.log_point_ids.contains(&r.point_id));
-            let runs = |r: &rpc::Retrieval| r.state == "running" && r.waits_for_disks.is_empty();
+            let runs = |r: &api::Retrieval| r.state == "running" && r.waits_for_disks.is_empty();
             // The worst of a base backup and its log stands for all.
             let worst = own.max_by_key(|r| (runs(r), r.retrieved_as.is_empty(), is_base(r)));
             worst.filter(|r| !runs(r)).cloned()
@@ -185,10 +185,7 @@ pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
             let what = format!("recovery point {} was not retrieved", failed.point_id);
             return Err(CommandError::new(what).because(&failed.failure));
         }
-        _ if json => {
-            let retrieval = retrieval.as_ref().map(Into::into);
-            output::result(true, &RetrieveOutput { plan: (&reply).into(), retrieval });
-        }
+        _ if json => output::result(true, &RetrieveOutput { plan: reply, retrieval }),
         Some(done) => {
             println!("{}", done.retrieved_as);
             eprintln!(

@@ -6,10 +6,8 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_api::copy_loss::{CopyLoss, describe_losses};
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
-pub(crate) use outrider_proto::rpc::preview_copy_loss_request::Change as PlannedChange;
 use outrider_proto::shell::quote;
 use outrider_terminal::{CommandError, CommandResult, output};
 
@@ -29,10 +27,10 @@ pub(crate) struct ConfirmArgs {
 
 pub(super) async fn confirm(ConfirmArgs { target, vms }: ConfirmArgs, json: bool) -> CommandResult {
     let TargetName { name, connection } = target;
-    let request = rpc::ConfirmCopyStopRequest { target: name.clone(), vms };
-    let confirmed = connection.open()?.confirm_copy_stop(request).await?;
+    let endpoint = api::target_calls::confirm_stop().of(&name);
+    let confirmed = connection.open()?.call(endpoint, &api::ConfirmCopyStopRequest { vms }).await?;
     if json {
-        output::result(true, &CopyLoss::from(&confirmed));
+        output::result(true, &confirmed);
     } else if confirmed.vms.is_empty() {
         eprintln!("nothing to confirm; `outrider alarm list` shows the copies that have stopped");
     } else {
@@ -43,19 +41,18 @@ pub(super) async fn confirm(ConfirmArgs { target, vms }: ConfirmArgs, json: bool
 
 pub(crate) async fn warn_before(
     operator: &Operator,
-    change: PlannedChange,
+    change: api::CopyLossRequest,
     json: bool,
 ) -> Result<(), CommandError> {
     if !json {
-        let request = rpc::PreviewCopyLossRequest { change: Some(change) };
-        warn(Some(&operator.preview_copy_loss(request).await?));
+        warn(Some(&operator.call(api::target_calls::preview_loss(), &change).await?));
     }
     Ok(())
 }
 
-pub(crate) fn warn(loss: Option<&rpc::CopyLoss>) {
+pub(crate) fn warn(loss: Option<&api::CopyLoss>) {
     let Some(loss) = loss else { return };
-    describe_losses(loss).into_iter().for_each(output::note);
+    api::describe_losses(loss).into_iter().for_each(output::note);
 
     if !loss.vms.is_empty() {
         eprintln!("`outrider target confirm-stop TARGET` ends the alarm about stopped copies");
@@ -69,7 +66,7 @@ pub(crate) fn warn(loss: Option<&rpc::CopyLoss>) {
     }
 }
 
-pub(super) fn names(vms: &[rpc::StoppedCopy]) -> String {
+pub(super) fn names(vms: &[api::StoppedCopy]) -> String {
     let named = Vec::from_iter(vms.iter().take(MAX_NAMED).map(|vm| format!("{:?}", vm.name)));
     match vms.len() - named.len() {
         0 => named.join(", "),

@@ -3,10 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use outrider_api::targets::{CopyPolicy, CopyPolicyChange};
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
-use outrider_settings::retention::RetentionRule;
 use outrider_settings::target::CopyPolicyChanges;
 use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -65,86 +63,103 @@ pub(crate) struct PolicyArgs {
 
 #[derive(Serialize)]
 struct PolicyList {
-    policies: Vec<CopyPolicy>,
+    policies: Vec<api::CopyPolicy>,
 }
 
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
-    let (policy, request) = match command {
-        Command::Add { policy, to: target, mut settings } => {
-            let (group, changes) = (
-                settings.group.take().unwrap_or_default(),
-                settings.into_request(RetentionRule::default()),
-            );
-            (
-                policy,
-                rpc::ChangeCopyPolicyRequest {
-                    target,
-                    group,
-                    changes: Some(changes),
-                    ..Default::default()
-                },
-            )
-        }
-        Command::Edit { policy, settings, replace } => {
-            let old = find(&policy.connection.open()?, &policy.name).await?;
-            if let Some(new) = &settings.schedule {
-                ListEdit { option: "--schedule", old: &old.schedule, new, kind: |_| "" }
-                    .accept("--replace", replace || policy.dry_run)?;
-            }
-
-            let changes = Some(settings.into_request(old.keep.unwrap_or_default().into()));
-            (policy, rpc::ChangeCopyPolicyRequest { changes, ..Default::default() })
-        }
-        Command::Remove(policy) => {
-            (policy, rpc::ChangeCopyPolicyRequest { remove: true, ..Default::default() })
-        }
-        Command::List(connection) => return list(&connection, json).await,
+    match command {
+        Command::Add { policy, to, settings } => add(policy, to, settings, json).await,
+        Command::Edit { policy, settings, replace } => edit(policy, settings, replace, json).await,
+        Command::Remove(policy) => remove(policy, json).await,
+        Command::List(connection) => list(&connection, json).await,
         Command::Show { name, connection } => {
             let policy = find(&connection.open()?, &name).await?;
-            show::print(json, ("policy", CopyPolicy::from(&policy)), text::policy(&policy));
-            return Ok(ExitCode::SUCCESS);
+            show::print(json, ("policy", &policy), text::policy(&policy));
+            Ok(ExitCode::SUCCESS)
         }
-    };
-    change(policy, request, json).await
+    }
 }
 
-async fn change(
-    args: PolicyArgs,
-    request: rpc::ChangeCopyPolicyRequest,
+async fn add(
+    PolicyArgs { name, dry_run, connection }: PolicyArgs,
+    target: String,
+    mut settings: CopyPolicyChanges,
     json: bool,
 ) -> CommandResult {
-    let (PolicyArgs { name, dry_run, connection }, remove) = (args, request.remove);
-    let request = rpc::ChangeCopyPolicyRequest { policy: name.clone(), dry_run, ..request };
+    let group = settings.group.take().unwrap_or_default();
+    let request = api::NewCopyPolicy { name, target, group, settings, dry_run };
+
+    print(
+        &connection.open()?.call(api::target_calls::add_policy(), &request).await?,
+        dry_run,
+        json,
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn edit(
+    PolicyArgs { name, dry_run, connection }: PolicyArgs,
+    settings: CopyPolicyChanges,
+    replace: bool,
+    json: bool,
+) -> CommandResult {
     let operator = connection.open()?;
-    let reply = operator.change_copy_policy(request).await?;
-    losses::warn(reply.copy_loss.as_ref().filter(|_| !json));
+    let old = find(&operator, &name).await?;
+    if let Some(new) = &settings.schedule {
+        ListEdit { option: "--schedule", old: &old.schedule, new, kind: |_| "" }
+            .accept("--replace", replace || dry_run)?;
+    }
+
+    let endpoint = if dry_run {
+        api::target_calls::preview_policy_edit()
+    } else {
+        api::target_calls::edit_policy()
+    };
+    print(&operator.call(endpoint.of(&name), &settings).await?, dry_run, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(PolicyArgs { name, dry_run, connection }: PolicyArgs, json: bool) -> CommandResult {
+    let (endpoint, done) = if dry_run {
+        (api::target_calls::preview_policy_removal(), "would be removed")
+    } else {
+        (api::target_calls::remove_policy(), "is removed")
+    };
+    let reply = connection.open()?.call(endpoint.of(&name), &()).await?;
 
     if json {
-        output::result(true, &CopyPolicyChange::from(&reply));
-    } else if remove {
-        let done = if dry_run { "would be removed" } else { "is removed" };
+        output::result(true, &reply);
+    } else {
+        losses::warn(reply.copy_loss.as_ref());
         eprintln!(
             "copy policy {name:?} {done}; its copies stay until `outrider target delete-points` \
              names them"
         );
-    } else {
-        let estimates = [
-            ("expiring copies", reply.expiring.to_string()),
-            ("queued, about", text::usage(reply.first_copy)),
-            ("each day, about", text::usage(reply.daily)),
-        ];
-        println!("{}", output::fields(reply.policy.iter().flat_map(text::policy).chain(estimates)));
-        if dry_run {
-            eprintln!("nothing was changed");
-        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print(reply: &api::CopyPolicyChange, dry_run: bool, json: bool) {
+    if json {
+        return output::result(true, reply);
+    }
+
+    losses::warn(reply.copy_loss.as_ref());
+    let estimates = [
+        ("expiring copies", reply.expiring.to_string()),
+        ("queued, about", text::usage(reply.first_copy)),
+        ("each day, about", text::usage(reply.daily)),
+    ];
+    println!("{}", output::fields(reply.policy.iter().flat_map(text::policy).chain(estimates)));
+    if dry_run {
+        eprintln!("nothing was changed");
+    }
 }
 
 async fn list(connection: &Connection, json: bool) -> CommandResult {
     let policies = all(&connection.open()?).await?;
     if json {
-        output::result(true, &PolicyList { policies: outrider_api::list(&policies) });
+        output::result(true, &PolicyList { policies });
     } else {
         println!(
             "{}",
@@ -154,10 +169,10 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn find(operator: &Operator, name: &str) -> Result<rpc::CopyPolicy, CommandError> {
+async fn find(operator: &Operator, name: &str) -> Result<api::CopyPolicy, CommandError> {
     show::named("target policy", name, all(operator).await?, |policy| &policy.name)
 }
 
-async fn all(operator: &Operator) -> Result<Vec<rpc::CopyPolicy>, CommandError> {
+async fn all(operator: &Operator) -> Result<Vec<api::CopyPolicy>, CommandError> {
     Ok(operator.targets("").await?.targets.into_iter().flat_map(|target| target.policies).collect())
 }

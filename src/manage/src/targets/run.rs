@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use outrider_api::targets::Target;
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_proto::target::Usage;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -39,9 +38,10 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
-    let request = rpc::RunTargetRequest { copy: true, ..Default::default() };
-    let is_done = |target: &rpc::Target| {
-        let is_busy = target.state != "idle" && (target.pull.is_some() || target.kind == "disks");
+    let request = api::RunTargetRequest { copy: true, ..Default::default() };
+    let is_done = |target: &api::Target| {
+        let is_busy =
+            target.state != "idle" && (!target.pull_from.is_empty() || target.kind == "disks");
         let is_unchecked = target.is_starting && target.state != "paused"
             || target.state == "failing" && target.node.is_empty()
             || target.kind == "folder" && target.repositories.iter().any(|it| !it.connected);
@@ -79,29 +79,29 @@ pub(super) async fn copy(args: RunArgs, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn has_damage(target: &rpc::Target) -> bool {
+fn has_damage(target: &api::Target) -> bool {
     target.repositories.iter().any(|it| it.damaged_points > 0)
 }
 
-fn is_repairing(target: &rpc::Target) -> bool {
+fn is_repairing(target: &api::Target) -> bool {
     has_damage(target) && (target.state == "working" || !target.failure.is_empty())
 }
 
 /// Why the last maintenance has deleted no data in a place that can be reached.
-fn deletion_obstacle(target: &rpc::Target) -> Option<&String> {
+fn deletion_obstacle(target: &api::Target) -> Option<&String> {
     let connected = target.repositories.iter().filter(|place| place.connected);
     connected.map(|place| &place.deletion_obstacle).find(|obstacle| !obstacle.is_empty())
 }
 
 /// Whether all that can be reached has the current suspicions and holds.
-fn has_verdicts(target: &rpc::Target) -> bool {
+fn has_verdicts(target: &api::Target) -> bool {
     target.repositories.iter().all(|it| !it.connected || it.due_verdicts == 0)
 }
 
 pub(super) async fn maintain(args: RunArgs, json: bool) -> CommandResult {
-    let request = rpc::RunTargetRequest { maintain: true, ..Default::default() };
+    let request = api::RunTargetRequest { maintain: true, ..Default::default() };
     let waits = args.wait.wait;
-    let is_done = |target: &rpc::Target| {
+    let is_done = |target: &api::Target| {
         !target.maintenance_requested
             && (deletion_obstacle(target).is_some() || !is_repairing(target))
     };
@@ -140,23 +140,19 @@ pub(super) async fn verify(
         let target = find(&run.target.connection.open()?, &run.target.name).await?;
         let stored = target.repositories.iter().map(|r| r.stored_bytes).max().unwrap_or(0);
         let read = stored / 100 * u64::from(percent.unwrap_or(target.verify_percent));
-        let estimate = rpc::TargetUsage::from(Usage::estimate_read(read));
-        let view = outrider_api::targets::TargetUsage::from(&estimate);
-        show::print(json, ("estimate", view), [("about", text::usage(Some(estimate)))]);
+        let estimate = api::TargetUsage::from(Usage::estimate_read(read));
+        show::print(json, ("estimate", estimate), [("about", text::usage(Some(estimate)))]);
         return Ok(ExitCode::SUCCESS);
     }
     let waits = run.wait.wait;
     let request =
-        rpc::RunTargetRequest { verify_percent: percent.or(Some(0)), ..Default::default() };
+        api::RunTargetRequest { verify_percent: percent.or(Some(0)), ..Default::default() };
     let verification =
         start(run, "the verification", request, |target| !target.verification_requested).await?;
     let is_intact = !waits || !verification.found_damage();
     let target = verification.target;
     if json {
-        output::result(
-            is_intact,
-            &std::collections::BTreeMap::from([("target", Target::from(&target))]),
-        );
+        output::result(is_intact, &std::collections::BTreeMap::from([("target", &target)]));
     } else {
         print(&target, false);
         if percent.is_none() && target.verify_percent < 100 {
@@ -184,14 +180,14 @@ pub(super) async fn verify(
 
 /// A target as it was when work was requested, and as it is after the wait.
 struct TargetRun {
-    at_start: rpc::Target,
-    target: rpc::Target,
+    at_start: api::Target,
+    target: api::Target,
 }
 
 impl TargetRun {
     /// Another operator's request resets a repository's flag, but not its count.
     fn found_damage(&self) -> bool {
-        let reports = |target: &rpc::Target| -> u64 {
+        let reports = |target: &api::Target| -> u64 {
             target.repositories.iter().map(|place| place.damage_reports).sum()
         };
         let mut places = self.at_start.repositories.iter().chain(&self.target.repositories);
@@ -204,12 +200,11 @@ impl TargetRun {
 async fn start(
     RunArgs { target: TargetName { name, connection }, wait }: RunArgs,
     work: &str,
-    request: rpc::RunTargetRequest,
-    is_done: fn(&rpc::Target) -> bool,
+    request: api::RunTargetRequest,
+    is_done: fn(&api::Target) -> bool,
 ) -> Result<TargetRun, CommandError> {
     let operator = connection.open()?;
-    let at_start =
-        operator.run_target(rpc::RunTargetRequest { target: name.clone(), ..request }).await?;
+    let at_start = operator.call(api::target_calls::run().of(&name), &request).await?;
     let target = if wait.wait {
         follow(&operator, &name, (wait, work), is_done).await?
     } else {
@@ -223,16 +218,16 @@ pub(super) async fn follow(
     operator: &Operator,
     name: &str,
     (wait, work): (WaitArgs, &str),
-    is_done: impl Fn(&rpc::Target) -> bool,
-) -> Result<rpc::Target, CommandError> {
+    is_done: impl Fn(&api::Target) -> bool,
+) -> Result<api::Target, CommandError> {
     let (spinner, status) =
         (ProgressBar::new_spinner(), format!("outrider target show {}", quote(name)));
     let awaited = AwaitedWork::new(operator, work, &status);
     let polled = async {
         let mut shown_failure = String::new();
         loop {
-            let reply = awaited.poll(|| operator.targets(name)).await?;
-            let target = show::one("target", name, reply.targets)?;
+            let show = || operator.call(api::target_calls::show().of(name), &());
+            let target = awaited.poll(show).await?;
             // Copies fail on a full target while a maintenance makes room.
             let is_running =
                 target.jobs.iter().any(|job| job.kind != "copy" && work.ends_with(&job.kind));
@@ -274,8 +269,8 @@ mod tests {
 
     #[test]
     fn repaired_damage_counts_only_if_it_was_found_during_the_wait() {
-        let repaired = |damage_reports| rpc::Target {
-            repositories: vec![rpc::TargetRepository { damage_reports, ..Default::default() }],
+        let repaired = |damage_reports| api::Target {
+            repositories: vec![api::TargetRepository { damage_reports, ..Default::default() }],
             ..Default::default()
         };
         assert!(TargetRun { at_start: repaired(1), target: repaired(2) }.found_damage());

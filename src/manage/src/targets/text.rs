@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::quantity;
-use outrider_proto::rpc;
-use outrider_proto::target::Usage;
-use outrider_settings::retention::RetentionRule;
 use outrider_terminal::output::{self, ago, bytes, or_dash, time};
 
 type Fields = Vec<(&'static str, String)>;
@@ -13,7 +11,7 @@ type Fields = Vec<(&'static str, String)>;
 pub(super) const HEADERS: [&str; 8] =
     ["target", "kind", "state", "points", "due", "stored", "immutable until", "last copy"];
 
-pub(super) fn row(target: &rpc::Target) -> [String; 8] {
+pub(super) fn row(target: &api::Target) -> [String; 8] {
     let (repositories, policies) = (|| target.repositories.iter(), || target.policies.iter());
     [
         target.name.clone(),
@@ -27,12 +25,14 @@ pub(super) fn row(target: &rpc::Target) -> [String; 8] {
     ]
 }
 
-pub(super) fn settings(target: &rpc::Target) -> Fields {
+pub(super) fn settings(target: &api::Target) -> Fields {
     let mut fields = vec![("target", target.name.clone()), ("address", target.url.clone())];
     if target.kind == "reader" {
         return fields;
     }
-    fields.extend(target.pull.iter().map(|pull| ("pulls from", pull.coordinators.join(", "))));
+    if !target.pull_from.is_empty() {
+        fields.push(("pulls from", target.pull_from.join(", ")));
+    }
     let locks = match target.immutable_for_ms {
         0 => "no: whoever can write to the target can delete its copies".to_owned(),
         ms => format!("for at least {} ahead", duration(ms)),
@@ -50,7 +50,7 @@ pub(super) fn settings(target: &rpc::Target) -> Fields {
     fields
 }
 
-pub(super) fn target(target: &rpc::Target) -> Fields {
+pub(super) fn target(target: &api::Target) -> Fields {
     let mut fields = settings(target);
     fields.extend([("state", target.state.clone()), ("storage node", or_dash(&target.node))]);
     fields.extend((!target.failure.is_empty()).then(|| ("failure", target.failure.clone())));
@@ -95,7 +95,7 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
             format!("{}: {} due, last copy {}", p.name, p.due_points, ago(p.last_copy_unix_ms));
         fields.push(("policy", text));
     }
-    if let Some(rpc::CopyLoss { vms, orphaned_policies, .. }) = &target.copy_loss {
+    if let Some(api::CopyLoss { vms, orphaned_policies, .. }) = &target.copy_loss {
         fields.extend(orphaned_policies.iter().map(|name| ("policy without group", name.clone())));
         fields.extend((!vms.is_empty()).then(|| ("no longer copied", super::losses::names(vms))));
     }
@@ -117,18 +117,18 @@ pub(super) fn target(target: &rpc::Target) -> Fields {
 }
 
 /// The labels of some disks.
-pub(super) fn disks(target: &rpc::Target, is_meant: fn(&rpc::TargetRepository) -> bool) -> String {
+pub(super) fn disks(target: &api::Target, is_meant: fn(&api::TargetRepository) -> bool) -> String {
     let meant = target.repositories.iter().filter(|disk| is_meant(disk));
     Vec::from_iter(meant.map(|disk| format!("{:?}", disk.label))).join(", ")
 }
 
-pub(super) fn awaited_disk(retrieval: &rpc::Retrieval) -> Option<String> {
+pub(super) fn awaited_disk(retrieval: &api::Retrieval) -> Option<String> {
     let labels = Vec::from_iter(retrieval.waits_for_disks.iter().map(|label| format!("{label:?}")));
     (!labels.is_empty())
         .then(|| format!("waiting for disk {}; connect and mount it", labels.join(" or ")))
 }
 
-pub(super) fn job(job: &rpc::RunningTargetJob) -> String {
+pub(super) fn job(job: &api::TargetJob) -> String {
     let of = if job.vm_name.is_empty() {
         String::new()
     } else {
@@ -142,7 +142,7 @@ pub(super) fn job(job: &rpc::RunningTargetJob) -> String {
     )
 }
 
-pub(super) fn probe(probe: &rpc::TargetProbe) -> Fields {
+pub(super) fn probe(probe: &api::TargetProbe) -> Fields {
     let locks = if probe.locks_enforced { "enforced" } else { "not used" };
     vec![
         ("test", format!("passed on storage node {}", probe.node)),
@@ -154,7 +154,7 @@ pub(super) fn probe(probe: &rpc::TargetProbe) -> Fields {
 pub(super) const POLICY_HEADERS: [&str; 8] =
     ["policy", "group", "target", "schedule", "select", "keep", "due", "last copy"];
 
-pub(super) fn policy_row(policy: &rpc::CopyPolicy) -> [String; 8] {
+pub(super) fn policy_row(policy: &api::CopyPolicy) -> [String; 8] {
     let schedule = if policy.schedule.is_empty() {
         "after each backup".to_owned()
     } else {
@@ -166,13 +166,13 @@ pub(super) fn policy_row(policy: &rpc::CopyPolicy) -> [String; 8] {
         policy.target.clone(),
         schedule,
         policy.select.clone(),
-        RetentionRule::from(policy.keep.unwrap_or_default()).to_string(),
+        policy.keep.to_string(),
         policy.due_points.to_string(),
         ago(policy.last_copy_unix_ms),
     ]
 }
 
-pub(super) fn policy(policy: &rpc::CopyPolicy) -> Fields {
+pub(super) fn policy(policy: &api::CopyPolicy) -> Fields {
     let more = [
         ("queued", policy.queued_points.to_string()),
         ("next run", time(policy.next_run_unix_ms)),
@@ -182,24 +182,24 @@ pub(super) fn policy(policy: &rpc::CopyPolicy) -> Fields {
     POLICY_HEADERS.into_iter().zip(policy_row(policy)).chain(more).collect()
 }
 
-pub(super) fn usage(usage: Option<rpc::TargetUsage>) -> String {
-    let usage = Usage::from(usage.unwrap_or_default());
+pub(super) fn usage(usage: Option<api::TargetUsage>) -> String {
+    let usage = usage.unwrap_or_default();
     let (sent, received) = (bytes(usage.sent_bytes), bytes(usage.received_bytes));
     format!(
         "{} requests ({} writes), {sent} sent, {received} egress",
-        usage.requests(),
+        usage.writes + usage.reads + usage.lists + usage.deletes,
         usage.writes
     )
 }
 
 /// Where a recovery point has off-site copies, and until when they are immutable.
-pub fn point_copies(point: &rpc::Point) -> String {
-    let copy = |copy: &rpc::PointCopy| match (copy.state.as_str(), copy.immutable_until_unix_ms) {
+pub fn point_copies(point: &api::RecoveryPoint) -> String {
+    let copy = |copy: &api::PointCopy| match (copy.state.as_str(), copy.immutable_until_unix_ms) {
         ("copied", 0) => copy.target.clone(),
         ("copied", until) => format!("{} (immutable until {})", copy.target, time(until)),
         (state, _) => format!("{} ({state})", copy.target),
     };
-    let mut copies: Vec<_> = point.copies.iter().map(copy).collect();
+    let mut copies: Vec<_> = point.offsite_copies.iter().map(copy).collect();
     copies.dedup();
     or_dash(&copies.join(", "))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use outrider_api::standbys::LocalStandby;
+use outrider_api as api;
 use outrider_node::Config;
 use outrider_node::restore::standby::{LocalStandbys, running_original};
 use outrider_process::runtime::clock::SystemClock;
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 
 #[derive(Serialize)]
 struct LocalOutput {
-    standbys: Vec<LocalStandby>,
+    standbys: Vec<api::LocalStandby>,
     failures: Vec<String>,
 }
 
@@ -100,11 +100,11 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
     if !chosen.is_empty() {
         all = host.overview().await?;
     }
-    let (standbys, ok): (Vec<LocalStandby>, _) = (outrider_api::list(&all), failures.is_empty());
+    let (standbys, ok): (Vec<api::LocalStandby>, _) = (api::list(&all), failures.is_empty());
     if json {
         output::result(ok, &LocalOutput { standbys, failures });
     } else {
-        let row = |it: LocalStandby| {
+        let row = |it: api::LocalStandby| {
             let problem = match it.problem.as_str() {
                 "" if it.is_dormant && it.state == "ready" => "its original was deleted or was off",
                 problem => problem,

@@ -5,15 +5,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use outrider_api::standbys::{StandbyList, StandbyRequest, WantedStandby, standby_calls};
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_client::standbys::{result_of, step_of};
+use outrider_proto::error_code::BAD_REQUEST;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc::{self, StandbyOperation};
-use outrider_terminal::{CommandResult, Exit, duration, output};
+use outrider_settings::restore::switches::switch_choice;
+use outrider_terminal::{CommandError, CommandResult, Exit, duration, output};
+use tonic::{Code, Status};
 
+use super::policy::switch_map;
 use crate::connect::Connection;
-use crate::restore::{map, past, switch};
+use crate::restore::{map, past};
 use crate::wait::AwaitedWork;
 
 #[derive(Debug, Args)]
@@ -84,8 +88,8 @@ pub(crate) struct FailbackArgs {
     #[arg(long, value_name = "HOST")]
     to_host: Option<String>,
     /// On that host, use the switch NEW instead of OLD
-    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch, requires = "to_host")]
-    switches: Vec<rpc::SwitchChoice>,
+    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch_choice, requires = "to_host")]
+    switches: Vec<(String, String)>,
     /// If some VMs cannot fail back, move the others anyway
     #[arg(long)]
     partial: bool,
@@ -122,7 +126,7 @@ pub(crate) struct FailoverArgs {
 
 pub(super) struct PendingOperation {
     selection: Selection,
-    request: rpc::OperateStandbysRequest,
+    request: api::StandbyRequest,
     dry_run: bool,
 }
 
@@ -139,17 +143,17 @@ impl BootArgs {
 
 impl Selection {
     pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
-        let request = rpc::OperateStandbysRequest {
+        let request = api::StandbyRequest {
             id: JobId::random().to_string(),
-            operation: operation.into(),
+            operation,
             partial: true,
             group: self.group.clone().unwrap_or_default(),
             vms: self
                 .vm
                 .iter()
-                .map(|vm| rpc::WantedStandby { vm: vm.clone(), ..rpc::WantedStandby::default() })
+                .map(|vm| api::WantedStandby { vm: vm.clone(), ..api::WantedStandby::default() })
                 .collect(),
-            ..rpc::OperateStandbysRequest::default()
+            ..api::StandbyRequest::default()
         };
         PendingOperation { selection: self, request, dry_run: false }
     }
@@ -157,31 +161,39 @@ impl Selection {
 
 impl StartArgs {
     pub(super) fn prepare(self, operation: StandbyOperation) -> PendingOperation {
-        self.selection.prepare(operation).with(|it| it.boot_check = self.boot.check())
+        let mut pending = self.selection.prepare(operation);
+
+        if let Some(rpc::BootCheck { patience_ms, text, .. }) = self.boot.check() {
+            pending.request.boot_check_ms = patience_ms;
+            // A time of 0 alone would ask for no check, and not for the default time.
+            pending.request.boot_text =
+                Some(text).filter(|text| !text.is_empty() || patience_ms == 0);
+        }
+        pending
     }
 }
 
 impl SwitchArgs {
     fn prepare(self, operation: StandbyOperation) -> PendingOperation {
-        self.start.prepare(operation).dry(self.dry_run).with(|options| {
-            options.turn_off = self.turn_off;
-            options.accept_loss = self.accept_loss;
+        self.start.prepare(operation).dry(self.dry_run).with(|request| {
+            request.turn_off = self.turn_off;
+            request.accept_loss = self.accept_loss;
         })
     }
 }
 
 impl UndoArgs {
     pub(super) fn prepare(self) -> PendingOperation {
-        self.switch.prepare(StandbyOperation::Undo).with(|options| options.force = self.force)
+        self.switch.prepare(StandbyOperation::Undo).with(|request| request.force = self.force)
     }
 }
 
 impl FailbackArgs {
     pub(super) fn prepare(self) -> PendingOperation {
-        let mut pending = self.switch.prepare(StandbyOperation::Failback);
-        pending.request.partial = self.partial;
-        pending.with(|it| {
-            (it.to_host, it.switches) = (self.to_host.unwrap_or_default(), self.switches);
+        self.switch.prepare(StandbyOperation::Failback).with(|request| {
+            request.partial = self.partial;
+            request.to_host = self.to_host.unwrap_or_default();
+            request.switches = switch_map(self.switches);
         })
     }
 }
@@ -193,15 +205,15 @@ impl FailoverArgs {
         } else {
             StandbyOperation::UnplannedFailover
         };
-        let mut pending = self.switch.prepare(operation).with(|it| it.force = self.force);
-        pending.request.partial = self.partial || self.unplanned;
-        pending.request.before_unix_ms = self.before.unwrap_or(0);
-        pending
-            .request
-            .vms
-            .iter_mut()
-            .for_each(|it| it.point_id = self.point.clone().unwrap_or_default());
-        pending
+
+        self.switch.prepare(operation).with(|request| {
+            request.force = self.force;
+            request.partial = self.partial || self.unplanned;
+            request.before_unix_ms = self.before.unwrap_or(0);
+            for wanted in &mut request.vms {
+                wanted.point_id = self.point.clone().unwrap_or_default();
+            }
+        })
     }
 }
 
@@ -210,19 +222,16 @@ impl PendingOperation {
         Self { dry_run, ..self }
     }
 
-    pub(super) fn with(mut self, edit: impl FnOnce(&mut rpc::StandbyOptions)) -> Self {
-        edit(self.request.options.get_or_insert_default());
+    pub(super) fn with(mut self, edit: impl FnOnce(&mut api::StandbyRequest)) -> Self {
+        edit(&mut self.request);
         self
     }
 
     pub(super) async fn run(self, json: bool) -> CommandResult {
         let Self { selection, mut request, dry_run } = self;
         if let Some(path) = &selection.map {
-            let wanted = |rpc::WantedVm { vm, point_id, order, delay_ms, .. }| rpc::WantedStandby {
-                vm,
-                point_id,
-                order,
-                delay_ms,
+            let wanted = |api::BulkRestoreVm { vm, point_id, order, delay_ms, .. }| {
+                api::WantedStandby { vm, point_id, order, delay_ms }
             };
             let map = map::read(path)?;
             warn_of_unused_columns(&map);
@@ -230,9 +239,9 @@ impl PendingOperation {
         }
         let (operator, id) = (selection.connection.open()?, request.id.clone());
         if dry_run {
-            return show_plans(&operator, request, json).await;
+            return show_plans(&operator, &request, json).await;
         }
-        let mut list = operator.operate_standbys(request).await?;
+        let mut list = operator.call(api::standby_calls::operate(), &request).await?;
         let count = list.standbys.len();
         let following = operator.follow_standbys(&id, &mut list.standbys, |standby, step| {
             if !json {
@@ -254,7 +263,7 @@ impl PendingOperation {
                 .iter()
                 .all(|it| result_of(it, &id).is_some_and(|result| result.failure.is_empty()));
         if json {
-            output::result(ok, &StandbyList::from(&list));
+            output::result(ok, &list);
         } else {
             for standby in &list.standbys {
                 println!("{}", output::plain(&outcome(standby, &id)));
@@ -262,7 +271,7 @@ impl PendingOperation {
                     println!("  warning: {}", output::plain(warning));
                 }
             }
-            for rpc::SkippedStandby { name, reason } in &list.skipped {
+            for api::SkippedStandby { name, reason } in &list.skipped {
                 println!("{}", output::plain(&format!("{name}: skipped: {reason}")));
             }
             if count > list.standbys.len() {
@@ -279,7 +288,7 @@ impl PendingOperation {
 
 /// A standby has its host, its folder, its name and its switches already.
 fn warn_of_unused_columns(map: &map::Map) {
-    let is_filled = |cell: fn(&rpc::WantedVm) -> bool| map.vms.iter().any(cell);
+    let is_filled = |cell: fn(&api::BulkRestoreVm) -> bool| map.vms.iter().any(cell);
     let restore_columns = [
         ("host", is_filled(|vm| !vm.host.is_empty())),
         ("folder", is_filled(|vm| !vm.folder.is_empty())),
@@ -301,30 +310,13 @@ fn warn_of_unused_columns(map: &map::Map) {
 
 async fn show_plans(
     operator: &Operator,
-    wanted: rpc::OperateStandbysRequest,
+    request: &api::StandbyRequest,
     json: bool,
 ) -> CommandResult {
-    let (operation, options) = (wanted.operation(), wanted.options.unwrap_or_default());
-    let vm = |rpc::WantedStandby { vm, point_id, order, delay_ms }| WantedStandby {
-        vm,
-        point_id,
-        order,
-        delay_ms,
-    };
-    let request = StandbyRequest {
-        operation: operation.name(),
-        group: wanted.group,
-        vms: wanted.vms.into_iter().map(vm).collect(),
-        before_unix_ms: wanted.before_unix_ms,
-        turn_off: options.turn_off,
-        force: options.force,
-        accept_loss: options.accept_loss,
-        partial: wanted.partial,
-        to_host: options.to_host,
-        switches: options.switches.into_iter().map(|it| (it.from, it.to)).collect(),
-        ..StandbyRequest::default()
-    };
-    let answer = operator.call(standby_calls::plan(), &request).await?;
+    let operation = request.operation;
+    let answer = operator.call(api::standby_calls::plan(), request).await;
+    let answer = answer.map_err(refusal_of_plan)?;
+
     let ok = answer.plans.iter().all(|it| it.is_possible);
     if json {
         output::result(ok, &answer);
@@ -344,15 +336,24 @@ async fn show_plans(
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn outcome(standby: &rpc::Standby, id: &str) -> String {
-    let bare = |it: &rpc::StandbyResult| rpc::StandbyResult { warnings: Vec::new(), ..it.clone() };
+/// An objection to a plan counts as a refusal, also if it has no code of its own.
+fn refusal_of_plan(status: Status) -> CommandError {
+    let is_objection =
+        matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound);
+    let error = CommandError::from(status);
+
+    if is_objection && error.code().is_none() { error.with_code(BAD_REQUEST.code) } else { error }
+}
+
+fn outcome(standby: &api::Standby, id: &str) -> String {
+    let bare = |it: &api::StandbyResult| api::StandbyResult { warnings: Vec::new(), ..it.clone() };
     let text = match (&result_of(standby, id).map(bare), step_of(standby, id)) {
         (Some(result), _) if !result.failure.is_empty() && !standby.remedy.is_empty() => {
             format!("{}; {}", super::sentence(result), standby.remedy)
         }
         (Some(result), _)
             if result.failure.is_empty()
-                && result.operation() == StandbyOperation::UnplannedFailover =>
+                && result.operation == StandbyOperation::UnplannedFailover =>
         {
             format!(
                 "{}; the VM lacks what the original wrote after {}",

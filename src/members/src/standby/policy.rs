@@ -1,18 +1,19 @@
 //! `outrider standby enable` and `edit`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc::{GroupStandbyPolicy, StandbyList, StandbyPolicy, SwitchChoice};
 use outrider_proto::standby::DEFAULT_MAX_LAG_MS;
+use outrider_settings::restore::switches::switch_choice;
 use outrider_terminal::output::ListEdit;
 use outrider_terminal::{CommandError, duration, output};
 
 use super::millis;
 use crate::connect::Connection;
-use crate::restore::switch;
 
 const REPLACE: &str = "--replace";
 
@@ -24,12 +25,12 @@ pub(crate) struct PolicyArgs {
     #[arg(long, value_name = "HOST")]
     to_host: Option<Vec<String>>,
     /// After a failover, connect what was connected to the switch OLD to NEW (* is any other)
-    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch)]
-    switches: Option<Vec<SwitchChoice>>,
+    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch_choice)]
+    switches: Option<Vec<(String, String)>>,
     /// Create the standbys of VMs on the volume OLD in the folder NEW (* is any other); by default
     /// the host chooses
-    #[arg(long = "volume", value_name = "OLD=NEW", value_parser = switch)]
-    volumes: Option<Vec<SwitchChoice>>,
+    #[arg(long = "volume", value_name = "OLD=NEW", value_parser = switch_choice)]
+    volumes: Option<Vec<(String, String)>>,
     /// Raise an alarm if a standby lacks a recovery point for so long; at first an hour
     #[arg(long, value_parser = duration, value_name = "TIME")]
     max_lag: Option<Duration>,
@@ -50,7 +51,7 @@ pub(crate) struct PolicyArgs {
 }
 
 impl PolicyArgs {
-    pub(super) async fn enable(self) -> Result<StandbyList, CommandError> {
+    pub(super) async fn enable(self) -> Result<api::StandbyList, CommandError> {
         let operator = self.connection.open()?;
         let (group, old) = self.current(&operator).await?;
         if let Some(old) = &old {
@@ -58,11 +59,11 @@ impl PolicyArgs {
             self.accept_dropped(old)?;
         }
 
-        let policy = Some(self.applied_to(StandbyPolicy::default()));
-        Ok(operator.set_standby_policy(GroupStandbyPolicy { group, policy }).await?)
+        let policy = self.applied_to(api::StandbyPolicy::default());
+        Ok(operator.call(api::standby_calls::enable().of(&group), &policy).await?)
     }
 
-    pub(super) async fn edit(self) -> Result<StandbyList, CommandError> {
+    pub(super) async fn edit(self) -> Result<api::StandbyList, CommandError> {
         let operator = self.connection.open()?;
         let (group, old) = self.current(&operator).await?;
         let old = old.ok_or_else(|| {
@@ -72,12 +73,12 @@ impl PolicyArgs {
 
         self.accept_dropped(&old)?;
 
-        let policy = Some(self.applied_to(old));
-        Ok(operator.set_standby_policy(GroupStandbyPolicy { group, policy }).await?)
+        let policy = self.applied_to(old);
+        Ok(operator.call(api::standby_calls::enable().of(&group), &policy).await?)
     }
 
     /// A failover would connect a VM to another network than it did, or start it too early.
-    fn accept_dropped(&self, old: &StandbyPolicy) -> Result<(), CommandError> {
+    fn accept_dropped(&self, old: &api::StandbyPolicy) -> Result<(), CommandError> {
         let new = self.applied_to(old.clone());
         let any_name: fn(&str) -> &str = |_| "";
         let mapped_name: fn(&str) -> &str = |pair| pair.split('=').next().unwrap_or(pair);
@@ -95,7 +96,7 @@ impl PolicyArgs {
     }
 
     /// Names the options that `edit` would have kept.
-    fn accept_resets(&self, old: &StandbyPolicy) -> Result<(), CommandError> {
+    fn accept_resets(&self, old: &api::StandbyPolicy) -> Result<(), CommandError> {
         let all = [
             ("--switch", self.switches.is_none() && !old.switches.is_empty()),
             ("--volume", self.volumes.is_none() && !old.volumes.is_empty()),
@@ -122,18 +123,18 @@ impl PolicyArgs {
     async fn current(
         &self,
         operator: &Operator,
-    ) -> Result<(String, Option<StandbyPolicy>), CommandError> {
+    ) -> Result<(String, Option<api::StandbyPolicy>), CommandError> {
         let by_id = operator.groups().await?.into_iter().find(|it| it.group_id == self.group);
         let name = by_id.map_or_else(|| self.group.clone(), |it| it.name);
-        let policy = policy_of(&operator.standbys("").await?, &name);
+        let policy = policy_of(&operator.standbys().await?, &name);
         Ok((name, policy))
     }
 
-    fn applied_to(&self, old: StandbyPolicy) -> StandbyPolicy {
-        StandbyPolicy {
+    fn applied_to(&self, old: api::StandbyPolicy) -> api::StandbyPolicy {
+        api::StandbyPolicy {
             hosts: self.to_host.clone().unwrap_or(old.hosts),
-            switches: self.switches.clone().unwrap_or(old.switches),
-            volumes: self.volumes.clone().unwrap_or(old.volumes),
+            switches: self.switches.clone().map_or(old.switches, switch_map),
+            volumes: self.volumes.clone().map_or(old.volumes, BTreeMap::from_iter),
             max_lag_ms: self.max_lag.map_or(old.max_lag_ms, millis),
             test_every_ms: self.test_every.map_or(old.test_every_ms, millis),
             start_order: self.start_order.clone().unwrap_or(old.start_order),
@@ -143,8 +144,8 @@ impl PolicyArgs {
 }
 
 /// The clause that follows the name of its group.
-pub(super) fn describe(policy: &StandbyPolicy) -> String {
-    let StandbyPolicy { hosts, start_order: order, test_network: network, .. } = policy;
+pub(super) fn describe(policy: &api::StandbyPolicy) -> String {
+    let api::StandbyPolicy { hosts, start_order: order, test_network: network, .. } = policy;
     let [lag, interval] = [policy.max_lag_ms, policy.test_every_ms].map(output::millis);
     let mut parts = vec![format!("has its standbys on {}", hosts.join(", "))];
     parts.extend(pairs(&policy.switches));
@@ -156,10 +157,19 @@ pub(super) fn describe(policy: &StandbyPolicy) -> String {
     parts.join("; ")
 }
 
-fn policy_of(list: &StandbyList, group: &str) -> Option<StandbyPolicy> {
-    list.policies.iter().find(|it| it.group == group)?.policy.clone()
+fn policy_of(list: &api::StandbyList, group: &str) -> Option<api::StandbyPolicy> {
+    Some(list.policies.iter().find(|it| it.group == group)?.policy.clone())
 }
 
-fn pairs(mappings: &[SwitchChoice]) -> Vec<String> {
-    mappings.iter().map(|mapping| format!("{}={}", mapping.from, mapping.to)).collect()
+/// The first choice for a switch counts, as in a restore.
+pub(super) fn switch_map(choices: Vec<(String, String)>) -> BTreeMap<String, String> {
+    let mut map = BTreeMap::new();
+    for (from, to) in choices {
+        map.entry(from).or_insert(to);
+    }
+    map
+}
+
+fn pairs(mappings: &BTreeMap<String, String>) -> Vec<String> {
+    mappings.iter().map(|(from, to)| format!("{from}={to}")).collect()
 }

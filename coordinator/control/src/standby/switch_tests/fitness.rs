@@ -1,5 +1,6 @@
 //! Standbys with intact files that are not ready.
 
+use outrider_api as api;
 use outrider_proto::rpc;
 use outrider_proto::standby::standby_name;
 use outrider_state::points::Point;
@@ -9,10 +10,10 @@ use super::*;
 use crate::standby::strays::IdleStandbys;
 
 impl Sites {
-    fn shown(&self) -> rpc::Standby {
+    fn shown(&self) -> api::Standby {
         let live = &self.live;
         let mut rows = status::list(self.state(), live, self.leader.w.now);
-        rows.retain(|row| row.vm == Some((&key(1)).into()));
+        rows.retain(|row| row.vm == key(1).to_string());
         rows.remove(0)
     }
 }

@@ -1,21 +1,21 @@
-//! Lists, deletes and retrieves the recovery points on a target.
+//! Deletes and retrieves the recovery points on a target.
 
 use std::collections::BTreeSet;
 
+use outrider_api as api;
+use outrider_proto::error_code;
 use outrider_proto::ids::PointId;
-use outrider_proto::letter_case;
 use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
-use outrider_proto::{error_code, rpc};
 use outrider_state::offsite::{OffsiteCopy, OffsiteRefusal, Target, TargetChange};
 use outrider_state::points::choice::{DatedPoint, DoubtReason, PointDoubt};
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
-use super::refusal;
 use super::settings::{invalid, refuse_reader};
+use super::{listing, refusal};
 use crate::api::operator::names::NameError;
 use crate::api::operator::points::imports::ImportSource;
 use crate::api::operator::refusals::named;
@@ -25,11 +25,12 @@ use crate::api::refused;
 impl OperatorService {
     pub async fn delete_copies(
         &self,
-        r: rpc::DeleteCopiesRequest,
-    ) -> Result<rpc::ListCopiesReply, Status> {
-        let (id, target) = self.target(&r.target)?;
+        target: &str,
+        request: api::DeleteCopiesRequest,
+    ) -> Result<api::OffsitePointList, Status> {
+        let (id, target) = self.target(target)?;
         refuse_reader(&target.settings, "deleted")?;
-        let points = r.point_ids.iter().map(|text| find(&target, text).map(|(id, _)| id));
+        let points = request.point_ids.iter().map(|text| find(&target, text).map(|(id, _)| id));
         let points = points.collect::<Result<BTreeSet<_>, _>>()?;
         if points.is_empty() {
             return Err(invalid(
@@ -48,24 +49,23 @@ impl OperatorService {
             }
         }
         self.spare_clean_copies(id, &points).await?;
-        self.read_copy(|state| check_foreign_holds(state, &target, &points, r.force))?;
+        self.read_copy(|state| check_foreign_holds(state, &target, &points, request.force))?;
 
         let what = format!("delete {points:?} on target {id}");
         let points = self.read_copy(|state| with_unneeded_log(state, &target, points))?;
         let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };
         let state = self.preview(id, &change)?;
         self.change(id, change, Some(&what)).await?;
-        let mut shown =
-            state.offsite.targets.get(&id).map(|t| list(&state, t, "")).unwrap_or_default();
-        shown.retain(|point| point.point_id.parse().is_ok_and(|id| points.contains(&id)));
-        Ok(rpc::ListCopiesReply { points: shown })
+        let target = state.offsite.targets.get(&id).unwrap_or(&target);
+        Ok(listing::of_points(&state, target, &points))
     }
 
     pub async fn retrieve_point(
         &self,
-        r: rpc::RetrievePointRequest,
-    ) -> Result<rpc::RetrievePointReply, Status> {
-        let (id, target) = self.target(&r.target)?;
+        target: &str,
+        request: api::RetrieveRequest,
+    ) -> Result<api::RetrievalPlan, Status> {
+        let (id, target) = self.target(target)?;
         refuse_reader(&target.settings, "retrieved")?;
         if target.settings.pulls() {
             return Err(Status::failed_precondition(
@@ -73,10 +73,12 @@ impl OperatorService {
             ));
         }
         let state = self.read(State::clone);
-        let listed = list(&state, &target, if r.point_id.is_empty() { &r.vm } else { "" });
-        let (point, copy) = match (r.point_id.as_str(), r.vm.as_str()) {
+        let (point, copy) = match (request.point_id.as_str(), request.vm.as_str()) {
             ("", "") => return Err(invalid("name a recovery point or a VM")),
-            ("", vm) => find(&target, &latest(&state, &target, &listed, vm)?.point_id)?,
+            ("", vm) => {
+                let history = listing::of_vm(&state, &target, vm).points;
+                find(&target, &latest(&state, &target, &history, vm)?.point_id)?
+            }
             (text, _) => find(&target, text)?,
         };
         if !copy.is_identified() {
@@ -98,7 +100,7 @@ impl OperatorService {
                 }
             }
         }
-        if !r.dry_run {
+        if !request.dry_run {
             let all = log.iter().chain([&point]);
             let mut changes =
                 Vec::from_iter(all.map(|&point| TargetChange::Retrieve { point }.of(id)));
@@ -113,8 +115,8 @@ impl OperatorService {
             }
             self.leader.tell(|controllers, _| controllers.retry_target(id));
         }
-        Ok(rpc::RetrievePointReply {
-            point: listed.into_iter().find(|shown| shown.point_id == point.to_string()),
+        Ok(api::RetrievalPlan {
+            point: listing::of_points(&state, &target, &[point].into()).points.into_iter().next(),
             estimate: Some(Usage::estimate_read(bytes).into()),
             log_point_ids: log.iter().map(ToString::to_string).collect(),
         })
@@ -128,14 +130,11 @@ fn check_foreign_holds(
     points: &BTreeSet<PointId>,
     force: bool,
 ) -> Result<(), Status> {
-    let is_named = |point: &str| {
-        point
-            .parse()
-            .is_ok_and(|id: PointId| points.contains(&id) && state.verdict(&id).hold.is_empty())
-    };
+    let mut unheld_here = points.clone();
+    unheld_here.retain(|id| state.verdict(id).hold.is_empty());
 
-    for point in list(state, target, "") {
-        if !point.hold.is_empty() && is_named(&point.point_id) {
+    for point in listing::of_points(state, target, &unheld_here).points {
+        if !point.hold.is_empty() {
             let harm = format!("recovery point {} is {}", point.point_id, point.hold);
             Risk::new(harm, "--force").unless(force)?;
         }
@@ -170,61 +169,16 @@ fn with_unneeded_log(
     Ok(&points | &freed)
 }
 
-/// The points on a target, oldest first. Of the VMs with this name or id, unless it is empty.
-pub(super) fn list(state: &State, target: &Target, vm: &str) -> Vec<rpc::OffsitePoint> {
-    let copies = target.repositories.values().flat_map(|repository| repository.copies.values());
-    let listed_names = state.vms.values().map(|listed| &listed.name);
-    let spellings =
-        letter_case::candidates(vm, listed_names.chain(copies.map(|copy| &copy.vm_name)));
-    // A VM may have been renamed since.
-    let keys = Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
-    // The name in a copy may have passed to another VM.
-    let had_name = |copy: &OffsiteCopy| {
-        spellings.contains(copy.vm_name.as_str())
-            && (keys.is_empty() || !state.vms.contains_key(&copy.vm))
-    };
-    let is_wanted = |copy: &OffsiteCopy| {
-        vm.is_empty()
-            || had_name(copy)
-            || keys.contains(&copy.vm)
-            || vm.parse().as_ref() == Ok(&copy.vm)
-    };
-    let mut points = Vec::new();
-    for (identity, repository) in &target.repositories {
-        let expired = state.expired_copies(target, repository, |_| true);
-        for (id, copy) in repository.copies.iter().filter(|(_, copy)| is_wanted(copy)) {
-            let condition = match (expired.contains(id), repository.damaged.contains(id)) {
-                (true, _) => "expired",
-                (false, true) => "damaged",
-                (false, false) => "kept",
-            };
-            let verdict = state.copy_verdict(target, repository, id);
-            points.push(rpc::OffsitePoint {
-                point_id: id.to_string(),
-                vm: Some((&copy.vm).into()),
-                vm_name: copy.vm_name.clone(),
-                taken_unix_ms: copy.taken_ms,
-                repository: identity.clone(),
-                state: condition.to_owned(),
-                immutable_until_unix_ms: copy.immutable_until_ms,
-                stored_bytes: copy.stored_bytes,
-                policies: copy.policies.iter().cloned().collect(),
-                in_fabric: state.points.contains_key(id),
-                suspicion: verdict.suspicion,
-                hold: verdict.hold,
-                disk_label: target.disk_label(identity).to_owned(),
-            });
-        }
-    }
-    points.sort_by_key(|point| point.taken_unix_ms);
-    points
-}
-
 /// A copy by the beginning of its id.
 fn find<'t>(target: &'t Target, text: &str) -> Result<(PointId, &'t OffsiteCopy), Status> {
-    let ids: BTreeSet<_> =
-        target.repositories.values().flat_map(|r| r.copies.keys().copied()).collect();
-    let id = names::begun("recovery point", text, ids.into_iter()).map_err(named)?;
+    let ids = target.repositories.iter().flat_map(|(identity, repository)| {
+        // A point on several disks counts once.
+        let is_first = move |id: &PointId| {
+            target.copies_of(*id).next().is_some_and(|(first, ..)| first == identity)
+        };
+        repository.copies.keys().copied().filter(is_first)
+    });
+    let id = names::begun("recovery point", text, ids).map_err(named)?;
     let copy = id.and_then(|id| Some((id, target.copies_of(id).next()?.2)));
     copy.ok_or_else(|| refusal(OffsiteRefusal::UnknownCopy(text.to_owned())))
 }
@@ -234,11 +188,11 @@ fn find<'t>(target: &'t Target, text: &str) -> Result<(PointId, &'t OffsiteCopy)
 fn latest<'p>(
     state: &State,
     target: &Target,
-    points: &'p [rpc::OffsitePoint],
+    points: &'p [api::OffsitePoint],
     vm: &str,
-) -> Result<&'p rpc::OffsitePoint, Status> {
+) -> Result<&'p api::OffsitePoint, Status> {
     let copy_of =
-        |point: &rpc::OffsitePoint| Some(target.copies_of(point.point_id.parse().ok()?).next()?.2);
+        |point: &api::OffsitePoint| Some(target.copies_of(point.point_id.parse().ok()?).next()?.2);
     let vms: BTreeSet<String> =
         points.iter().filter_map(|p| Some(copy_of(p)?.vm.to_string())).collect();
     if vms.len() > 1 {
@@ -249,16 +203,16 @@ fn latest<'p>(
         }));
     }
 
-    let rank = |point: &&rpc::OffsitePoint| {
+    let rank = |point: &&api::OffsitePoint| {
         let copy = copy_of(point);
         let is_continued = copy.is_none_or(|copy| !state.is_left_behind(copy));
         let is_good = copy.is_some_and(|copy| copy.good);
         (point.state != "damaged", point.suspicion.is_empty(), is_continued, is_good)
     };
-    let dated = |point: &rpc::OffsitePoint| {
+    let dated = |point: &api::OffsitePoint| {
         Some(DatedPoint { id: point.point_id.parse().ok()?, taken_ms: copy_of(point)?.taken_ms })
     };
-    let is_changed = |point: &rpc::OffsitePoint| {
+    let is_changed = |point: &api::OffsitePoint| {
         let copy = dated(point).zip(copy_of(point));
         copy.is_some_and(|(dated, copy)| state.may_copy_be_encrypted(&dated.id, copy))
     };
@@ -274,29 +228,4 @@ fn latest<'p>(
         let message = format!("the target has no recovery point of VM {vm:?}; list its points with `outrider target points`");
         status(&error_code::TARGET_REFUSED, message)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use outrider_state::offsite::TargetSettings;
-    use outrider_state::testing::{World, add_target, backed_up, sighting, store_copy};
-
-    use super::*;
-
-    #[test]
-    fn after_a_swap_of_names_a_name_lists_only_the_copies_of_the_vm_that_has_it_now() {
-        let mut world = World::new();
-        let target = add_target(&mut world, TargetSettings::default());
-        let (first, first_point) = backed_up(&mut world, 1, "hv1");
-        let (second, second_point) = backed_up(&mut world, 2, "hv1");
-        store_copy(&mut world, target, first_point);
-        store_copy(&mut world, target, second_point);
-
-        world.apply(Change::VmSeen(sighting(&first, "vm2").into()));
-        world.apply(Change::VmSeen(sighting(&second, "vm1").into()));
-
-        let listed = list(&world.state, &world.state.offsite.targets[&target], "vm1");
-        let ids = Vec::from_iter(listed.into_iter().map(|point| point.point_id));
-        assert_eq!(ids, [second_point.to_string()]);
-    }
 }

@@ -3,28 +3,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_api::copy_loss::{check_losses, describe_losses};
+use outrider_api as api;
 use outrider_control::protection;
 use outrider_proto::ids::{TargetId, VmKey};
-use outrider_proto::rpc;
-use outrider_proto::rpc::preview_copy_loss_request::Change as PlannedChange;
 use outrider_state::groups::change::GroupChange;
 use outrider_state::groups::roster::MembershipIndex;
-use outrider_state::offsite::{CopyPolicySettings, OffsiteRefusal, StoppedCopy, TargetChange};
+use outrider_state::offsite::{CopyPolicySettings, StoppedCopy, TargetChange};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
-use super::refusal;
+use super::policies::NamedPolicy;
+use super::settings::invalid;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 use crate::api::refused;
 
 impl OperatorService {
+    pub fn preview_copy_loss(
+        &self,
+        request: &api::CopyLossRequest,
+    ) -> Result<api::CopyLoss, Status> {
+        self.copy_loss(self.planned_command(request)?)
+    }
+
     /// What a change would stop.
     pub(in crate::api::operator) fn copy_loss(
         &self,
         change: Change,
-    ) -> Result<rpc::CopyLoss, Status> {
+    ) -> Result<api::CopyLoss, Status> {
         let before = self.read(State::clone);
         let mut after = before.clone();
         match after.apply(Command { at_ms: self.now(), change }) {
@@ -36,17 +42,18 @@ impl OperatorService {
     /// The stopped copies that a request confirms, and the VMs that it names.
     pub(in crate::api::operator) fn stops_to_confirm(
         &self,
-        r: &rpc::ConfirmCopyStopRequest,
+        target: &str,
+        vms: &[String],
     ) -> Result<(BTreeSet<StoppedCopy>, BTreeSet<VmKey>), Status> {
         let state = self.read(State::clone);
-        let is_past_name = state.offsite.histories.values().any(|history| history.name == r.target);
+        let is_past_name = state.offsite.histories.values().any(|history| history.name == target);
         let name =
-            if is_past_name { r.target.clone() } else { self.target(&r.target)?.1.settings.name };
-        let vms = r.vms.iter().map(|vm| names::vm(&state, vm).map_err(named));
+            if is_past_name { target.to_owned() } else { self.target(target)?.1.settings.name };
+        let vms = vms.iter().map(|vm| names::vm(&state, vm).map_err(named));
         let vms = vms.collect::<Result<BTreeSet<_>, _>>()?;
         let mut stopped = state.stopped_copies();
         stopped.retain(|copy| {
-            r.target.parse().map_or(copy.target_name == name, |id: TargetId| id == copy.target)
+            target.parse().map_or(copy.target_name == name, |id: TargetId| id == copy.target)
                 && (vms.is_empty() || vms.contains(&copy.vm))
         });
         Ok((stopped, vms))
@@ -54,9 +61,10 @@ impl OperatorService {
 
     pub async fn confirm_copy_stop(
         &self,
-        r: rpc::ConfirmCopyStopRequest,
-    ) -> Result<rpc::CopyLoss, Status> {
-        let (stopped, vms) = self.stops_to_confirm(&r)?;
+        target: &str,
+        request: api::ConfirmCopyStopRequest,
+    ) -> Result<api::CopyLoss, Status> {
+        let (stopped, vms) = self.stops_to_confirm(target, &request.vms)?;
         // Removed targets may have had the same name.
         let mut by_target: BTreeMap<TargetId, Vec<VmKey>> = BTreeMap::new();
         for copy in &stopped {
@@ -72,55 +80,57 @@ impl OperatorService {
     }
 
     /// The command behind a change, as far as it decides which VMs are copied.
-    pub(super) fn planned_command(&self, planned: PlannedChange) -> Result<Change, Status> {
+    fn planned_command(&self, request: &api::CopyLossRequest) -> Result<Change, Status> {
         let state = &self.read(State::clone);
-        let policy = |name: &str| {
-            let unknown = || refusal(OffsiteRefusal::UnknownPolicy(name.to_owned()));
-            state.offsite.find_policy(name).ok_or_else(unknown)
-        };
-        Ok(match planned {
-            PlannedChange::DeleteGroup(group) => {
-                let id = names::group(state, &group).map_err(named)?;
+        let changes = (
+            &request.delete_group,
+            &request.remove_target,
+            &request.remove_policy,
+            &request.move_policy,
+            &request.forget_vm,
+            &request.inherit_vm,
+        );
+
+        Ok(match changes {
+            (Some(group), None, None, None, None, None) => {
+                let id = names::group(state, group).map_err(named)?;
                 Change::Group(Box::new(GroupChange::Delete { id }))
             }
-            PlannedChange::RemoveTarget(name) => {
-                let name = names::target_spelling(state, &name).map_err(named)?;
-                let target = state.offsite.find(&name);
-                let (id, _) = target.ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name)))?;
-                TargetChange::Remove.of(id)
+            (None, Some(target), None, None, None, None) => {
+                TargetChange::Remove.of(self.target(target)?.0)
             }
-            PlannedChange::RemovePolicy(name) => {
-                let name = names::copy_policy_spelling(state, &name).map_err(named)?;
-                let (id, ..) = policy(&name)?;
-                TargetChange::RemovePolicy { name }.of(id)
+            (None, None, Some(policy), None, None, None) => {
+                let NamedPolicy { name, target_id, .. } = NamedPolicy::find(state, policy)?;
+                TargetChange::RemovePolicy { name }.of(target_id)
             }
-            PlannedChange::MovePolicy(rpc::CopyPolicyMove { policy: name, group }) => {
-                let name = names::copy_policy_spelling(state, &name).map_err(named)?;
-                let (id, _, old) = policy(&name)?;
-                let group = Some(names::group(state, &group).map_err(named)?);
-                let settings = CopyPolicySettings { group, ..old.settings.clone() };
+            (None, None, None, Some(policy), None, None) => {
+                let NamedPolicy { name, target_id, target } = NamedPolicy::find(state, policy)?;
+                let group = Some(names::group(state, &request.group).map_err(named)?);
+                let old = target.policies[&name].settings.clone();
+                let settings = CopyPolicySettings { group, ..old };
                 TargetChange::SetPolicy { name, settings, next_run_ms: None, points: Vec::new() }
-                    .of(id)
+                    .of(target_id)
             }
-            PlannedChange::ForgetVm(vm) => {
-                Change::ForgetVm { vm: names::vm_to_forget(state, &vm).map_err(named)? }
+            (None, None, None, None, Some(vm), None) => {
+                Change::ForgetVm { vm: names::vm_to_forget(state, vm).map_err(named)? }
             }
-            PlannedChange::InheritVm(request) => {
-                let (change, _) = self.inheritance_change(&request)?;
+            (None, None, None, None, None, Some(vm)) => {
+                let (change, _) = self.inheritance_change(vm, &request.from)?;
                 change.unwrap_or(Change::Many(Vec::new()))
             }
+            _ => return Err(invalid("name exactly one change")),
         })
     }
 }
 
 /// What stops when one state changes into the other.
-pub(in crate::api::operator) fn between(before: &State, after: &State) -> rpc::CopyLoss {
+pub(in crate::api::operator) fn between(before: &State, after: &State) -> api::CopyLoss {
     let [old, new] = [before, after].map(|state| {
         let targets = state.offsite.targets.values();
         targets.flat_map(|target| state.orphaned_policies(target)).collect::<BTreeSet<_>>()
     });
 
-    rpc::CopyLoss {
+    api::CopyLoss {
         protections: protection::losses::between(before, after),
         ..message(before.copies_stopped_by(after), &new - &old)
     }
@@ -143,15 +153,15 @@ pub(in crate::api::operator) fn check_moves(
     };
 
     let stopped = before.copies_stopped_by(after).into_iter().filter(|copy| is_moved(&copy.vm));
-    let loss = rpc::CopyLoss {
+    let loss = api::CopyLoss {
         protections: protection::losses::of_workloads(before, after, is_moved),
         ..message(stopped, [])
     };
-    Ok(check_losses(&describe_losses(&loss), false)?)
+    Ok(api::check_losses(&api::describe_losses(&loss), false)?)
 }
 
 /// What has stopped on a target.
-pub(super) fn of_target(state: &State, id: TargetId) -> rpc::CopyLoss {
+pub(super) fn of_target(state: &State, id: TargetId) -> api::CopyLoss {
     let orphaned = state.offsite.targets.get(&id).map(|target| state.orphaned_policies(target));
     let stopped = state.stopped_copies().into_iter().filter(|copy| copy.target == id);
     message(stopped, orphaned.unwrap_or_default())
@@ -160,13 +170,13 @@ pub(super) fn of_target(state: &State, id: TargetId) -> rpc::CopyLoss {
 fn message<'s>(
     stopped: impl IntoIterator<Item = StoppedCopy>,
     orphaned: impl IntoIterator<Item = &'s String>,
-) -> rpc::CopyLoss {
-    let vms = stopped.into_iter().map(|copy| rpc::StoppedCopy {
-        vm: Some((&copy.vm).into()),
+) -> api::CopyLoss {
+    let vms = stopped.into_iter().map(|copy| api::StoppedCopy {
+        vm: copy.vm.to_string(),
         name: copy.vm_name,
         target: copy.target_name,
     });
-    rpc::CopyLoss {
+    api::CopyLoss {
         vms: vms.collect(),
         orphaned_policies: orphaned.into_iter().cloned().collect(),
         protections: Vec::new(),

@@ -1,11 +1,10 @@
 //! Adds, changes, runs and removes copy policies, and estimates what they cost.
 
-use outrider_api::copy_loss::{check_losses, describe_losses};
+use outrider_api as api;
 use outrider_proto::ids::{GroupId, PointId, TargetId};
-use outrider_proto::rpc;
 use outrider_proto::target::Usage;
 use outrider_proto::time::DAY_MS;
-use outrider_settings::target::CopySelection;
+use outrider_settings::target::{CopyPolicyChanges, CopySelection};
 use outrider_state::State;
 use outrider_state::facts::RunStats;
 use outrider_state::offsite::{
@@ -24,71 +23,114 @@ const DEFAULT_HOLD_MS: u64 = 14 * DAY_MS;
 /// Number of days from whose backups the daily cost is estimated.
 const ESTIMATE_DAYS: u64 = 7;
 
+/// The name of a copy policy, with the target that has it or is to get it.
+pub(super) struct NamedPolicy {
+    pub(super) name: String,
+    pub(super) target_id: TargetId,
+    pub(super) target: Target,
+}
+
+impl NamedPolicy {
+    pub(super) fn find(state: &State, name: &str) -> Result<Self, Status> {
+        let name = names::copy_policy_spelling(state, name).map_err(named)?;
+        let Some((target_id, target, _)) = state.offsite.find_policy(&name) else {
+            return Err(refusal(OffsiteRefusal::UnknownPolicy(name)));
+        };
+
+        Ok(Self { name, target_id, target: target.clone() })
+    }
+}
+
 impl OperatorService {
-    pub async fn change_copy_policy(
+    pub async fn add_copy_policy(
         &self,
-        r: rpc::ChangeCopyPolicyRequest,
-    ) -> Result<rpc::ChangeCopyPolicyReply, Status> {
-        let (before, now) = (self.read(State::clone), self.now());
-        // Only a new policy names its target.
-        let name = if r.target.is_empty() {
-            names::copy_policy_spelling(&before, &r.policy).map_err(named)?
-        } else {
-            r.policy
-        };
-        let (id, target, old) = match (before.offsite.find_policy(&name), r.target.is_empty()) {
-            (Some((id, target, policy)), true) => (id, target.clone(), Some(policy)),
-            (None, true) => return Err(refusal(OffsiteRefusal::UnknownPolicy(name))),
-            (Some(_), false) => return Err(refusal(OffsiteRefusal::PolicyExists(name))),
-            (None, false) => self.target(&r.target).map(|(id, target)| (id, target, None))?,
-        };
-        let may_reduce_protection =
-            r.remove || r.changes.as_ref().is_some_and(|changes| changes.reduce_protection);
-        let (change, what) = if r.remove {
-            (
-                TargetChange::RemovePolicy { name: name.clone() },
-                Some(format!("remove copy policy {name:?}")),
-            )
-        } else {
-            let changes = r.changes.unwrap_or_default();
-            let mut base = old.map_or_else(|| new(&name), |p| Ok(p.settings.clone()))?;
-            if let Some(group) = changes.group.as_ref().or(old.is_none().then_some(&r.group)) {
-                base.group = find_group(&before, &target, group)?;
-            }
-            let settings = changed(base, changes, &target, now)?;
-            let is_weaker = old.is_some_and(|old| is_weaker(&settings, &old.settings, &before));
-            let what = format!(
-                "change copy policy {name:?} to {:?}",
-                CopyPolicySettings { from_ms: 0, ..settings.clone() }
-            );
-            let next_run_ms = next_run(&settings, &target, now)?;
-            let set = |points| {
-                let (name, settings) = (name.clone(), settings.clone());
-                TargetChange::SetPolicy { name, settings, next_run_ms, points }
-            };
-            let unqueued = self.preview(id, &set(Vec::new()))?.unqueued_points();
-            (set(unqueued_of(&unqueued, id, &name)), is_weaker.then_some(what))
-        };
-        let after = self.preview(id, &change)?;
-        let copy_loss = losses::between(&before, &after);
-        if !r.dry_run {
-            check_losses(&describe_losses(&copy_loss), may_reduce_protection)?;
-            self.change(id, change, what.as_deref()).await?;
+        request: api::NewCopyPolicy,
+    ) -> Result<api::CopyPolicyChange, Status> {
+        let api::NewCopyPolicy { name, target, group, settings: mut changes, dry_run } = request;
+        if target.is_empty() {
+            return Err(invalid("a new copy policy needs its `target`"));
         }
-        let state = if r.remove { &before } else { &after };
-        let (_, target, policy) = state
-            .offsite
-            .find_policy(&name)
-            .ok_or_else(|| Status::internal("the policy is gone"))?;
-        let expiring =
-            |repository| after.expired_copies(target, repository, |_| !r.remove).len() as u64;
-        Ok(rpc::ChangeCopyPolicyReply {
-            policy: Some(view::policy(state, target, &name, policy)),
-            expiring: target.repositories.values().map(expiring).sum(),
-            first_copy: Some(estimate_queue(state, target, policy).into()),
-            daily: Some(estimate_day(state, policy.settings.group, now).into()),
-            copy_loss: Some(copy_loss),
-        })
+        if self.read(|state| state.offsite.find_policy(&name).is_some()) {
+            return Err(refusal(OffsiteRefusal::PolicyExists(name)));
+        }
+
+        let (target_id, target) = self.target(&target)?;
+        let policy = NamedPolicy { name, target_id, target };
+        changes.group.get_or_insert(group);
+        self.set_copy_policy(&policy, changes, dry_run).await
+    }
+
+    pub async fn edit_copy_policy(
+        &self,
+        name: &str,
+        changes: CopyPolicyChanges,
+        dry_run: bool,
+    ) -> Result<api::CopyPolicyChange, Status> {
+        let policy = self.read(|state| NamedPolicy::find(state, name))?;
+
+        self.set_copy_policy(&policy, changes, dry_run).await
+    }
+
+    pub async fn remove_copy_policy(
+        &self,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<api::CopyPolicyChange, Status> {
+        let before = self.read(State::clone);
+        let NamedPolicy { name, target_id, target } = NamedPolicy::find(&before, name)?;
+        let change = TargetChange::RemovePolicy { name: name.clone() };
+        let after = self.preview(target_id, &change)?;
+        let copy_loss = losses::between(&before, &after);
+
+        if !dry_run {
+            self.change(target_id, change, Some(&format!("remove copy policy {name:?}"))).await?;
+        }
+
+        let expiring = |repository| after.expired_copies(&target, repository, |_| false).len();
+        let expiring = target.repositories.values().map(expiring).sum();
+        Ok(answer(&before, &target, &name, expiring, copy_loss, self.now()))
+    }
+
+    async fn set_copy_policy(
+        &self,
+        NamedPolicy { name, target_id: id, target }: &NamedPolicy,
+        changes: CopyPolicyChanges,
+        dry_run: bool,
+    ) -> Result<api::CopyPolicyChange, Status> {
+        let before = self.read(State::clone);
+        let now = self.now();
+        let may_reduce_protection = changes.reduce_protection;
+
+        let old = target.policies.get(name).map(|policy| &policy.settings);
+        let mut base = old.cloned().map_or_else(|| new(name), Ok)?;
+        if let Some(group) = &changes.group {
+            base.group = find_group(&before, target, group)?;
+        }
+        let settings = changed(base, changes, target, now)?;
+        let approval = old.filter(|old| is_weaker(&settings, old, &before)).map(|_| {
+            let undated = CopyPolicySettings { from_ms: 0, ..settings.clone() };
+            format!("change copy policy {name:?} to {undated:?}")
+        });
+
+        let next_run_ms = next_run(&settings, target, now)?;
+        let set = |points| {
+            let (name, settings) = (name.clone(), settings.clone());
+            TargetChange::SetPolicy { name, settings, next_run_ms, points }
+        };
+        let unqueued = self.preview(*id, &set(Vec::new()))?.unqueued_points();
+        let change = set(unqueued_of(&unqueued, *id, name));
+
+        let after = self.preview(*id, &change)?;
+        let copy_loss = losses::between(&before, &after);
+        if !dry_run {
+            api::check_losses(&api::describe_losses(&copy_loss), may_reduce_protection)?;
+            self.change(*id, change, approval.as_deref()).await?;
+        }
+
+        let target = NamedPolicy::find(&after, name)?.target;
+        let expiring = |repository| after.expired_copies(&target, repository, |_| true).len();
+        let expiring = target.repositories.values().map(expiring).sum();
+        Ok(answer(&after, &target, name, expiring, copy_loss, now))
     }
 
     /// Makes all queues due, with all that the policies ask for and the latest point of each VM.
@@ -117,6 +159,26 @@ impl OperatorService {
     }
 }
 
+/// `target` has the policy.
+fn answer(
+    state: &State,
+    target: &Target,
+    name: &str,
+    expiring: usize,
+    copy_loss: api::CopyLoss,
+    now: u64,
+) -> api::CopyPolicyChange {
+    let policy = &target.policies[name];
+
+    api::CopyPolicyChange {
+        policy: Some(view::policy(state, target, name, policy)),
+        expiring: expiring as u64,
+        first_copy: Some(estimate_queue(state, target, policy).into()),
+        daily: Some(estimate_day(state, policy.settings.group, now).into()),
+        copy_loss: Some(copy_loss),
+    }
+}
+
 fn new(name: &str) -> Result<CopyPolicySettings, Status> {
     names::check_name("copy policy", name).map_err(named)?;
     Ok(CopyPolicySettings {
@@ -139,21 +201,18 @@ fn find_group(state: &State, target: &Target, group: &str) -> Result<Option<Grou
 
 fn changed(
     old: CopyPolicySettings,
-    changes: rpc::CopyPolicyChanges,
+    changes: CopyPolicyChanges,
     target: &Target,
     now: u64,
 ) -> Result<CopyPolicySettings, Status> {
-    let select = |text: String| {
-        CopySelection::parse(&text)
-            .ok_or_else(|| invalid("a copy policy selects `all` or `latest`"))
-    };
-    let schedule = changes.schedule.map_or_else(|| old.schedule.clone(), timed_rules);
+    let schedule =
+        changes.schedule.map_or_else(|| old.schedule.clone(), |rules| timed_rules(&rules));
     let settings = CopyPolicySettings {
         group: old.group,
         from_ms: if schedule == old.schedule { old.from_ms } else { now },
         schedule,
-        select: changes.select.map(select).transpose()?.unwrap_or(old.select),
-        keep: changes.keep.map_or(old.keep, Into::into),
+        select: changes.select.unwrap_or(old.select),
+        keep: changes.keep.map_or(old.keep, |keep| keep.applied_to(old.keep)),
         alarm_after_ms: changes.alarm_after_ms.unwrap_or(old.alarm_after_ms),
         hold_for_ms: changes.hold_for_ms.unwrap_or(old.hold_for_ms),
     };

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use outrider_proto::ids::TargetId;
-use outrider_proto::rpc;
 use outrider_proto::target::{Immutability, TargetUrl};
 use outrider_proto::time_zone::iana_name;
-use outrider_settings::target::TargetCredentials;
+use outrider_settings::target::{TargetChanges, TargetCredentials};
 use outrider_state::offsite::bandwidth::BandwidthRule;
 use outrider_state::offsite::{READER_SCHEME, Target, TargetSettings, credentials_purpose};
 use tonic::Status;
@@ -17,6 +16,7 @@ use tonic::Status;
 use crate::api::operator::names;
 use crate::api::operator::refusals::{check_bandwidth_limit, named};
 use crate::leader::Leader;
+use crate::spellings::{stored_limits, stored_rule};
 
 const DEFAULT_VERIFY_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 const DEFAULT_VERIFY_PERCENT: u32 = 2;
@@ -29,7 +29,7 @@ const EXPECTED_POINTS: usize = 20_000;
 pub(super) fn new(
     name: String,
     url: &str,
-    changes: &rpc::TargetChanges,
+    changes: &TargetChanges,
 ) -> Result<TargetSettings, Status> {
     names::check_name("target", &name).map_err(named)?;
     let url = match url.strip_prefix(READER_SCHEME) {
@@ -38,16 +38,15 @@ pub(super) fn new(
         }
         None => checked_url(url)?.to_string(),
     };
-    let pull = changes.pull.clone().unwrap_or_default();
     let settings = TargetSettings {
         name,
         url,
         verify_every_ms: DEFAULT_VERIFY_INTERVAL_MS,
         verify_percent: DEFAULT_VERIFY_PERCENT,
-        pull_from: pull.coordinators,
+        pull_from: changes.pull_from.clone(),
         ..TargetSettings::default()
     };
-    if settings.has_disks() && changes.add_disk.is_empty() {
+    if settings.has_disks() && given(changes.add_disk.as_ref()).is_empty() {
         return Err(invalid(
             "enroll the first disk with --add-disk and the folder at which it is mounted",
         ));
@@ -76,46 +75,36 @@ pub(super) fn changed(
     leader: &Leader,
     id: TargetId,
     old: TargetSettings,
-    changes: &rpc::TargetChanges,
+    changes: &TargetChanges,
 ) -> Result<TargetSettings, Status> {
-    let given = changes.clone();
-    let seal = |rpc::TargetCredentials { key_id, secret, session_token, identity }| {
-        let session_token = Some(session_token).filter(|token: &String| !token.is_empty());
-        let plain =
-            serde_json::to_vec(&TargetCredentials { key_id, secret, session_token, identity });
-        leader.kek().seal(&credentials_purpose(id), &plain.expect("texts serialize"))
+    let seal = |mut credentials: TargetCredentials| {
+        credentials.session_token.take_if(|token| token.is_empty());
+        let plain = serde_json::to_vec(&credentials).expect("texts serialize");
+        leader.kek().seal(&credentials_purpose(id), &plain)
     };
-    if given.pull.as_ref().is_some_and(|pull| {
-        !old.pulls() || pull.coordinators.is_empty() || pull.identity_dir.is_empty()
-    }) {
-        return Err(invalid(
-            "only a new target can begin to pull, and it needs both --pull-from and --pull-identity",
-        ));
-    }
+    let (pull_from, pull_identity) = pull_source(&old, changes)?;
     let url = moved_url(&old, changes)?;
-    let pull = given.pull.map(|pull| (pull.coordinators, pull.identity_dir));
-    let (pull_from, pull_identity) = pull.unwrap_or((old.pull_from, old.pull_identity));
+
+    let new = changes.clone();
     let settings = TargetSettings {
-        credentials: given.credentials.map(seal).or(old.credentials),
-        ca_pem: given.ca_pem.unwrap_or(old.ca_pem),
-        proxy: given.proxy.unwrap_or(old.proxy),
-        node: given.node.unwrap_or(old.node),
-        immutable_for_ms: given.immutable_for_ms.unwrap_or(old.immutable_for_ms),
-        min_billed_age_ms: given.min_billed_age_ms.unwrap_or(old.min_billed_age_ms),
-        bandwidth: given
-            .bandwidth
-            .map_or(old.bandwidth, |it| crate::spellings::stored_limits(&it.texts)),
-        zone: given.zone.map_or(old.zone, |zone| iana_name(&zone).to_owned()),
-        verify_every_ms: given.verify_every_ms.unwrap_or(old.verify_every_ms),
-        verify_percent: percent(given.verify_percent.unwrap_or(old.verify_percent))?,
+        credentials: new.credentials.map(seal).or(old.credentials),
+        ca_pem: new.ca_pem.unwrap_or(old.ca_pem),
+        proxy: new.proxy.unwrap_or(old.proxy),
+        node: new.node.unwrap_or(old.node),
+        immutable_for_ms: new.immutable_for_ms.unwrap_or(old.immutable_for_ms),
+        min_billed_age_ms: new.min_billed_age_ms.unwrap_or(old.min_billed_age_ms),
+        bandwidth: new.bandwidth.map_or(old.bandwidth, |rules| stored_limits(&rules)),
+        zone: new.zone.map_or(old.zone, |zone| iana_name(&zone).to_owned()),
+        verify_every_ms: new.verify_every_ms.unwrap_or(old.verify_every_ms),
+        verify_percent: percent(new.verify_percent.unwrap_or(old.verify_percent))?,
         pull_from,
         pull_identity,
         url,
         ..old
     };
     check_kind(&settings, changes)?;
-    if !changes.disk_label.is_empty() {
-        names::check_name("disk", &changes.disk_label).map_err(named)?;
+    if let Some(label) = changes.disk_label.as_ref().filter(|label| !label.is_empty()) {
+        names::check_name("disk", label).map_err(named)?;
     }
     for text in &settings.bandwidth {
         let rule = BandwidthRule::parse(text)
@@ -142,14 +131,33 @@ pub(super) fn changed(
     Ok(settings)
 }
 
+/// The coordinators from which a target pulls after these changes, and the folder of its identity.
+fn pull_source(
+    old: &TargetSettings,
+    changes: &TargetChanges,
+) -> Result<(Vec<String>, String), Status> {
+    if changes.pull_from.is_empty() && changes.pull_identity.is_none() {
+        return Ok((old.pull_from.clone(), old.pull_identity.clone()));
+    }
+
+    let identity = given(changes.pull_identity.as_ref());
+    if !old.pulls() || changes.pull_from.is_empty() || identity.is_empty() {
+        return Err(invalid(
+            "only a new target can begin to pull, and it needs both --pull-from and --pull-identity",
+        ));
+    }
+    Ok((changes.pull_from.clone(), identity.to_owned()))
+}
+
 /// The address of a target after these changes.
-fn moved_url(old: &TargetSettings, changes: &rpc::TargetChanges) -> Result<String, Status> {
-    if changes.address.is_empty() {
+fn moved_url(old: &TargetSettings, changes: &TargetChanges) -> Result<String, Status> {
+    let address = given(changes.address.as_ref());
+    if address.is_empty() {
         return Ok(old.url.clone());
     }
     refuse_reader(old, "moved")?;
 
-    let new = checked_url(&changes.address)?;
+    let new = checked_url(address)?;
     let is_same_kind = old.url.parse().is_ok_and(|old: TargetUrl| {
         old.needs_credentials() == new.needs_credentials()
             && matches!(old, TargetUrl::Disks(_)) == matches!(new, TargetUrl::Disks(_))
@@ -184,9 +192,11 @@ pub(super) fn expected_points(old: &Target, new: &TargetSettings) -> Vec<String>
 }
 
 /// Refuses the settings that a target of this kind would ignore or lacks.
-fn check_kind(settings: &TargetSettings, changes: &rpc::TargetChanges) -> Result<(), Status> {
+fn check_kind(settings: &TargetSettings, changes: &TargetChanges) -> Result<(), Status> {
     let is_bucket = settings.url.parse::<TargetUrl>().is_ok_and(|url| url.needs_credentials());
-    let has_disk_changes = !changes.add_disk.is_empty() || !changes.forget_disk.is_empty();
+    let added_disk = given(changes.add_disk.as_ref());
+    let has_disk_changes =
+        !added_disk.is_empty() || !given(changes.forget_disk.as_ref()).is_empty();
     let problem = if is_bucket && settings.credentials.is_none() {
         "a bucket needs credentials: give --credentials FILE"
     } else if !is_bucket && (settings.credentials.is_some() || settings.immutable_for_ms > 0) {
@@ -195,9 +205,7 @@ fn check_kind(settings: &TargetSettings, changes: &rpc::TargetChanges) -> Result
         "only a target whose address begins with disks: has removable disks"
     } else if settings.reader().is_some() && (settings.pulls() || !settings.bandwidth.is_empty()) {
         "the fabric that pulls sets its source and its bandwidth on a target of its own"
-    } else if !changes.add_disk.is_empty()
-        && !matches!(checked_url(&changes.add_disk)?, TargetUrl::Folder(_))
-    {
+    } else if !added_disk.is_empty() && !matches!(checked_url(added_disk)?, TargetUrl::Folder(_)) {
         "--add-disk takes the folder at which the disk is mounted"
     } else if settings.immutable_for_ms > 0 {
         return Immutability::new(Duration::from_millis(settings.immutable_for_ms))
@@ -227,17 +235,17 @@ pub(super) fn weakening(
     id: TargetId,
     old: &Target,
     new: &TargetSettings,
-    changes: &rpc::TargetChanges,
+    changes: &TargetChanges,
 ) -> Option<String> {
     let moves_days = old.settings.zone != new.zone
         && old.policies.values().any(|policy| policy.settings.keep.uses_calendar());
+    let (period_ms, disk) = (new.immutable_for_ms, given(changes.forget_disk.as_ref()));
     if !old.repositories.is_empty() && old.settings.url != new.url {
         return Some(format!(
-            "move target {id} to {}: locks of {} ms, zone {:?}, without disk {:?}",
-            new.url, new.immutable_for_ms, new.zone, changes.forget_disk
+            "move target {id} to {}: locks of {period_ms} ms, zone {:?}, without disk {disk:?}",
+            new.url, new.zone
         ));
     }
-    let (period_ms, disk) = (new.immutable_for_ms, &changes.forget_disk);
     (period_ms < old.settings.immutable_for_ms || moves_days || !disk.is_empty()).then(|| {
         format!(
             "change target {id}: locks of {period_ms} ms, zone {:?}, without disk {disk:?}",
@@ -251,13 +259,14 @@ pub(super) fn disk_label(
     target: &Target,
     disks: &BTreeSet<String>,
     identity: &str,
-    changes: &rpc::TargetChanges,
+    changes: &TargetChanges,
 ) -> Result<String, Status> {
     let is_taken =
         |label: &str| disks.iter().any(|it| it != identity && target.disk_label(it) == label);
     let earlier = target.repositories.get(identity).filter(|disk| !disk.label.is_empty());
-    let folder = changes.add_disk.rsplit(['/', '\\']).find(|it| !it.is_empty()).unwrap_or_default();
-    match (changes.disk_label.as_str(), earlier) {
+    let mount_point = given(changes.add_disk.as_ref());
+    let folder = mount_point.rsplit(['/', '\\']).find(|it| !it.is_empty()).unwrap_or_default();
+    match (given(changes.disk_label.as_ref()), earlier) {
         ("", Some(disk)) => Ok(disk.label.clone()),
         ("", None) if is_taken(folder) => Ok(format!("{folder}-{identity:.8}")),
         ("", None) => Ok(folder.to_owned()),
@@ -303,9 +312,14 @@ pub(super) fn percent(percent: u32) -> Result<u32, Status> {
 }
 
 /// Rules with times of day, as they are stored. Empty ones are dropped.
-pub(super) fn timed_rules(list: rpc::Texts) -> Vec<String> {
-    let rules = list.texts.iter().filter(|text| !text.trim().is_empty());
-    rules.map(|rule| crate::spellings::stored_rule(rule)).collect()
+pub(super) fn timed_rules(rules: &[String]) -> Vec<String> {
+    let rules = rules.iter().filter(|text| !text.trim().is_empty());
+    rules.map(|rule| stored_rule(rule)).collect()
+}
+
+/// For an option whose empty text counts as omitted.
+pub(super) fn given(option: Option<&String>) -> &str {
+    option.map_or("", String::as_str)
 }
 
 pub(super) fn invalid(problem: impl Display) -> Status {

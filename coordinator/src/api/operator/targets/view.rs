@@ -1,8 +1,9 @@
-//! Targets, policies and copies as gRPC messages. Credentials never appear in them.
+//! Targets, policies and copies as the API shows them. Credentials never appear in them.
 
 use std::collections::BTreeMap;
 
-use outrider_control::offsite::{TargetActivity, pull_source};
+use outrider_api as api;
+use outrider_control::offsite::TargetActivity;
 use outrider_proto::ids::{PointId, TargetId};
 use outrider_proto::rpc;
 use outrider_proto::target::TargetUrl;
@@ -14,7 +15,7 @@ pub(super) fn target(
     id: TargetId,
     target: &Target,
     activity: TargetActivity,
-) -> rpc::Target {
+) -> api::Target {
     let settings = &target.settings;
     let kind = match settings.url.parse() {
         _ if settings.reader().is_some() => "reader",
@@ -34,14 +35,14 @@ pub(super) fn target(
     } else {
         "idle"
     };
-    let repositories = target.repositories.iter().map(|(identity, known)| rpc::TargetRepository {
+    let repositories = target.repositories.iter().map(|(identity, known)| api::TargetRepository {
         identity: identity.clone(),
         connected: activity.connected.contains(identity),
         label: target.disk_label(identity).to_owned(),
         due_verdicts: state.missing_notes(target, known, 0).len() as u64,
         ..repository(known)
     });
-    rpc::Target {
+    api::Target {
         target_id: id.to_string(),
         name: settings.name.clone(),
         url: settings.url.clone(),
@@ -54,7 +55,7 @@ pub(super) fn target(
         zone: settings.zone.clone(),
         verify_every_ms: settings.verify_every_ms,
         verify_percent: settings.verify_percent,
-        pull: pull_source(settings),
+        pull_from: settings.pull_from.clone(),
         repositories: repositories.collect(),
         policies: target.policies.iter().map(|(name, p)| policy(state, target, name, p)).collect(),
         copy_loss: Some(super::losses::of_target(state, id)),
@@ -73,8 +74,8 @@ pub(super) fn target(
     }
 }
 
-fn repository(repository: &Repository) -> rpc::TargetRepository {
-    rpc::TargetRepository {
+fn repository(repository: &Repository) -> api::TargetRepository {
+    api::TargetRepository {
         is_local: repository.is_local,
         found_damage: repository.found_damage,
         damage_reports: repository.damage_reports.unwrap_or(0),
@@ -85,7 +86,7 @@ fn repository(repository: &Repository) -> rpc::TargetRepository {
         immutable_until_unix_ms: repository.immutable_until_ms,
         maintained_unix_ms: repository.maintenance.map_or(0, |last| last.at_ms),
         verified_unix_ms: if repository.was_verified { repository.verified_ms } else { 0 },
-        ..rpc::TargetRepository::default()
+        ..api::TargetRepository::default()
     }
 }
 
@@ -109,16 +110,16 @@ pub(super) fn policy(
     target: &Target,
     name: &str,
     policy: &CopyPolicy,
-) -> rpc::CopyPolicy {
+) -> api::CopyPolicy {
     let settings = &policy.settings;
     let group = settings.group.and_then(|id| state.groups.get(&id));
-    rpc::CopyPolicy {
+    api::CopyPolicy {
         name: name.to_owned(),
         target: target.settings.name.clone(),
         group: group.map(|group| group.name.clone()).unwrap_or_default(),
         schedule: settings.schedule.clone(),
         select: settings.select.as_str().to_owned(),
-        keep: Some(settings.keep.into()),
+        keep: settings.keep,
         alarm_after_ms: settings.alarm_after_ms,
         hold_for_ms: settings.hold_for_ms,
         next_run_unix_ms: policy.next_run_ms.unwrap_or(0),
@@ -135,7 +136,7 @@ fn retrieval(
     retrieval: &Retrieval,
     target: &Target,
     activity: &TargetActivity,
-) -> rpc::Retrieval {
+) -> api::Retrieval {
     let disks = || target.copies_of(point).map(|(identity, ..)| identity);
     let waits = retrieval.end.is_none() && disks().all(|disk| activity.absent.contains(disk));
     let labels = disks().filter(|_| waits).map(|disk| target.disk_label(disk).to_owned());
@@ -144,7 +145,7 @@ fn retrieval(
         Some(RetrievalEnd::Done(id)) => ("done", id.to_string(), String::new()),
         Some(RetrievalEnd::Failed(why)) => ("failed", String::new(), why.clone()),
     };
-    rpc::Retrieval {
+    api::Retrieval {
         point_id: point.to_string(),
         vm_name: retrieval.vm_name.clone(),
         state: state.to_owned(),

@@ -1,0 +1,286 @@
+//! Lists the recovery points on a target.
+//!
+//! Whether a copy has expired follows from all copies of its VM. So pages are in the order of the
+//! VMs: each applies retention to a few histories, and not to all.
+
+use std::collections::BTreeSet;
+
+use outrider_api as api;
+use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::letter_case;
+use outrider_state::State;
+use outrider_state::offsite::{OffsiteCopy, Target};
+use tonic::Status;
+
+use super::settings::invalid;
+use crate::api::operator::{OperatorService, names};
+
+const MAX_PAGE_SIZE: usize = 1_000;
+
+/// The place of a point in the order of the pages.
+type Position<'t> = (&'t VmKey, PointId);
+
+impl OperatorService {
+    pub fn list_copies(
+        &self,
+        target: &str,
+        query: &api::OffsitePointQuery,
+    ) -> Result<api::OffsitePointList, Status> {
+        let (_, target) = self.target(target)?;
+
+        self.read_copy(|state| match (query.limit, &query.after) {
+            (None, None) => Ok(of_vm(state, &target, &query.vm)),
+            _ => page(state, &target, query),
+        })
+    }
+}
+
+/// The points of the VMs with this name or id; all if it is empty.
+pub(super) fn of_vm(state: &State, target: &Target, vm: &str) -> api::OffsitePointList {
+    let positions = matching(state, target, vm).collect();
+
+    api::OffsitePointList::oldest_first(rows(state, target, &positions))
+}
+
+pub(super) fn of_points(
+    state: &State,
+    target: &Target,
+    points: &BTreeSet<PointId>,
+) -> api::OffsitePointList {
+    let positions = points
+        .iter()
+        .flat_map(|id| target.copies_of(*id).map(move |(.., copy)| (&copy.vm, *id)))
+        .collect();
+
+    api::OffsitePointList::oldest_first(rows(state, target, &positions))
+}
+
+fn page(
+    state: &State,
+    target: &Target,
+    query: &api::OffsitePointQuery,
+) -> Result<api::OffsitePointList, Status> {
+    let size = query.limit.filter(|limit| *limit > 0).unwrap_or(MAX_PAGE_SIZE).min(MAX_PAGE_SIZE);
+    let after = query.after.as_deref().map(parse_cursor).transpose()?;
+    let after = after.as_ref().map(|(vm, id)| (vm, *id));
+
+    // The copies are stored by their ids, so all are looked at, and only the first ones are kept.
+    let mut positions = BTreeSet::new();
+    let mut first_beyond: Option<Position<'_>> = None;
+    for position in matching(state, target, &query.vm) {
+        if Some(position) <= after || first_beyond.is_some_and(|beyond| position >= beyond) {
+            continue;
+        }
+        positions.insert(position);
+        if positions.len() > size {
+            first_beyond = positions.pop_last();
+        }
+    }
+
+    let next = first_beyond.and(positions.last()).map(|(vm, id)| format!("{id}/{vm}"));
+    Ok(api::OffsitePointList { points: rows(state, target, &positions), next })
+}
+
+fn parse_cursor(text: &str) -> Result<(VmKey, PointId), Status> {
+    let cursor = text.split_once('/').and_then(|(id, vm)| vm.parse().ok().zip(id.parse().ok()));
+
+    cursor.ok_or_else(|| invalid("`after` takes the `next` of the page before"))
+}
+
+/// A point that is on several disks is returned for each.
+fn matching<'t>(
+    state: &'t State,
+    target: &'t Target,
+    vm: &'t str,
+) -> impl Iterator<Item = Position<'t>> {
+    let filter = (!vm.is_empty()).then(|| vm_filter(state, target, vm));
+
+    copies(target)
+        .filter(move |(_, copy)| filter.as_ref().is_none_or(|is_wanted| is_wanted(copy)))
+        .map(|(id, copy)| (&copy.vm, *id))
+}
+
+fn copies(target: &Target) -> impl Iterator<Item = (&PointId, &OffsiteCopy)> {
+    target.repositories.values().flat_map(|repository| &repository.copies)
+}
+
+/// Whether a copy is of a VM with this name or id.
+fn vm_filter<'t>(
+    state: &'t State,
+    target: &'t Target,
+    vm: &'t str,
+) -> impl Fn(&OffsiteCopy) -> bool {
+    let listed_names = state.vms.values().map(|listed| &listed.name);
+    let copied_names = copies(target).map(|(_, copy)| &copy.vm_name);
+    let spellings = letter_case::candidates(vm, listed_names.chain(copied_names));
+    // A VM may have been renamed since.
+    let keys = Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
+    let typed_key = vm.parse::<VmKey>().ok();
+
+    move |copy| {
+        // The name in a copy may have passed to another VM.
+        let had_name = spellings.contains(copy.vm_name.as_str())
+            && (keys.is_empty() || !state.vms.contains_key(&copy.vm));
+
+        had_name || keys.contains(&copy.vm) || typed_key.as_ref() == Some(&copy.vm)
+    }
+}
+
+fn rows(
+    state: &State,
+    target: &Target,
+    positions: &BTreeSet<Position<'_>>,
+) -> Vec<api::OffsitePoint> {
+    let vms = positions.iter().map(|(vm, _)| *vm).collect();
+    let mut expired = BTreeSet::new();
+    for (identity, repository) in &target.repositories {
+        let ids = state.expired_copies_of(target, repository, &vms);
+        expired.extend(ids.into_iter().map(|id| (identity, id)));
+    }
+
+    let mut points = Vec::new();
+    for (vm, id) in positions {
+        let own_copies = target.copies_of(*id).filter(|(.., copy)| copy.vm == **vm);
+        for (identity, repository, copy) in own_copies {
+            let condition = if expired.contains(&(identity, *id)) {
+                "expired"
+            } else if repository.damaged.contains(id) {
+                "damaged"
+            } else {
+                "kept"
+            };
+            let verdict = state.copy_verdict(target, repository, id);
+
+            points.push(api::OffsitePoint {
+                point_id: id.to_string(),
+                vm: vm.to_string(),
+                vm_name: copy.vm_name.clone(),
+                taken_unix_ms: copy.taken_ms,
+                repository: identity.clone(),
+                state: condition.to_owned(),
+                immutable_until_unix_ms: copy.immutable_until_ms,
+                stored_bytes: copy.stored_bytes,
+                policies: copy.policies.iter().cloned().collect(),
+                in_fabric: state.points.contains_key(id),
+                suspicion: verdict.suspicion,
+                hold: verdict.hold,
+                disk_label: target.disk_label(identity).to_owned(),
+            });
+        }
+    }
+    points
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::ChunkId;
+    use outrider_settings::retention::RetentionRule;
+    use outrider_state::Change;
+    use outrider_state::offsite::{CopyPolicy, TargetSettings};
+    use outrider_state::testing::{World, add_target, backed_up, key, sighting, store_copy};
+
+    use super::*;
+
+    const POLICY: &str = "nightly";
+
+    /// A target with two equal disks, whose policy keeps the last two points of each VM.
+    fn two_disks(vm_count: u8, points_each: u64) -> Target {
+        let mut target = Target::default();
+        let mut policy = CopyPolicy::default();
+        policy.settings.keep = RetentionRule { last: 2, ..RetentionRule::default() };
+        target.policies.insert(POLICY.to_owned(), policy);
+
+        for (vm, number) in (1..=vm_count).flat_map(|vm| (1..=points_each).map(move |n| (vm, n))) {
+            let id = PointId::random();
+            let copy = OffsiteCopy {
+                vm_name: format!("vm{vm}"),
+                policies: [POLICY.to_owned()].into(),
+                sequence: number,
+                ..OffsiteCopy::new(key(vm), ChunkId([1; 32]), number * 1_000)
+            };
+            for disk in ["first", "second"] {
+                let repository = target.repositories.entry(disk.to_owned()).or_default();
+                repository.copies.insert(id, copy.clone());
+            }
+        }
+        target
+    }
+
+    fn pages(
+        state: &State,
+        target: &Target,
+        vm: &str,
+        limit: usize,
+    ) -> Vec<Vec<api::OffsitePoint>> {
+        let mut query = api::OffsitePointQuery { vm: vm.into(), limit: Some(limit), after: None };
+        let mut pages = Vec::new();
+        loop {
+            let answer = page(state, target, &query).expect("a page");
+            pages.push(answer.points);
+            query.after = answer.next;
+            if query.after.is_none() {
+                return pages;
+            }
+        }
+    }
+
+    #[test]
+    fn pages_of_any_size_have_each_copy_once_and_expire_what_the_maintenance_does() {
+        let state = State::default();
+        let target = two_disks(3, 4);
+        let all = of_vm(&state, &target, "");
+
+        let expired = all.points.iter().filter(|point| point.state == "expired");
+        let expired = BTreeSet::from_iter(expired.map(|point| point.point_id.parse().unwrap()));
+        assert_eq!(expired, state.expired_copies(&target, &target.repositories["first"], |_| true));
+        assert_eq!((all.points.len(), expired.len(), &all.next), (24, 6, &None));
+
+        for limit in 1..=13 {
+            let pages = pages(&state, &target, "", limit);
+            assert_eq!(pages.len(), 12_usize.div_ceil(limit));
+            assert_eq!(api::OffsitePointList::oldest_first(pages.concat()), all, "by {limit}");
+        }
+
+        let of_second = pages(&state, &target, "vm2", 3).concat();
+        assert_eq!(of_second.len(), 8);
+        assert!(of_second.iter().all(|point| point.vm_name == "vm2"));
+    }
+
+    #[test]
+    fn a_list_continues_after_a_point_that_was_removed_meanwhile() {
+        let state = State::default();
+        let mut target = two_disks(2, 2);
+        let mut query = api::OffsitePointQuery { limit: Some(3), ..Default::default() };
+        let first = page(&state, &target, &query).expect("a page");
+
+        let last: PointId = first.points.last().expect("a point").point_id.parse().unwrap();
+        for repository in target.repositories.values_mut() {
+            repository.copies.remove(&last);
+        }
+        query.after = first.next;
+
+        let second = page(&state, &target, &query).expect("a page");
+        assert_eq!((second.points.len(), second.next), (2, None));
+        assert!(second.points.iter().all(|point| !first.points.contains(point)));
+
+        query.after = Some("nonsense".into());
+        assert!(page(&state, &target, &query).is_err());
+    }
+
+    #[test]
+    fn after_a_swap_of_names_a_name_lists_only_the_copies_of_the_vm_that_has_it_now() {
+        let mut world = World::new();
+        let target = add_target(&mut world, TargetSettings::default());
+        let (first, first_point) = backed_up(&mut world, 1, "hv1");
+        let (second, second_point) = backed_up(&mut world, 2, "hv1");
+        store_copy(&mut world, target, first_point);
+        store_copy(&mut world, target, second_point);
+
+        world.apply(Change::VmSeen(sighting(&first, "vm2").into()));
+        world.apply(Change::VmSeen(sighting(&second, "vm1").into()));
+
+        let listed = of_vm(&world.state, &world.state.offsite.targets[&target], "vm1");
+        let ids = Vec::from_iter(listed.points.into_iter().map(|point| point.point_id));
+        assert_eq!(ids, [second_point.to_string()]);
+    }
+}
