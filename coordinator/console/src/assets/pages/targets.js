@@ -176,7 +176,7 @@ export const target = definePage({
   },
   render: ({ target: shown, points, alarms }, _, search) => [
     pageTitle(shown.name, operations(shown)),
-    alarms.length ? alarms.map(({ what, next }) => problem({ level: "bad", what, next })) : shown.failure && problem({ level: "bad", what: shown.failure }),
+    alarms.length ? alarms.map(({ what, next, remedies }) => problem({ level: "bad", what, next, remedies })) : shown.failure && problem({ level: "bad", what: shown.failure }),
     lossWarnings(shown.copy_loss),
     facts([
       [t("state"), state(shown)],
@@ -189,6 +189,6 @@ export const target = definePage({
     repositories(shown),
     activity(shown, points),
     policies(shown),
-    copies(shown, points, search.get("workload") ?? ""),
+    copies(shown, points, search.get("vm") ?? ""),
   ],
 });
