@@ -41,9 +41,9 @@ mod way_back;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api as api;
 use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_proto::risk::{Risk, UnacceptedRisk};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobKind, Restore, RestorePurpose};
@@ -51,7 +51,7 @@ use outrider_state::points::Point;
 
 use self::claims::Claims;
 pub use self::facts::{HostFacts, PointFacts, PointQuestion, room_questions};
-pub use self::intent::{AcceptedRisks, RestoreIntent, RestoreSpec, Selection, present_name};
+pub use self::intent::{RestoreIntent, RestoreSpec, Selection, present_name};
 pub use self::job::outline;
 pub(crate) use self::job::starts_vm;
 pub use self::network::running_stand_in;
@@ -80,7 +80,7 @@ pub struct PlanInputs<'a> {
 pub struct RestorePlan {
     pub vms: Vec<PlannedVm>,
     /// The volumes that get disks.
-    pub volumes: Vec<rpc::PlannedVolume>,
+    pub volumes: Vec<api::PlannedVolume>,
     /// The id of the interrupted request that this one finishes.
     pub resumed_run: Option<JobId>,
 }
@@ -130,9 +130,15 @@ pub struct Findings {
     /// The notes that clients show even without a dry run.
     pub warnings: Vec<String>,
     pub remarks: Vec<String>,
+    /// Those that the obstacles propose.
+    pub remedies: Vec<outrider_api::Remedy>,
 }
 
 impl Findings {
+    fn obstruct(&mut self, obstacle: outrider_api::Advice) {
+        self.obstacles.push(obstacle.collect_into(&mut self.remedies));
+    }
+
     fn meet(&mut self, risk: Option<Risk>, is_accepted: bool) {
         if let Some(Err(refusal)) = risk.map(|risk| risk.unless(is_accepted)) {
             self.obstacles.push(refusal.to_string());

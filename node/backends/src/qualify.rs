@@ -9,7 +9,7 @@ use outrider_hyperv::HyperV;
 use outrider_hyperv::contract::ASSUMPTIONS;
 use outrider_hyperv::qualify::Qualification;
 pub use outrider_hyperv::qualify::{
-    JobChecks, JobFabric, Outcome, Progress, Verdict, is_qualified,
+    EndedJob, JobChecks, JobFabric, Outcome, Progress, RestoreJob, Verdict, is_qualified,
 };
 use outrider_hypervisor::{Backend, HostInventory};
 use outrider_node::backend::Backends;

@@ -33,7 +33,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use guest::boot_sector;
-pub use jobs::{JobChecks, JobFabric};
+pub use jobs::{EndedJob, JobChecks, JobFabric, RestoreJob};
 use report::{Failure, tested_assumption};
 pub use report::{Outcome, Progress, Verdict, is_qualified};
 

@@ -3,38 +3,49 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::rpc;
+pub use outrider_settings::restore::RestoreRequest;
+use outrider_settings::restore::switches;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::call::calls;
+use crate::call::{QueryFlag, calls};
 use crate::general::Empty;
 use crate::jobs::{Job, JobAnswer};
 use crate::points::RecoveryPoint;
 use crate::view::view;
 
+/// The longest time for which the plan of one VM waits for its host.
+pub const MAX_PREVIEW_TIME: std::time::Duration = std::time::Duration::from_secs(20);
 /// The longest time for which the plan of many VMs waits for its hosts.
 pub const MAX_PLAN_TIME: std::time::Duration = std::time::Duration::from_secs(180);
 
+/// Makes a plan quick, and incomplete.
+pub const SKIP_PREVIEW: QueryFlag = QueryFlag {
+    name: "skip_preview",
+    description: "The hosts do not check the plan, so it lacks their obstacles and effects.",
+};
+
 calls! {
-    restores::restore_calls;
+    restore_calls;
 
     /// what a restore would do; changes nothing
     plan: POST "/restores/plan" (RestoreRequest) -> RestorePlanAnswer, RestoreOperator, unaudited,
-        grpc(&["Plans.PlanRestore"]);
+        idempotent, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
     /// start a restore or an instant recovery
-    start: POST "/restores" (RestoreRequest) -> JobAnswer, RestoreOperator,
-        grpc(&["Operator.Restore"]),
+    start: POST "/restores" (RestoreRequest) -> JobAnswer, RestoreOperator, waits(MAX_PREVIEW_TIME),
         example(r#"{"vm": "web", "name": "web-copy", "disconnect": true}"#);
     /// restore one disk onto a host, and attach it to a VM
     start_disk: POST "/restores/disk" (DiskRestoreRequest) -> JobAnswer, RestoreOperator,
-        grpc(&["Restores.RestoreDisk"]),
-        example(r#"{"vm": "web", "disk": "2", "attach_to": "web"}"#);
+        waits(MAX_PREVIEW_TIME), example(r#"{"vm": "web", "disk": "2", "attach_to": "web"}"#);
     /// what restores of many VMs would do; changes nothing
     plan_bulk: POST "/restores/bulk/plan" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
-        RestoreOperator, unaudited, unscoped, grpc(&["Restores.PlanRestores"]);
+        RestoreOperator, unaudited, unscoped, idempotent, waits(MAX_PLAN_TIME), flag(SKIP_PREVIEW);
+    /// the recovery point of each of these VMs, chosen as a restore does; ignores `options`
+    choose_points: POST "/restores/bulk/points" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
+        RestoreOperator, unaudited, unscoped, idempotent;
     /// start restores or test restores of many VMs; repeating it finishes an interrupted call
     start_bulk: POST "/restores/bulk" (BulkRestoreRequest) -> StartedRestores, RestoreOperator,
-        unscoped, grpc(&["Restores.StartRestores"]),
+        unscoped, waits(MAX_PREVIEW_TIME),
         example(r#"{"group": "nightly", "test": true}"#);
     /// report that `outrider restore --wait` has succeeded, so that repeating it is a new restore
     confirm_bulk: POST "/restores/bulk/confirm" (ConfirmedRestores) -> Empty, RestoreOperator,
@@ -48,183 +59,88 @@ pub struct ConfirmedRestores {
     pub job_ids: Vec<String>,
 }
 
-/// The options of `outrider restore`.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct RestoreRequest {
-    pub point_id: String,
-    /// For its newest recovery point, instead of `point_id`.
-    pub vm: String,
-    /// Empty: where the VM ran last.
-    pub to_host: String,
-    /// Empty: the present name of the VM.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RestorePlan {
+    pub point: Option<RecoveryPoint>,
+    pub host: String,
     pub name: String,
+    /// Empty: the host chooses one beside the original.
     pub folder: String,
-    pub overwrite: bool,
-    /// Also for a copy. A VM that is replaced or recovered keeps its GUID anyway.
-    pub keep_guid: bool,
-    /// Give a VM that is replaced or recovered a new GUID and new MAC addresses.
-    pub new_guid: bool,
-    pub highly_available: bool,
-    /// Maps switches of the VM (`*`: any other one) to switches of the host.
-    pub switches: BTreeMap<String, String>,
+    pub replaces: String,
+    pub disk_bytes: u64,
+    /// At the rate of the latest restores; 0: unknown.
+    pub expected_ms: u64,
+    /// Why it would fail or wait.
+    pub obstacles: Vec<String>,
+    /// The fields of the request that accept obstacles, such as `again`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub risk_options: Vec<String>,
+    /// The actions that the obstacles propose.
+    #[serde(default)]
+    pub remedies: Vec<crate::Remedy>,
+    pub remarks: Vec<String>,
+    /// The remarks that need attention before the restore starts.
+    pub warnings: Vec<String>,
+    pub outline: Option<RestoreOutline>,
+    /// Null: the host has not checked the plan.
+    pub effects: Option<RestoreEffects>,
+    /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub unchecked: String,
+}
+
+/// What a restore does with one VM. Plans and jobs show the same outline.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RestoreOutline {
+    /// `replace`, `recover`, `copy`, `test` or `rollback`.
+    pub intent: String,
+    /// Of the restored VM. Empty: it gets a new one.
+    pub guid: String,
+    /// Empty: the host chooses their places.
+    pub disks: Vec<DiskPlace>,
     pub disconnect: bool,
-    /// Connect the VM although its original, or another copy, is on the same network.
-    pub connect: bool,
-    /// Replace a VM that has run since it was restored, and discard what it has written.
-    pub again: bool,
-    /// Restore although the VM would exist twice, or lose its group, its replication, a device or
-    /// later data. The refusal says which.
-    pub force: bool,
-    /// Write encrypted disks in the clear.
-    pub decrypt: bool,
-    pub discard_saved_state: bool,
-    /// Restore lost data as zeros. The job then lists the ranges, and has an error code.
-    pub zero_lost: bool,
-    pub with_checkpoints: bool,
-    /// Restore the VM as of this user checkpoint.
-    pub checkpoint: String,
-    /// Keep the files of the replaced VM, and hold the recovery point with its present state.
-    pub keep_replaced: bool,
-    /// Do not store the present state of the replaced VM first. The restore cannot be undone.
-    pub discard: bool,
-    /// Id of another VM of that name, which `overwrite` may replace.
-    pub replace: String,
-    pub power_on: bool,
-    /// Instant recovery: start the VM at once, and hydrate its disks while it runs.
-    pub instant: bool,
-    /// Start the VM, and check that it boots within this time.
-    pub boot_check_seconds: u64,
-    /// For the boot check: a text that must appear on a serial console.
-    pub boot_text: String,
-    /// For the boot check: `[ADDRESS:]PORT` on which the guest must accept connections.
-    pub boot_port: String,
-    /// For the boot check: a settled screen counts, too.
-    pub boot_screen: bool,
+    /// Other adapters return to the switches that they had.
+    pub switches: BTreeMap<String, String>,
+    /// `keep`, `create` or `none`.
+    pub cluster_role: String,
+    /// GUID of the VM that is turned off and removed. Empty: none.
+    pub replaces: String,
+    pub keeps_replaced_disks: bool,
+    /// For the VM's definition. Empty: the host has not checked the plan.
+    pub folder: String,
+    pub starts: bool,
+    /// Id of the workload whose history the VM continues. Empty: it begins its own.
+    pub continues: String,
+    /// A rollback compares only what change tracking names.
+    pub quick: bool,
+    /// Of a planned rollback. Null: the host has not checked the plan.
+    pub estimate: Option<RollbackEstimate>,
+    /// Null: no present state is stored.
+    pub way_back: Option<WayBackPlan>,
 }
 
-impl From<RestoreRequest> for rpc::RestoreRequest {
-    fn from(request: RestoreRequest) -> Self {
-        let boot_check = rpc::BootCheck {
-            patience_ms: request.boot_check_seconds.saturating_mul(1000),
-            text: request.boot_text,
-            port: request.boot_port,
-            screen: request.boot_screen,
-        };
-        Self {
-            point_id: request.point_id,
-            vm: request.vm,
-            to_host: request.to_host,
-            new_name: request.name,
-            target_folder: request.folder,
-            overwrite: request.overwrite,
-            keep_guid: request.keep_guid,
-            new_guid: request.new_guid,
-            connect: request.connect,
-            again: request.again,
-            force: request.force,
-            decrypt: request.decrypt,
-            highly_available: request.highly_available,
-            switches: switches(request.switches),
-            disconnect: request.disconnect,
-            discard_saved_state: request.discard_saved_state,
-            zero_lost: request.zero_lost,
-            with_checkpoints: request.with_checkpoints,
-            checkpoint: request.checkpoint,
-            keep_replaced: request.keep_replaced,
-            discard: request.discard,
-            replace: request.replace,
-            power_on: request.power_on,
-            instant: request.instant,
-            boot_check: (request.boot_check_seconds > 0).then_some(boot_check),
-            ..Self::default()
-        }
-    }
+/// How the present state of a VM is stored before a restore discards it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct WayBackPlan {
+    /// The point stays until it is released, and not only for the delete delay.
+    pub is_held: bool,
+    /// New data since the last backup, at the VM's usual rate. Null: unknown.
+    pub expected_bytes: Option<u64>,
+    /// The size of the VM's disks.
+    pub max_bytes: u64,
 }
 
-view! {
-    RestorePlan from |plan: rpc::RestorePlan| {
-        point: Option<RecoveryPoint>,
-        host: String,
-        name: String,
-        /// Empty: the host chooses one beside the original.
-        folder: String,
-        replaces: String,
-        disk_bytes: u64,
-        /// At the rate of the latest restores; 0: unknown.
-        expected_ms: u64,
-        /// Why it would fail or wait.
-        obstacles: Vec<String>,
-        /// The fields of the request that accept obstacles, such as `again`.
-        risk_options: Vec<String>,
-        remarks: Vec<String>,
-        /// The remarks that need attention before the restore starts.
-        warnings: Vec<String> = plan.copy_warnings.clone(),
-        outline: Option<RestoreOutline>,
-        /// Null: the host has not checked the plan.
-        effects: Option<RestoreEffects>,
-        /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
-        unchecked: String,
-    }
-}
-
-view! {
-    /// What a restore does with one VM. Plans and jobs show the same outline.
-    RestoreOutline from |outline: rpc::RestoreOutline| {
-        /// `replace`, `recover`, `copy`, `test` or `rollback`.
-        intent: String,
-        /// Of the restored VM. Empty: it gets a new one.
-        guid: String,
-        /// Empty: the host chooses their places.
-        disks: Vec<DiskPlace>,
-        disconnect: bool,
-        /// Other adapters return to the switches that they had.
-        switches: BTreeMap<String, String> = outline
-            .switches
-            .iter()
-            .map(|choice| (choice.from.clone(), choice.to.clone()))
-            .collect(),
-        /// `keep`, `create` or `none`.
-        cluster_role: String,
-        /// GUID of the VM that is turned off and removed. Empty: none.
-        replaces: String,
-        keeps_replaced_disks: bool,
-        /// For the VM's definition. Empty: the host has not checked the plan.
-        folder: String,
-        starts: bool,
-        /// Id of the workload whose history the VM continues. Empty: it begins its own.
-        continues: String,
-        /// A rollback compares only what change tracking names.
-        quick: bool,
-        /// Of a planned rollback. Null: the host has not checked the plan.
-        estimate: Option<RollbackEstimate>,
-        /// Null: no present state is stored.
-        way_back: Option<WayBackPlan>,
-    }
-}
-
-view! {
-    /// How the present state of a VM is stored before a restore discards it.
-    WayBackPlan from |plan: rpc::WayBackPlan| {
-        /// The point stays until it is released, and not only for the delete delay.
-        is_held: bool,
-        /// New data since the last backup, at the VM's usual rate. Null: unknown.
-        expected_bytes: Option<u64> = plan.expected_bytes,
-        /// The size of the VM's disks.
-        max_bytes: u64,
-    }
-}
-
-view! {
-    /// What a rollback is expected to take.
-    RollbackEstimate from |estimate: rpc::RollbackEstimate| {
-        /// Of the VM's disks.
-        read_bytes: u64,
-        /// What differs between the point and the last backup. Later changes are written, too.
-        write_bytes: u64,
-        /// Without the start of the guest.
-        downtime_ms: u64,
-    }
+/// What a rollback is expected to take.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RollbackEstimate {
+    /// Of the VM's disks.
+    pub read_bytes: u64,
+    /// What differs between the point and the last backup. Later changes are written, too.
+    pub write_bytes: u64,
+    /// Without the start of the guest.
+    pub downtime_ms: u64,
 }
 
 view! {
@@ -283,13 +199,13 @@ view! {
     }
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RestorePlanAnswer {
     pub plan: RestorePlan,
 }
 
 /// Names a group, or VMs.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BulkRestoreRequest {
     pub group: String,
@@ -306,10 +222,14 @@ pub struct BulkRestoreRequest {
     pub test: bool,
     /// A test restore does not start the VM.
     pub disks_only: bool,
+    /// The caller waits for the jobs, and calls `POST /restores/bulk/confirm` if they succeed. Until
+    /// then, repeating the request continues it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub will_confirm: bool,
 }
 
 /// One VM. Omitted fields are as for all VMs.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BulkRestoreVm {
     pub vm: String,
@@ -317,7 +237,10 @@ pub struct BulkRestoreVm {
     pub host: String,
     pub folder: String,
     pub name: String,
-    pub switches: BTreeMap<String, String>,
+    /// They take precedence over those for all VMs.
+    #[serde(with = "switches")]
+    #[schema(value_type = switches::SwitchMaps, inline, default = json!({}))]
+    pub switches: Vec<(String, String)>,
     pub disconnect: bool,
     /// Lower numbers are restored first, VMs without one last.
     pub order: Option<u32>,
@@ -325,110 +248,126 @@ pub struct BulkRestoreVm {
     pub delay_ms: u64,
 }
 
-impl From<BulkRestoreRequest> for rpc::RestoresRequest {
-    fn from(request: BulkRestoreRequest) -> Self {
-        let BulkRestoreRequest {
-            group,
-            vms,
-            hosts,
-            before_unix_ms,
-            before_change,
-            options,
-            test,
-            disks_only,
-        } = request;
-        let vms = vms.into_iter().map(|vm| rpc::WantedVm {
-            vm: vm.vm,
-            point_id: vm.point_id,
-            host: vm.host,
-            folder: vm.folder,
-            name: vm.name,
-            switches: switches(vm.switches),
-            disconnect: vm.disconnect,
-            order: vm.order,
-            delay_ms: vm.delay_ms,
-        });
-        Self {
-            group,
-            vms: vms.collect(),
-            hosts,
-            before_unix_ms,
-            before_change,
-            options: Some(options.into()),
-            test,
-            will_confirm: false,
-            disks_only,
+impl BulkRestoreVm {
+    /// The entries for VMs and recovery points. Points beside one VM must be of that VM.
+    #[must_use]
+    pub fn list(vms: &[String], point_ids: &[String]) -> Vec<Self> {
+        let of_vm = |vm: &String| Self { vm: vm.clone(), ..Self::default() };
+        let of_point = |id: &String| Self { point_id: id.clone(), ..Self::default() };
+
+        match (vms, point_ids) {
+            ([vm], [_, ..]) => {
+                point_ids.iter().map(|id| Self { vm: vm.clone(), ..of_point(id) }).collect()
+            }
+            _ => vms.iter().map(of_vm).chain(point_ids.iter().map(of_point)).collect(),
         }
     }
 }
 
-view! {
-    BulkRestorePlan from |plan: rpc::RestoresPlan| {
-        restores: Vec<PlannedRestore>,
-        volumes: Vec<PlannedVolume>,
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct BulkRestorePlan {
+    pub restores: Vec<PlannedRestore>,
+    pub volumes: Vec<PlannedVolume>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedRestore {
+    pub vm_name: String,
+    pub vm: String,
+    pub state: PlannedState,
+    pub point: Option<RecoveryPoint>,
+    pub host: String,
+    pub name: String,
+    pub folder: String,
+    pub volume: String,
+    pub replaces: String,
+    pub disk_bytes: u64,
+    /// The most space that the disks take.
+    pub needed_bytes: u64,
+    pub order: Option<u32>,
+    pub delay_ms: u64,
+    /// They need a decision: the VM is not restored.
+    pub obstacles: Vec<String>,
+    /// The fields of the request that accept obstacles, such as `again`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub risk_options: Vec<String>,
+    /// The actions that the obstacles propose.
+    #[serde(default)]
+    pub remedies: Vec<crate::Remedy>,
+    pub remarks: Vec<String>,
+    /// The remarks that need attention before the restore starts.
+    pub warnings: Vec<String>,
+    /// Null: it is not restored.
+    pub outline: Option<RestoreOutline>,
+    pub job: Option<Job>,
+    /// Null: the host has not checked the plan.
+    pub effects: Option<RestoreEffects>,
+    /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub unchecked: String,
+}
+
+/// What a request for many VMs does with one of them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PlannedState {
+    /// It would be restored.
+    Restore,
+    /// This request has started its job.
+    Started,
+    /// An earlier request has started its job.
+    #[serde(rename = "under way")]
+    UnderWay,
+    /// It exists, and is left alone.
+    There,
+    /// The request covers it, but does not mean it.
+    #[serde(rename = "left out")]
+    LeftOut,
+    /// It has obstacles.
+    #[default]
+    Blocked,
+}
+
+impl PlannedState {
+    /// As in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Restore => "restore",
+            Self::Started => "started",
+            Self::UnderWay => "under way",
+            Self::There => "there",
+            Self::LeftOut => "left out",
+            Self::Blocked => "blocked",
+        }
     }
 }
 
-view! {
-    PlannedRestore from |restore: rpc::PlannedRestore| {
-        vm_name: String,
-        vm: String,
-        /// `restore`, `started`, `under way`, `there`, `left out` or `blocked`.
-        state: String,
-        point: Option<RecoveryPoint>,
-        host: String,
-        name: String,
-        folder: String,
-        volume: String,
-        replaces: String,
-        disk_bytes: u64,
-        /// The most space that the disks take.
-        needed_bytes: u64,
-        order: Option<u32>,
-        delay_ms: u64,
-        /// They need a decision: the VM is not restored.
-        obstacles: Vec<String>,
-        /// The fields of the request that accept obstacles, such as `again`.
-        risk_options: Vec<String>,
-        remarks: Vec<String>,
-        /// The remarks that need attention before the restore starts.
-        warnings: Vec<String>,
-        /// Null: it is not restored.
-        outline: Option<RestoreOutline>,
-        job: Option<Job>,
-        /// Null: the host has not checked the plan.
-        effects: Option<RestoreEffects>,
-        /// Why the host has not completed its checks; also among the remarks. Empty: it has, or was not asked.
-        unchecked: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedVolume {
+    /// The cluster, if its hosts share the volume.
+    pub host: String,
+    pub path: String,
+    pub free_bytes: u64,
+    pub needed_bytes: u64,
+    pub vms: u32,
 }
 
-view! {
-    PlannedVolume from |volume: rpc::PlannedVolume| {
-        /// The cluster, if its hosts share the volume.
-        host: String,
-        path: String,
-        free_bytes: u64,
-        needed_bytes: u64,
-        vms: u32,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct BulkRestorePlanAnswer {
+    pub plan: BulkRestorePlan,
 }
 
-view! {
-    BulkRestorePlanAnswer from |plan: rpc::RestoresPlan| {
-        plan: BulkRestorePlan = plan.into(),
-    }
-}
-
-view! {
-    StartedRestores from |plan: rpc::RestoresPlan| {
-        jobs: Vec<Job> = crate::list(plan.restores.iter().filter_map(|restore| restore.job.as_ref())),
-        plan: BulkRestorePlan = plan.into(),
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StartedRestores {
+    pub jobs: Vec<Job>,
+    pub plan: BulkRestorePlan,
 }
 
 /// The options of `outrider files restore --into-vm`.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FileRestoreRequest {
     pub point: String,
@@ -438,14 +377,15 @@ pub struct FileRestoreRequest {
     /// From 1; 0: any.
     pub disk: u32,
     pub volume: String,
-    /// It gets a new folder with the files.
+    /// It gets a new folder with the files. In place, it is the folder that holds them.
     pub folder: String,
     /// Let the files inherit the permissions of that folder, even if their own are stricter.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_acls: bool,
 }
 
 /// The options of `outrider disk restore`.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskRestoreRequest {
     pub point: String,
@@ -460,9 +400,6 @@ pub struct DiskRestoreRequest {
     /// It gets a new folder with the disk; empty: the folder of a disk of `attach_to`.
     pub folder: String,
     /// Write an encrypted disk in the clear.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decrypt: bool,
-}
-
-pub(crate) fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
-    map.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to }).collect()
 }

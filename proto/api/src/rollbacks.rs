@@ -1,66 +1,52 @@
 //! Rollbacks of one VM and of many. They are planned as restores, and have the same answers.
 
+pub use outrider_settings::restore::RollbackRequest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
 use crate::jobs::JobAnswer;
-use crate::restores::{BulkRestorePlanAnswer, RestorePlanAnswer, StartedRestores};
+use crate::restores::{
+    BulkRestorePlanAnswer, MAX_PLAN_TIME, MAX_PREVIEW_TIME, RestorePlanAnswer, SKIP_PREVIEW,
+    StartedRestores,
+};
 
 calls! {
-    rollbacks::rollback_calls;
+    rollback_calls;
 
     /// what a rollback would read and write, and how long its VM would be off; changes nothing
-    plan: POST "/rollbacks/plan" (RollbackRequest) -> RestorePlanAnswer, RestoreOperator, unaudited;
+    plan: POST "/rollbacks/plan" (RollbackRequest) -> RestorePlanAnswer, RestoreOperator, unaudited,
+        idempotent, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
     /// put the disks of an existing VM back to a recovery point
     start: POST "/rollbacks" (RollbackRequest) -> JobAnswer, RestoreOperator,
-        example(r#"{"vm": "web", "power_on": true}"#);
+        waits(MAX_PREVIEW_TIME), example(r#"{"vm": "web", "power_on": true}"#);
     /// what rollbacks of many VMs would do; changes nothing
     plan_bulk: POST "/rollbacks/bulk/plan" (BulkRollbackRequest) -> BulkRestorePlanAnswer,
-        RestoreOperator, unaudited, unscoped;
+        RestoreOperator, unaudited, unscoped, idempotent, waits(MAX_PLAN_TIME), flag(SKIP_PREVIEW);
     /// roll many VMs back; repeating it finishes an interrupted call
     start_bulk: POST "/rollbacks/bulk" (BulkRollbackRequest) -> StartedRestores, RestoreOperator,
-        unscoped, example(r#"{"group": "nightly", "before_change": true}"#);
-}
-
-/// The options of `outrider rollback`.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct RollbackRequest {
-    pub point_id: String,
-    /// For its newest recovery point, instead of `point_id`.
-    pub vm: String,
-    /// Compare only what change tracking names. The next backup compares all data.
-    pub quick: bool,
-    /// Hold the recovery point with the VM's present state until it is released.
-    pub keep_replaced: bool,
-    /// Do not store the VM's present state first. The rollback cannot be undone.
-    pub discard: bool,
-    /// Roll a VM back that has run since it was restored, and discard what it has written.
-    pub again: bool,
-    /// Roll back although the VM would exist twice or get no new generation ID, or a host cannot
-    /// tell whether a clone builds on it.
-    pub force: bool,
-    pub power_on: bool,
-    /// Start the VM, and check that it boots within this time.
-    pub boot_check_seconds: u64,
-    /// For the boot check: a text that must appear on a serial console.
-    pub boot_text: String,
-    /// For the boot check: a settled screen counts, too.
-    pub boot_screen: bool,
+        unscoped, waits(MAX_PREVIEW_TIME),
+        example(r#"{"group": "nightly", "before_change": true}"#);
 }
 
 /// Names a group, or VMs.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BulkRollbackRequest {
     pub group: String,
     /// Names or ids.
     pub vms: Vec<String>,
+    /// Ids of recovery points, each for its VM. With one entry in `vms`, they must be of that VM.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub point_ids: Vec<String>,
     /// Take the newest recovery points before this time; 0: the newest.
     pub before_unix_ms: u64,
     /// Take the point before each VM's unusual change. Without a time, other VMs are left out.
     pub before_change: bool,
     /// For all VMs. `point_id` and `vm` are ignored.
     pub options: RollbackRequest,
+    /// The caller waits for the jobs, and calls `POST /restores/bulk/confirm` if they succeed. Until
+    /// then, repeating the request continues it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub will_confirm: bool,
 }

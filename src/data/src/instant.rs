@@ -4,17 +4,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use outrider_api::jobs::JobList;
+use outrider_api as api;
 use outrider_cli_manage::show::spelling;
-use outrider_client::{Operator, has_ended};
-use outrider_proto::{letter_case, rpc};
+use outrider_client::Operator;
+use outrider_proto::letter_case;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
 use super::connect::Connection;
 use super::{job, restore};
 
-const MAX_ENDED_JOBS: u32 = 1_000;
+const MAX_ENDED_JOBS: usize = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A single failure may have a passing cause.
 const MAX_FAILED_DISCARDS: usize = 2;
@@ -72,7 +72,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::List(connection) => {
             let jobs = running(&connection.open()?).await?;
             if json {
-                output::result(true, &JobList::new(&jobs));
+                output::result(true, &api::JobList::new(jobs));
             } else {
                 show(&jobs);
             }
@@ -114,7 +114,7 @@ async fn finish(
         return job::follow(operator, &ids, timeout, json).await;
     }
     if json {
-        output::result(true, &JobList::new([]));
+        output::result(true, &api::JobList::new(Vec::new()));
     } else {
         println!("no VM needs its recovery point");
     }
@@ -123,49 +123,44 @@ async fn finish(
 
 /// The id of the latest instant recovery of this name or id, if all of them have ended.
 async fn ended_job(operator: &Operator, vm: &str) -> Result<Option<String>, CommandError> {
-    let request = rpc::ListJobsRequest {
-        job_type: "instant_recovery".into(),
-        limit: MAX_ENDED_JOBS,
-        ..Default::default()
-    };
+    let kind = api::JobType::InstantRecovery.as_str().to_owned();
+    let request = api::JobQuery { kind, limit: MAX_ENDED_JOBS, ..api::JobQuery::default() };
     let mut newest_first = operator.jobs(request).await?;
     newest_first.retain(|job| job.instant);
 
     let name = spelling(vm, newest_first.iter().map(|job| &job.target_name))?;
     newest_first.retain(|job| job.target_name == name || job.job_id == vm);
 
-    let latest_job = newest_first.first().filter(|_| newest_first.iter().all(has_ended));
+    let latest_job = newest_first.first().filter(|_| newest_first.iter().all(api::Job::has_ended));
     Ok(latest_job.map(|job| job.job_id.clone()))
 }
 
 async fn discard(operator: &Operator, vm: &str, json: bool) -> CommandResult {
     let jobs = running(operator).await?;
-    let rpc::Job { job_id, target_name, attempts, .. } = chosen(&jobs, vm)?;
+    let api::Job { job_id, target_name, attempts, .. } = chosen(&jobs, vm)?;
     let last_attempt = attempts.iter().map(|attempt| attempt.number).max().unwrap_or_default();
 
     let is_chosen_by_name = letter_case::is_alike(target_name, vm);
     let vm_name = if is_chosen_by_name { target_name.clone() } else { String::new() };
-    operator
-        .cancel_job(rpc::CancelJobRequest { job_id: job_id.clone(), discard: true, vm_name })
-        .await?;
+    operator.call(api::job_calls::discard().of(job_id), &api::DiscardRequest { vm_name }).await?;
 
     let ids = [job_id.clone()];
     let job::Watched { seen, stopped } = tokio::select! {
         watched = job::watch(operator, &ids, None, json) => watched?,
         failure = failed_discard(operator, job_id, last_attempt) => return Err(failure),
     };
-    if seen.iter().any(|job| has_ended(job) && job.restored_vm.is_some()) {
+    if seen.iter().any(|job| job.has_ended() && !job.restored_vm.is_empty()) {
         return Err(CommandError::new(format!("VM {target_name:?} was not discarded"))
             .because("its instant recovery had ended on its host".to_owned())
             .hint(format!("See `outrider job show {job_id}`, and remove it in the hypervisor.")));
     }
 
-    let is_clean = seen.iter().all(|job| has_ended(job) && job.host_clean);
+    let is_clean = seen.iter().all(|job| job.has_ended() && job.host_clean);
     if json {
-        output::result(stopped.is_none() && is_clean, &JobList::new(&seen));
+        output::result(stopped.is_none() && is_clean, &api::JobList::new(seen));
     } else {
         for job in &seen {
-            let course = if has_ended(job) { "ended" } else { "continues" };
+            let course = if job.has_ended() { "ended" } else { "continues" };
             println!("{}: the job {course} ({})", output::plain(target_name), job.state);
             for warning in &job.warnings {
                 println!("  {}", output::plain(warning));
@@ -186,10 +181,9 @@ async fn failed_discard(operator: &Operator, id: &str, last_attempt: u32) -> Com
         tokio::time::sleep(POLL_INTERVAL).await;
 
         // The watch reports coordinators that do not answer.
-        let request =
-            rpc::ListJobsRequest { job_id: id.to_owned(), limit: 1, ..Default::default() };
-        let jobs = operator.jobs(request).await.unwrap_or_default();
-        let Some(job) = jobs.first().filter(|job| !has_ended(job)) else { continue };
+        let Some(job) = operator.job(id).await.ok().filter(|job| !job.has_ended()) else {
+            continue;
+        };
 
         let attempts = job.attempts.iter().filter(|attempt| attempt.number > last_attempt);
         let causes = Vec::from_iter(attempts.filter_map(|next| next.end.strip_prefix("failed: ")));
@@ -205,15 +199,11 @@ async fn failed_discard(operator: &Operator, id: &str, last_attempt: u32) -> Com
 }
 
 /// Jobs of VMs that run from their recovery point, or are about to.
-async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, CommandError> {
+async fn running(operator: &Operator) -> Result<Vec<api::Job>, CommandError> {
     let mut jobs = Vec::new();
     // Few jobs are open, whereas ended ones could fill any list.
     for state in ["pending", "running"] {
-        let request = rpc::ListJobsRequest {
-            state: state.to_owned(),
-            limit: u32::MAX,
-            ..rpc::ListJobsRequest::default()
-        };
+        let request = api::JobQuery { state: state.to_owned(), ..api::JobQuery::default() };
         jobs.extend(operator.jobs(request).await?);
     }
     jobs.retain(|job| job.instant);
@@ -221,11 +211,11 @@ async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, CommandError> {
 }
 
 /// The job that an operator means: by the present name of its VM, or by the start of its id.
-fn chosen<'a>(jobs: &'a [rpc::Job], wanted: &str) -> Result<&'a rpc::Job, CommandError> {
+fn chosen<'a>(jobs: &'a [api::Job], wanted: &str) -> Result<&'a api::Job, CommandError> {
     let name = spelling(wanted, jobs.iter().map(|job| &job.target_name))?;
-    let is_named = |job: &&rpc::Job| job.target_name == name;
-    let is_begun = |job: &&rpc::Job| outrider_client::begins(&job.job_id, wanted);
-    let mut found: Vec<&rpc::Job> = jobs.iter().filter(is_named).collect();
+    let is_named = |job: &&api::Job| job.target_name == name;
+    let is_begun = |job: &&api::Job| outrider_client::begins(&job.job_id, wanted);
+    let mut found: Vec<&api::Job> = jobs.iter().filter(is_named).collect();
     if found.is_empty() {
         found = jobs.iter().filter(is_begun).collect();
     }
@@ -241,7 +231,7 @@ fn chosen<'a>(jobs: &'a [rpc::Job], wanted: &str) -> Result<&'a rpc::Job, Comman
     }
 }
 
-fn show(jobs: &[rpc::Job]) {
+fn show(jobs: &[api::Job]) {
     let rows = jobs.iter().map(|job| {
         let read = job.stats.unwrap_or_default().read_bytes;
         let copied = match (job.runs_from_point, job.total_bytes) {
@@ -269,10 +259,10 @@ mod tests {
 
     #[test]
     fn a_vm_is_found_by_its_name_or_job_and_never_by_chance() {
-        let job = |id: &str, name: &str| rpc::Job {
+        let job = |id: &str, name: &str| api::Job {
             job_id: id.into(),
             target_name: name.into(),
-            ..rpc::Job::default()
+            ..api::Job::default()
         };
         let jobs =
             [job("ab12", "web"), job("ab34", "db"), job("cd56", "twin"), job("ef78", "twin")];

@@ -2,9 +2,10 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
-use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
+use outrider_proto::rpc::{self, RestoreWork};
 use outrider_proto::source::is_guest;
+use outrider_settings::with_job_options;
 use outrider_state::State;
 use outrider_state::groups::BackupPolicy;
 use outrider_state::inventory::guardians::KeyCustody;
@@ -128,7 +129,7 @@ fn with_vm_settings(work: WireWork, job: &Job, state: &State) -> WireWork {
 }
 
 /// The ids of the excluded disks of the VMs that a restore of `vm` may replace.
-fn excluded_from_replaced(work: &rpc::RestoreWork, vm: &VmKey, state: &State) -> Vec<String> {
+fn excluded_from_replaced(work: &RestoreWork, vm: &VmKey, state: &State) -> Vec<String> {
     let replaced =
         state.exclusions.keys().filter(|key| *key == vm || key.guid.to_string() == work.replace);
     replaced.flat_map(|key| state.excluded_disks(key)).map(|disk| disk.id.clone()).collect()
@@ -250,37 +251,22 @@ fn work(job: &Job, policy: &BackupPolicy, state: &State) -> WireWork {
     }
 }
 
-fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
+fn restore(r: &Restore, state: &State) -> RestoreWork {
     let point = state.points.get(&r.point);
     let plan = point.and_then(|point| test_restores::recovery_plan(state, point));
     let log = plan.iter().flat_map(|plan| &plan.log).filter_map(|it| state.points.get(&it.point));
-    rpc::RestoreWork {
+    let switches = r.options.switches.iter().cloned();
+    let original_manifest = r.options.original_manifest;
+
+    let mut work = with_job_options!(r.options => RestoreWork {
         log_manifest_ids: log.map(|point| point.manifest.to_string()).collect(),
         recovery_plan: plan.and_then(|it| serde_json::to_string(&it).ok()).unwrap_or_default(),
         point_id: r.point.to_string(),
         manifest_id: r.manifest.to_string(),
         target_name: r.name.clone(),
         target_folder: r.folder.clone(),
-        keep_guid: r.options.keep_guid,
         keep_addresses: r.options.keep_addresses,
-        decrypt: r.options.decrypt,
-        // A failback has a plan of its own.
-        force: r.options.force || r.options.is_failback(),
-        overwrite: r.options.overwrite,
-        power_on: r.options.power_on,
-        highly_available: r.options.highly_available,
-        switches: r
-            .options
-            .switches
-            .iter()
-            .map(|(from, to)| rpc::SwitchChoice { from: from.clone(), to: to.clone() })
-            .collect(),
-        disconnect: r.options.disconnect,
-        discard_saved_state: r.options.discard_saved_state,
-        zero_lost: r.options.zero_lost,
-        with_checkpoints: r.options.with_checkpoints,
-        checkpoint: r.options.checkpoint.clone(),
-        keep_replaced: r.options.keep_replaced || keeps_data_instead(r, state),
+        switches: switches.map(|(from, to)| rpc::SwitchChoice { from, to }).collect(),
         skips_way_back: !way_back::is_wanted(state, r),
         boot_check: r.options.boot_check.clone().map(Into::into),
         instant: r.kind == RestoreKind::Instant,
@@ -288,11 +274,7 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         discard: matches!(r.kind, RestoreKind::Test(_)),
         discard_only: r.only_discards(),
         volume: r.options.volume.clone(),
-        original_manifest_id: r
-            .options
-            .original_manifest
-            .map(|id| id.to_string())
-            .unwrap_or_default(),
+        original_manifest_id: original_manifest.map(|id| id.to_string()).unwrap_or_default(),
         from_layout: point.is_some_and(|point| !point.workload_kind().profile().has_definition),
         read_only: matches!(r.kind, RestoreKind::Test(_))
             && point.is_some_and(|point| test_restores::only_reads(state, point, &r.host)),
@@ -300,7 +282,12 @@ fn restore(r: &Restore, state: &State) -> rpc::RestoreWork {
         disk_places: wire::disk_places(r, point),
         is_duplicate: point.is_some_and(|point| is_duplicate(r, &point.vm, state)),
         is_recovery: r.options.purpose == Some(RestorePurpose::Recover) && !r.options.is_failback(),
-    }
+    });
+
+    // A failback has a plan of its own.
+    work.force |= r.options.is_failback();
+    work.keep_replaced |= keeps_data_instead(r, state);
+    work
 }
 
 fn rollback(restore: &Restore, vm: &VmKey, state: &State) -> rpc::RollbackWork {

@@ -28,7 +28,7 @@ pub(super) fn decide(
         return Ok(());
     }
 
-    if !intent.spec.new_guid {
+    if !intent.spec.request.new_guid {
         // A host lets a VM that keeps its GUID replace only itself.
         let replaces_other_vm = replaced_id.is_some_and(|vm| vm.guid != intent.instance.guid);
         options.keep_guid |= !replaces_other_vm && is_guid_free(state, intent, host, replaced_id);

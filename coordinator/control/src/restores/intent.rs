@@ -1,5 +1,6 @@
 //! Turns what an operator has asked for into what the restore is meant to achieve.
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
 use outrider_proto::source::GUEST_PREFIX;
 use outrider_proto::standby::is_standby_name;
@@ -46,26 +47,15 @@ pub struct RestoreSpec {
     pub folder: String,
     /// The VM that the operator has named by its id to be replaced.
     pub replace: Option<VmKey>,
-    /// As they were asked for. The job's may be safer.
+    /// What the job is to store, as it was asked for. The job's own may be safer.
     pub options: RestoreOptions,
-    /// Whether a VM that takes the place of its original is to get a new identity.
-    pub new_guid: bool,
-    pub accepts: AcceptedRisks,
+    /// For the options that only the planner reads, such as `again`. Its names are not resolved,
+    /// and its job options may be overruled: read the other fields for those.
+    pub request: api::RestoreRequest,
     /// Lower numbers are restored first, and VMs without a number last.
     pub order: Option<u32>,
     /// The pause after the restores with lower numbers, milliseconds.
     pub delay_ms: u64,
-}
-
-/// The options that accept harm. Each has the name of its flag.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct AcceptedRisks {
-    /// The VM shares a network with another one of its computer name and addresses.
-    pub connect: bool,
-    /// What the VM has written since its last restore is discarded.
-    pub again: bool,
-    /// The VM exists twice, lacks later data, or leaves its group.
-    pub force: bool,
 }
 
 /// How the request has named a VM.
@@ -94,8 +84,7 @@ impl RestoreSpec {
             folder: String::new(),
             replace: None,
             options: RestoreOptions::default(),
-            new_guid: false,
-            accepts: AcceptedRisks::default(),
+            request: api::RestoreRequest::default(),
             order: None,
             delay_ms: 0,
         }

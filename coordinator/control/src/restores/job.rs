@@ -1,7 +1,7 @@
 //! Decides the parameters of a restore's job, and describes them for operators.
 
+use outrider_api as api;
 use outrider_proto::ids::{JobId, VmKey};
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{
@@ -159,7 +159,7 @@ impl PlannedVm {
 }
 
 /// What a plan and its job show of a restore. `None` if no plan has made the job.
-pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> {
+pub fn outline(state: &State, restore: &Restore) -> Option<api::RestoreOutline> {
     let options = &restore.options;
     let point = state.points.get(&restore.point);
 
@@ -192,21 +192,22 @@ pub fn outline(state: &State, restore: &Restore) -> Option<rpc::RestoreOutline> 
         Continuation::Nothing | Continuation::Undecided => String::new(),
     };
     let kept_guid = point.filter(|_| options.keep_guid).map(|point| point.origin().guid);
-    let switches = options.switches.iter().cloned();
+    // Of two choices for one switch, the first one counts.
+    let switches = options.switches.iter().rev().cloned();
 
-    Some(rpc::RestoreOutline {
+    Some(api::RestoreOutline {
         intent: intent.to_owned(),
         guid: kept_guid.map(|guid| guid.to_string()).unwrap_or_default(),
-        disks: wire::disk_places(restore, point),
+        disks: api::list(&wire::disk_places(restore, point)),
         disconnect: options.disconnect,
-        switches: switches.map(|(from, to)| rpc::SwitchChoice { from, to }).collect(),
+        switches: switches.collect(),
         cluster_role: cluster_role.to_owned(),
         replaces: replaced.map(|vm| vm.guid.to_string()).unwrap_or_default(),
         keeps_replaced_disks: replaced.is_some() && options.keep_replaced,
         starts: starts_vm(restore),
         continues,
         way_back: way_back::outline(state, restore),
-        ..rpc::RestoreOutline::default()
+        ..api::RestoreOutline::default()
     })
 }
 

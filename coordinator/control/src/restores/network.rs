@@ -20,7 +20,7 @@ const ANY_SWITCH: &str = "*";
 pub(super) fn is_isolated(state: &State, intent: &RestoreIntent, host: &str) -> bool {
     let spec = &intent.spec;
     let chooses_network =
-        spec.options.disconnect || spec.accepts.connect || !spec.options.switches.is_empty();
+        spec.options.disconnect || spec.request.connect || !spec.options.switches.is_empty();
 
     !chooses_network && twin(state, intent, host).is_some()
 }
@@ -120,7 +120,7 @@ impl Planner<'_> {
         if intent.point.content == PointContent::Machine {
             return false;
         }
-        if !intent.spec.accepts.connect {
+        if !intent.spec.request.connect {
             vm.question.get_or_insert(PointQuestion::Network);
         }
 

@@ -1,5 +1,6 @@
 //! Finds why a restore would fail or wait.
 
+use outrider_api::{Advice, advice};
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_proto::restore_space::SpaceShortage;
@@ -14,6 +15,7 @@ use super::intent::{RestoreIntent, is_vm};
 use super::{Findings, PlanInputs, Planner};
 use crate::instances::{Presence, answers};
 use crate::protection::flaws;
+use crate::remedies::cancel_job;
 use crate::test_restores::recovery_plan;
 
 /// Why no job is created for a restore.
@@ -111,9 +113,9 @@ impl<'a> Planner<'a> {
         let accepted_damage = flaws::damage(state, point).filter(|_| restore.options.zero_lost);
         for flaw in flaws::obstacles(state, point, &live.storage_outage) {
             if accepted_damage.as_ref() == Some(&flaw) {
-                findings.remarks.push(flaw);
+                findings.remarks.push(flaw.text);
             } else {
-                findings.obstacles.push(flaw);
+                findings.obstruct(flaw);
             }
         }
         if let Some(explanation) = flaws::disks_only_refusal(point) {
@@ -129,7 +131,7 @@ impl<'a> Planner<'a> {
             self.name_obstacle(intent, restore).or_else(|| self.sibling_obstacle(intent, restore)),
             self.claims.obstacle(intent, restore),
             self.folder_obstacle(intent, restore),
-            busy_obstacle(state, intent, restore),
+            busy_obstacle(state, intent, restore).map(|it| it.collect_into(&mut findings.remedies)),
             self.host_obstacle(&restore.host),
             self.paused_obstacle(intent, &restore.host),
             conversion_obstacle(state, intent, &restore.host),
@@ -302,21 +304,21 @@ fn check_host_suits(
     require_feature(state, &restore.host, HostFeature::MachineRestore, action)
 }
 
-fn busy_obstacle(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<String> {
+fn busy_obstacle(state: &State, intent: &RestoreIntent, restore: &Restore) -> Option<Advice> {
     let options = &restore.options;
 
     if let Some(refusal) = state.failover_refusal(&intent.instance)
         && (options.overwrite || options.keep_guid)
         && !options.is_failback()
     {
-        return Some(refusal.to_string());
+        return Some(refusal.to_string().into());
     }
 
     let job = state.job_blocking(&intent.instance, restore)?;
-    Some(format!(
-        "a {} of this VM is under way: wait for it, or cancel it with `outrider job cancel {}`",
-        job.work.name(),
-        job.id
+    let kind = job.work.name();
+    Some(advice!(
+        "a {kind} of this VM is under way: wait for it, or cancel it with {}",
+        cancel_job(job.id)
     ))
 }
 

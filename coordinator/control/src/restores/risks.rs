@@ -1,6 +1,7 @@
 //! Finds the harm that a restore would do, and that no default can avoid. Each risk stops the restore
 //! unless the request has its option.
 
+use outrider_api::{Advice, advice};
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::risk::Risk;
 use outrider_proto::shell::quote;
@@ -14,6 +15,7 @@ use super::intent::RestoreIntent;
 use super::job::starts_vm;
 use super::{PlanInputs, PlannedVm, Planner};
 use crate::instances::{InstanceStatus, Instances, Presence, is_down};
+use crate::remedies::inherit;
 
 pub(super) const AGAIN: &str = "--again";
 const FORCE: &str = "--force";
@@ -24,23 +26,24 @@ impl Planner<'_> {
         if intent.purpose == RestorePurpose::Test || restore.options.is_failback() {
             return;
         }
-        let accepts = intent.spec.accepts;
+        let request = &intent.spec.request;
 
         let repetition = self.earlier.discarded_work(intent);
-        vm.findings.meet(repetition.map(|harm| Risk::new(harm, AGAIN)), accepts.again);
+        vm.findings.meet(repetition.map(|harm| Risk::new(harm, AGAIN)), request.again);
 
         let twin = self.twin_risk(intent, restore, vm);
         let shared_network = twin.or_else(|| self.stand_in_risk(intent, restore, vm));
-        vm.findings.meet(shared_network, accepts.connect);
+        vm.findings.meet(shared_network, request.connect);
 
         let harms = [
-            self.second_vm_harm(intent, restore),
-            self.superseded_harm(intent, restore),
+            self.second_vm_harm(intent, restore).map(Advice::from),
+            self.superseded_harm(intent, restore).map(Advice::from),
             self.moved_harm(intent).or_else(|| self.outdated_harm(intent)),
-            self.lost_group(intent, restore).filter(|_| !restore.is_rollback()),
+            self.lost_group(intent, restore).filter(|_| !restore.is_rollback()).map(Advice::from),
         ];
-        for harm in harms {
-            vm.findings.meet(harm.map(|harm| Risk::new(harm, FORCE)), accepts.force);
+        for harm in harms.into_iter().flatten().filter(|_| !request.force) {
+            let harm = harm.collect_into(&mut vm.findings.remedies);
+            vm.findings.meet(Some(Risk::new(harm, FORCE)), false);
         }
     }
 
@@ -100,7 +103,7 @@ impl Planner<'_> {
     }
 
     /// A VM that has moved without its history would come back in its old place, and exist twice.
-    fn moved_harm(&self, intent: &RestoreIntent) -> Option<String> {
+    fn moved_harm(&self, intent: &RestoreIntent) -> Option<Advice> {
         let PlanInputs { state, live, .. } = self.inputs;
         let instance = &intent.instance;
 
@@ -117,18 +120,16 @@ impl Planner<'_> {
                 && self.inputs.may_mention(&twin.key)
         })?;
 
-        Some(format!(
-            "VM {:?} is in {:?} with the id of this VM, and would exist twice: if it has moved \
-             there, first run `outrider vm inherit {} --from {}`",
-            moved.vm.name,
-            moved.key.realm,
-            quote(&moved.key),
-            quote(instance)
+        let (name, realm) = (&moved.vm.name, &moved.key.realm);
+        Some(advice!(
+            "VM {name:?} is in {realm:?} with the id of this VM, and would exist twice: if it has \
+             moved there, first run {}",
+            inherit(state, &moved.key, instance)
         ))
     }
 
     /// A VM that has moved back lists only the points from before it left, until its history follows.
-    fn outdated_harm(&self, intent: &RestoreIntent) -> Option<String> {
+    fn outdated_harm(&self, intent: &RestoreIntent) -> Option<Advice> {
         let state = self.inputs.state;
         let instance = &intent.instance;
         let source =
@@ -137,12 +138,11 @@ impl Planner<'_> {
         let seems_latest = state.latest(instance)?.id == intent.point.id;
         let is_outdated = order::is_later(state.latest(&source)?, &intent.point);
         (seems_latest && is_outdated).then(|| {
-            format!(
-                "the VM has later recovery points from its time in {:?}: to restore one of those, \
-                 first run `outrider vm inherit {} --from {}`",
-                source.realm,
-                quote(instance),
-                quote(&source)
+            let realm = &source.realm;
+            advice!(
+                "the VM has later recovery points from its time in {realm:?}: to restore one of \
+                 those, first run {}",
+                inherit(state, instance, &source)
             )
         })
     }

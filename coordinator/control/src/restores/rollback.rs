@@ -1,8 +1,8 @@
 //! What the plan of a rollback has beside that of a restore in place.
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
@@ -108,10 +108,10 @@ impl Planner<'_> {
     }
 }
 
-pub(super) fn outline(state: &State, restore: &Restore, vm: &VmKey) -> rpc::RestoreOutline {
+pub(super) fn outline(state: &State, restore: &Restore, vm: &VmKey) -> api::RestoreOutline {
     let has_role = state.vms.get(vm).is_some_and(|vm| vm.clustered);
 
-    rpc::RestoreOutline {
+    api::RestoreOutline {
         intent: "rollback".to_owned(),
         guid: vm.guid.to_string(),
         cluster_role: if has_role { "keep" } else { "none" }.to_owned(),
@@ -120,7 +120,7 @@ pub(super) fn outline(state: &State, restore: &Restore, vm: &VmKey) -> rpc::Rest
         continues: state.workload_id(vm).to_string(),
         quick: restore.is_quick_rollback(),
         way_back: super::way_back::outline(state, restore),
-        ..rpc::RestoreOutline::default()
+        ..api::RestoreOutline::default()
     }
 }
 

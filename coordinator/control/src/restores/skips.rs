@@ -177,7 +177,7 @@ impl<'a> EarlierJobs<'a> {
             return self.running_test(intent);
         }
 
-        let starts_anew = intent.spec.accepts.again && intent.spec.options.overwrite;
+        let starts_anew = intent.spec.request.again && intent.spec.options.overwrite;
         let ended_restore =
             || self.abandoned_restore(intent).or_else(|| self.finished_restore(intent));
 
@@ -577,7 +577,7 @@ fn unmet_option(
     let could_keep_guid = job.vm.guid == intent.point.origin().guid;
 
     // A request that only asks for lost VMs says nothing about the network of those that exist.
-    let asks_for_network = intent.spec.accepts.connect || !wanted.switches.is_empty();
+    let asks_for_network = intent.spec.request.connect || !wanted.switches.is_empty();
     let wants_its_network = (wanted.power_on || wanted.overwrite || asks_for_network)
         && !is_isolated(state, intent, &restore.host);
 
@@ -590,7 +590,7 @@ fn unmet_option(
         (wants_comparison && restore.is_quick_rollback(), "with --quick"),
         (!folder.is_empty() && *folder != restore.folder, "into another folder"),
         (wanted.keep_guid && could_keep_guid && !done.keep_guid, "without --keep-guid"),
-        (intent.spec.new_guid && done.keep_guid, "without --new-guid"),
+        (intent.spec.request.new_guid && done.keep_guid, "without --new-guid"),
         (wanted.power_on && !starts_vm(restore), "without --power-on"),
         (wanted.keep_replaced && !done.keep_replaced, "without --keep-replaced"),
         (

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_proto::restore_space::{
     Destination, SpaceShortage, VolumeSpace, claims_of, place_disks,
 };
@@ -208,10 +209,10 @@ impl<'a> Volumes<'a> {
         }
     }
 
-    pub(super) fn planned(&self) -> Vec<rpc::PlannedVolume> {
+    pub(super) fn planned(&self) -> Vec<api::PlannedVolume> {
         let used = self.volumes.iter().filter(|volume| volume.planned_vms > 0);
 
-        used.map(|volume| rpc::PlannedVolume {
+        used.map(|volume| api::PlannedVolume {
             host: volume.owner.clone(),
             path: volume.space.path.clone(),
             free_bytes: volume.space.free_bytes,

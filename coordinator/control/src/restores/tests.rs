@@ -10,6 +10,7 @@ mod way_back;
 
 use outrider_proto::ids::{CleanupTaskId, PointId};
 use outrider_proto::model::{Capabilities, HostFeature};
+use outrider_proto::rpc;
 use outrider_state::facts::DiskInfo;
 use outrider_state::jobs::{AttemptReport, Continuation, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::test_restores::TestRestore;

@@ -1,8 +1,8 @@
 //! Plans what becomes of the present state of a VM that a restore overwrites.
 
+use outrider_api as api;
 use outrider_proto::ids::VmKey;
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::facts::DiskInfo;
 use outrider_state::jobs::{Restore, RestorePurpose, WayBackChoice};
@@ -54,7 +54,7 @@ impl Planner<'_> {
 }
 
 /// What a plan and its job show. `None` if no state is stored.
-pub(super) fn outline(state: &State, restore: &Restore) -> Option<rpc::WayBackPlan> {
+pub(super) fn outline(state: &State, restore: &Restore) -> Option<api::WayBackPlan> {
     let vm = overwritten_vm(restore).filter(|_| is_wanted(state, restore))?;
     let size_of =
         |disks: &[DiskInfo]| disks.iter().map(|disk| disk.size_bytes).fold(0, u64::saturating_add);
@@ -63,7 +63,7 @@ pub(super) fn outline(state: &State, restore: &Restore) -> Option<rpc::WayBackPl
     let reported_bytes = state.vms.get(vm).map_or(0, |vm| size_of(&vm.disks));
     let point_bytes = state.points.get(&restore.point).map_or(0, |point| size_of(&point.disks));
 
-    Some(rpc::WayBackPlan {
+    Some(api::WayBackPlan {
         is_held: restore.options.way_back == WayBackChoice::Hold,
         expected_bytes: None,
         max_bytes: reported_bytes.max(point_bytes),

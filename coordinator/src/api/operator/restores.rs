@@ -12,21 +12,25 @@ mod namesakes;
 mod planning;
 mod preview;
 mod request;
+mod rollbacks;
 mod selection;
 #[cfg(test)]
 mod tests;
 mod unmeant;
 
+use outrider_api as api;
 use outrider_control::restores::{PlanRefusal, PlannedVm, Step};
-use outrider_proto::error_code::{self, NO_LEADER, NOT_LEADER};
+use outrider_proto::error_code::{self, BAD_REQUEST, NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc;
 use outrider_proto::status::{self, status};
 use outrider_state::Change;
+use outrider_state::jobs::RollbackScope;
 use tokio::time::Instant;
 use tonic::Status;
 
 pub(super) use self::cancel::{is_undone, may_cancel};
+pub use self::files::FileDestination;
+use self::preview::{preview_deadline, time_for_many};
 use self::request::RestoreCall;
 use super::OperatorService;
 use crate::leader::RandomIds;
@@ -34,12 +38,82 @@ use crate::leader::RandomIds;
 impl OperatorService {
     pub async fn plan_restore(
         &self,
-        request: rpc::RestoreRequest,
-    ) -> Result<rpc::RestorePlan, Status> {
-        let deadline = self.preview_deadline();
-        let wants_preview = !request.skip_preview;
+        request: api::RestoreRequest,
+        skip_preview: bool,
+    ) -> Result<api::RestorePlanAnswer, Status> {
+        self.plan_one(self.one_vm(request, None)?, skip_preview).await
+    }
 
-        let planned = self.plan(RestoreCall::One(request), deadline).await?;
+    pub async fn restore(&self, request: api::RestoreRequest) -> Result<api::JobAnswer, Status> {
+        self.start_one(self.one_vm(request, None)?).await
+    }
+
+    pub async fn plan_restores(
+        &self,
+        request: api::BulkRestoreRequest,
+        skip_preview: bool,
+    ) -> Result<api::BulkRestorePlanAnswer, Status> {
+        let skip_preview = skip_preview || request.test;
+
+        self.plan_many(many_vms(request, None)?, skip_preview).await
+    }
+
+    pub async fn start_restores(
+        &self,
+        request: api::BulkRestoreRequest,
+    ) -> Result<api::StartedRestores, Status> {
+        self.start_many(many_vms(request, None)?).await
+    }
+
+    pub async fn choose_points(
+        &self,
+        request: api::BulkRestoreRequest,
+    ) -> Result<api::BulkRestorePlanAnswer, Status> {
+        let request =
+            api::BulkRestoreRequest { options: api::RestoreRequest::default(), ..request };
+
+        self.plan_many(RestoreCall::Lookup(request), true).await
+    }
+
+    /// Finishes the command that has waited for these jobs, so that its repetition is a new restore.
+    pub async fn confirm_restores(
+        &self,
+        request: api::ConfirmedRestores,
+    ) -> Result<api::Empty, Status> {
+        let jobs = request.job_ids.iter().map(|id| self.job_id(id)).collect::<Result<_, _>>()?;
+
+        self.propose(Change::ConfirmRestores { jobs }).await?;
+        Ok(api::Empty {})
+    }
+
+    /// Binds the request to a recovery point that the caller may see. Planning sees all VMs.
+    fn one_vm(
+        &self,
+        request: api::RestoreRequest,
+        rollback: Option<RollbackScope>,
+    ) -> Result<RestoreCall, Status> {
+        if request.point_id.is_empty() && request.vm.is_empty() {
+            let message = "name a recovery point (`point_id`), or a VM for its newest one (`vm`)";
+            return Err(status(&BAD_REQUEST, message));
+        }
+        check_boot_options(&request)?;
+
+        let visible = self.visible_state();
+        if !request.replace.is_empty() {
+            visible.knows_id(&request.replace)?;
+        }
+        let point_id = visible.point(&request.point_id, &request.vm)?.id.to_string();
+
+        Ok(RestoreCall::One(api::RestoreRequest { point_id, ..request }, rollback))
+    }
+
+    async fn plan_one(
+        &self,
+        call: RestoreCall,
+        skip_preview: bool,
+    ) -> Result<api::RestorePlanAnswer, Status> {
+        let deadline = preview_deadline();
+        let planned = self.plan(call, deadline).await?;
         let vm = planned.only_vm()?;
         if let (None, Some(refusal)) = (&vm.restore, &vm.findings.refusal) {
             return Err(refused(refusal));
@@ -47,17 +121,17 @@ impl OperatorService {
 
         let mut row =
             self.read(|state| answers::row(state, vm, planned.request.remarks_on(&vm.intent)));
-        if wants_preview {
+        if !skip_preview {
             self.add_previews(vec![(vm, &mut row)], planned.number, deadline).await;
         }
-        Ok(self.read(|state| answers::of_one_vm(state, row)))
+        Ok(api::RestorePlanAnswer { plan: self.read(|state| answers::of_one_vm(state, row)) })
     }
 
     /// Only a refusal or a risk stops this call. With another obstacle, the job waits for its host, or fails
     /// there before it has changed anything.
-    pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
-        let deadline = self.preview_deadline();
-        let planned = self.plan(RestoreCall::One(request), deadline).await?;
+    async fn start_one(&self, call: RestoreCall) -> Result<api::JobAnswer, Status> {
+        let deadline = preview_deadline();
+        let planned = self.plan(call, deadline).await?;
         let vm = planned.only_vm()?;
 
         let mut rows = self.rows(&planned);
@@ -69,41 +143,30 @@ impl OperatorService {
             return Err(refused(&PlanRefusal::KeepsBackup { vm, obstacle: obstacle.clone() }));
         }
 
-        self.start_job(vm, None).await
+        Ok(api::JobAnswer { job: self.start_job(vm, None).await? })
     }
 
-    pub async fn plan_restores(
+    async fn plan_many(
         &self,
-        request: rpc::RestoresRequest,
-    ) -> Result<rpc::RestoresPlan, Status> {
-        let deadline = self.preview_deadline();
-        let options = request.options.as_ref();
-        let wants_preview = !request.test && options.is_some_and(|options| !options.skip_preview);
-
-        // Without options, the caller only looks for the recovery points.
-        let call = if options.is_some() {
-            RestoreCall::Many(request)
-        } else {
-            RestoreCall::Lookup(request)
-        };
+        call: RestoreCall,
+        skip_preview: bool,
+    ) -> Result<api::BulkRestorePlanAnswer, Status> {
+        let deadline = preview_deadline();
         let planned = self.plan(call, deadline).await?;
 
         let mut rows = self.rows(&planned);
-        if wants_preview {
-            let deadline = deadline + self.time_for_many(&planned.plan.vms);
+        if !skip_preview {
+            let deadline = deadline + time_for_many(&planned.plan.vms);
             let vms = planned.plan.vms.iter().zip(&mut rows).collect();
             self.add_previews(vms, planned.number, deadline).await;
         }
-        Ok(answers::of_many_vms(planned, rows))
+        Ok(api::BulkRestorePlanAnswer { plan: answers::of_many_vms(planned, rows) })
     }
 
     /// A VM with an obstacle gets no job, and does not keep the others from being restored.
-    pub async fn start_restores(
-        &self,
-        request: rpc::RestoresRequest,
-    ) -> Result<rpc::RestoresPlan, Status> {
-        let deadline = self.preview_deadline();
-        let planned = self.plan(RestoreCall::Many(request), deadline).await?;
+    async fn start_many(&self, call: RestoreCall) -> Result<api::StartedRestores, Status> {
+        let deadline = preview_deadline();
+        let planned = self.plan(call, deadline).await?;
         let mut run = planned.plan.resumed_run;
 
         let mut rows = self.rows(&planned);
@@ -124,22 +187,10 @@ impl OperatorService {
                 Err(error) => answers::mark_blocked(row, [error.message().to_owned()]),
             }
         }
-        Ok(answers::of_many_vms(planned, rows))
-    }
 
-    /// Finishes the command that has waited for these jobs, so that its repetition is a new restore.
-    pub async fn confirm_restores(&self, job_ids: &[String]) -> Result<(), Status> {
-        let jobs = job_ids.iter().map(|id| self.job_id(id)).collect::<Result<_, _>>()?;
-        self.propose(Change::ConfirmRestores { jobs }).await.map(drop)
-    }
-
-    pub async fn restore_files(
-        &self,
-        request: rpc::RestoreFilesRequest,
-    ) -> Result<rpc::Job, Status> {
-        let job = self.read(|state| files::job(state, request))?;
-
-        self.create(job).await
+        let plan = answers::of_many_vms(planned, rows);
+        let jobs = plan.restores.iter().filter_map(|row| row.job.clone()).collect();
+        Ok(api::StartedRestores { jobs, plan })
     }
 
     /// Adds the obstacles that the hosts find to the rows of restores that would cancel a backup. A
@@ -147,7 +198,7 @@ impl OperatorService {
     async fn check_before_cancelling(
         &self,
         planned: &planning::Planned,
-        rows: &mut [rpc::PlannedRestore],
+        rows: &mut [api::PlannedRestore],
         deadline: Instant,
     ) {
         let vms = planned.plan.vms.iter().zip(rows).filter(|(vm, _)| vm.cancels_backup);
@@ -163,7 +214,7 @@ impl OperatorService {
         }
     }
 
-    async fn start_job(&self, vm: &PlannedVm, run: Option<JobId>) -> Result<rpc::Job, Status> {
+    async fn start_job(&self, vm: &PlannedVm, run: Option<JobId>) -> Result<api::Job, Status> {
         // One option may accept several risks, so the operator sees them all.
         let risks = Vec::from_iter(vm.findings.risks.iter().map(ToString::to_string));
         if !risks.is_empty() {
@@ -189,7 +240,7 @@ impl OperatorService {
     }
 
     /// A row for each VM of the plan, with the job that an earlier request has created for it.
-    fn rows(&self, planned: &planning::Planned) -> Vec<rpc::PlannedRestore> {
+    fn rows(&self, planned: &planning::Planned) -> Vec<api::PlannedRestore> {
         let rows = planned.plan.vms.iter().map(|vm| {
             let remarks = planned.request.remarks_on(&vm.intent);
             let mut row = self.read(|state| answers::row(state, vm, remarks));
@@ -201,6 +252,27 @@ impl OperatorService {
         });
         rows.collect()
     }
+}
+
+fn many_vms(
+    request: api::BulkRestoreRequest,
+    rollback: Option<RollbackScope>,
+) -> Result<RestoreCall, Status> {
+    check_boot_options(&request.options)?;
+
+    Ok(RestoreCall::Many(request, rollback))
+}
+
+/// A check that was asked for must not be skipped silently.
+fn check_boot_options(request: &api::RestoreRequest) -> Result<(), Status> {
+    let has_options =
+        request.boot_screen || !request.boot_text.is_empty() || !request.boot_port.is_empty();
+
+    if has_options && request.boot_check_seconds == 0 {
+        let message = "`boot_text`, `boot_port` and `boot_screen` need `boot_check_seconds`";
+        return Err(status(&BAD_REQUEST, message));
+    }
+    Ok(())
 }
 
 fn refused(refusal: &PlanRefusal) -> Status {

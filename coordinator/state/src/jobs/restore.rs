@@ -3,6 +3,7 @@
 mod stored;
 
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmKey};
+use outrider_settings::with_job_options;
 use serde::{Deserialize, Serialize};
 
 use super::takeover::TakeoverOffer;
@@ -58,43 +59,30 @@ pub enum RollbackScope {
     TrackedChanges,
 }
 
-/// How a restored VM is set up. The default is a copy beside the original, which is not started.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct RestoreOptions {
-    pub keep_guid: bool,
-    /// The VM is its original although its GUID is new, so it keeps its MAC addresses and its role.
-    pub keep_addresses: bool,
-    /// Encrypted disks may be written in the clear.
-    pub decrypt: bool,
-    /// The host may go on although it finds harm to the VM, such as the end of its replication.
-    pub force: bool,
-    pub overwrite: bool,
-    pub power_on: bool,
-    pub highly_available: bool,
-    /// Virtual switches of the point, and the switches of the target host that replace them.
-    pub switches: Vec<(String, String)>,
-    pub disconnect: bool,
-    pub discard_saved_state: bool,
-    /// Lost data is restored as zeros.
-    pub zero_lost: bool,
-    pub with_checkpoints: bool,
-    /// The checkpoint of the point to restore. Empty: the point itself.
-    pub checkpoint: String,
-    /// The files of a VM that is replaced stay.
-    pub keep_replaced: bool,
-    pub way_back: WayBackChoice,
-    /// GUID of the VM that may be replaced although it is another one than that of the point.
-    pub replace: String,
-    pub boot_check: Option<BootCheck>,
-    /// The volume on which the host makes a folder. Empty: the host chooses it.
-    pub volume: String,
-    /// For a failback: the manifest that defines the VM. The point gives only the content of its disks.
-    pub original_manifest: Option<ChunkId>,
-    /// Empty: the host chooses the places by the same rule as the planner.
-    pub disk_places: Vec<DiskPlace>,
-    pub continues: Continuation,
-    /// `None` if no plan has decided it.
-    pub purpose: Option<RestorePurpose>,
+with_job_options! {
+    /// How a restored VM is set up. The default is a copy beside the original, which is not started.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct RestoreOptions {
+        /// The VM is its original although its GUID is new, so it keeps its MAC addresses and its
+        /// role.
+        pub keep_addresses: bool,
+        /// Virtual switches of the point, and the switches of the target host that replace them.
+        pub switches: Vec<(String, String)>,
+        pub way_back: WayBackChoice,
+        /// GUID of the VM that may be replaced although it is another one than that of the point.
+        pub replace: String,
+        pub boot_check: Option<BootCheck>,
+        /// The volume on which the host makes a folder. Empty: the host chooses it.
+        pub volume: String,
+        /// For a failback: the manifest that defines the VM. The point gives only the content of
+        /// its disks.
+        pub original_manifest: Option<ChunkId>,
+        /// Empty: the host chooses the places by the same rule as the planner.
+        pub disk_places: Vec<DiskPlace>,
+        pub continues: Continuation,
+        /// `None` if no plan has decided it.
+        pub purpose: Option<RestorePurpose>,
+    }
 }
 
 impl RestoreOptions {

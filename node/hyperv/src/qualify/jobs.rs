@@ -45,13 +45,51 @@ pub trait JobFabric {
     async fn has_vm(&self, vm: VmGuid) -> Result<bool, String>;
 
     /// Runs a backup, and returns the job when it has ended.
-    async fn back_up(&self, vm: VmGuid, kind: rpc::BackupKind) -> Result<rpc::Job, String>;
+    async fn back_up(&self, vm: VmGuid, kind: rpc::BackupKind) -> Result<EndedJob, String>;
 
     /// Runs a restore or a rollback, and returns the job when it has ended.
-    async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, String>;
+    async fn restore(&self, point_id: &str, job: RestoreJob) -> Result<EndedJob, String>;
 
     /// Writes the disks of a recovery point into a new folder, under their file names.
     async fn export(&self, point_id: &str, folder: &Path) -> Result<Vec<PathBuf>, String>;
+}
+
+/// What a job does with a recovery point.
+#[derive(Debug)]
+pub enum RestoreJob {
+    /// Restores a copy beside the VM.
+    Copy {
+        /// Of the copy.
+        name: String,
+        /// For its files.
+        folder: String,
+    },
+    /// Rolls the VM's disks back.
+    Rollback,
+    /// Replaces the VM, although it has run since it was rolled back to the same point.
+    InPlace {
+        /// For the new files.
+        folder: String,
+    },
+}
+
+/// What the checks need to know of a job that has ended.
+#[derive(Debug)]
+pub struct EndedJob {
+    /// How it has failed, as a sentence. `None`: it has succeeded.
+    pub failure: Option<String>,
+    /// Its own, and one for each failed attempt of a job that has succeeded.
+    pub warnings: Vec<String>,
+    /// Including the last one.
+    pub attempt_count: usize,
+    /// The recovery point that a backup has made.
+    pub point_id: String,
+    /// Whether that point is incremental.
+    pub is_incremental: bool,
+    /// Why a backup has read everything.
+    pub reasons: Vec<String>,
+    /// The VM that a restore has made.
+    pub restored_vm: Option<VmGuid>,
 }
 
 /// The checks of [`JOB_CHECKS`] on one host.
@@ -155,17 +193,13 @@ impl JobRun<'_> {
     }
 
     /// Reports the warnings of a job that has ended, and fails unless it has succeeded.
-    fn succeeded(&self, job: Result<rpc::Job, String>) -> Answer<rpc::Job> {
+    fn succeeded(&self, job: Result<EndedJob, String>) -> Answer<EndedJob> {
         let job = job.map_err(Failure::Error)?;
         self.host.warn(job.warnings.iter().cloned());
 
-        if !job.error_code.is_empty() || !job.state.starts_with("completed") {
-            let rpc::Job { state, error_code, reason, .. } = &job;
-            return Err(Failure::error(format!("the job has {state} ({error_code}): {reason}")));
+        match job.failure {
+            Some(failure) => Err(Failure::Error(failure)),
+            None => Ok(job),
         }
-
-        let failed_attempts = job.attempts.iter().filter(|it| it.end.starts_with("failed"));
-        self.host.warn(failed_attempts.map(|it| format!("attempt {} {}", it.number, it.end)));
-        Ok(job)
     }
 }

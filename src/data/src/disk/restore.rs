@@ -1,6 +1,6 @@
 //! `outrider disk restore`
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::CommandResult;
 
 use crate::connect::Connection;
@@ -38,16 +38,16 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let request = rpc::RestoreDiskRequest {
-        point_id: args.point.unwrap_or_default(),
+    let request = api::DiskRestoreRequest {
+        point: args.point.unwrap_or_default(),
         vm: args.vm.unwrap_or_default(),
         disk: args.disk,
         attach_to: args.attach_to.unwrap_or_default(),
-        host: args.to_host.unwrap_or_default(),
+        to_host: args.to_host.unwrap_or_default(),
         folder: args.folder.unwrap_or_default(),
         decrypt: args.decrypt,
     };
-    let began =
-        job::StartedJobs { jobs: vec![operator.restore_disk(request).await?], skipped: Vec::new() };
-    job::report(&operator, began, args.wait, json).await
+
+    let job = operator.call(api::restore_calls::start_disk(), &request).await?.job;
+    job::report(&operator, api::JobList::new(vec![job]), args.wait, json).await
 }

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use outrider_proto::{model, rpc};
+use outrider_api as api;
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::source::Source;
@@ -43,30 +43,28 @@ impl Remote {
         Box::pin(source.select_point()).await?;
         let disk = Box::pin(source.disk_number()).await?;
 
-        let files = rpc::WantedFiles {
+        let request = api::FileRestoreRequest {
+            point: source.which.point.unwrap_or_default(),
+            vm: source.which.vm.unwrap_or_default(),
             paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
             disk: disk.unwrap_or(0).try_into()?,
             volume: source.volume.unwrap_or_default(),
-        };
-        let request = rpc::RestoreFilesRequest {
-            point_id: source.which.point.unwrap_or_default(),
-            vm: source.which.vm.unwrap_or_default(),
-            files: Some(files),
-            host: self.to_host.unwrap_or_default(),
             folder: text(dir.as_os_str())?,
-            in_place,
             no_acls,
         };
+        let call = match &self.to_host {
+            Some(host) => api::file_calls::restore_onto_host().of(host),
+            None if in_place => api::file_calls::restore_in_place(),
+            None => api::file_calls::restore_into_vm(),
+        };
+
         let operator = source.connection.open()?;
-        let job = operator.restore_files(request).await?;
-        let vm = model::vm_key("Job", job.vm.as_ref())?;
-        let points = operator.points(&vm.to_string()).await.unwrap_or_default();
-        announce(points.iter().find(|point| point.point_id == job.point_id));
+        let job = operator.call(call, &request).await?.job;
+        announce(operator.point(&job.point_id).await.ok().as_ref());
         if !json {
             println!("job {} restores {}", job.job_id, output::plain(&job.why));
         }
-        job::wait(&operator, job::StartedJobs { jobs: vec![job], skipped: Vec::new() }, None, json)
-            .await
+        job::wait(&operator, api::JobList::new(vec![job]), None, json).await
     }
 }
 

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use outrider_api::restores::{
-    BulkRestorePlanAnswer, ConfirmedRestores, StartedRestores, restore_calls,
-};
-use outrider_client::{Operator, has_succeeded};
-use outrider_proto::rpc;
+use outrider_api::call::Endpoint;
+use outrider_api::{self as api, PlannedState};
+use outrider_client::Operator;
 use outrider_terminal::{CommandError, CommandResult, Exit, output};
+use serde::Serialize;
 
-use super::{Args, RunMode, map};
+use super::{Args, RunMode, map, one};
 use crate::job;
 use crate::wait::WaitArgs;
 use crate::warnings::using;
@@ -21,9 +20,58 @@ const NAMED: usize = 3;
 /// The lines of a single VM's plan that the plan of many VMs has for each.
 const REPEATED_LINES: [&str; 4] = ["disk", "stops", "stores", "expected"];
 
+/// Restores or rollbacks of many VMs, with their calls.
+pub(crate) trait BulkRequest: Serialize + Sized {
+    fn plan_call() -> Endpoint<Self, api::BulkRestorePlanAnswer>;
+    fn start_call() -> Endpoint<Self, api::StartedRestores>;
+    fn course(&self) -> Course;
+}
+
+/// What a command has to know of its request.
+#[derive(Default)]
+pub(crate) struct Course {
+    is_test: bool,
+    is_instant: bool,
+    is_in_place: bool,
+    will_confirm: bool,
+}
+
+impl BulkRequest for api::BulkRestoreRequest {
+    fn plan_call() -> Endpoint<Self, api::BulkRestorePlanAnswer> {
+        api::restore_calls::plan_bulk()
+    }
+
+    fn start_call() -> Endpoint<Self, api::StartedRestores> {
+        api::restore_calls::start_bulk()
+    }
+
+    fn course(&self) -> Course {
+        Course {
+            is_test: self.test,
+            is_instant: self.options.instant,
+            is_in_place: self.options.overwrite,
+            will_confirm: self.will_confirm,
+        }
+    }
+}
+
+impl BulkRequest for api::BulkRollbackRequest {
+    fn plan_call() -> Endpoint<Self, api::BulkRestorePlanAnswer> {
+        api::rollback_calls::plan_bulk()
+    }
+
+    fn start_call() -> Endpoint<Self, api::StartedRestores> {
+        api::rollback_calls::start_bulk()
+    }
+
+    fn course(&self) -> Course {
+        Course { is_in_place: true, will_confirm: self.will_confirm, ..Course::default() }
+    }
+}
+
 /// Restores or tests the VMs, or shows the plan.
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let rpc::RestoresRequest { group, mut vms, .. } = args.which.request();
+    let api::BulkRestoreRequest { group, mut vms, .. } = args.which.request();
     if let Some(path) = &args.map {
         let map = map::read(path)?;
         if !map.unused.is_empty() {
@@ -37,45 +85,50 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let mode = args.run_mode();
     let operator = args.connection.open()?;
-    let request = rpc::RestoresRequest {
+    let request = api::BulkRestoreRequest {
         group,
         vms,
-        hosts: args.to_host.clone(),
+        hosts: args.to_host,
         before_unix_ms: args.before.unwrap_or_default(),
         before_change: args.before_change,
         test: args.test.is_some(),
         disks_only: args.test == Some(super::Check::Disks),
-        will_confirm: mode.wait.wait && args.overwrite,
-        options: Some(args.options()),
+        will_confirm: mode.wait.wait && args.options.0.overwrite,
+        options: args.options.0,
     };
 
     run_request(&operator, request, mode, json).await
 }
 
 /// Restores the VMs or rolls them back, or shows the plan.
-pub(crate) async fn run_request(
+pub(crate) async fn run_request<Request: BulkRequest>(
     operator: &Operator,
-    request: rpc::RestoresRequest,
+    request: Request,
     RunMode { dry_run, check, wait }: RunMode,
     json: bool,
 ) -> CommandResult {
     let WaitArgs { wait, timeout } = wait;
     if dry_run {
-        let plan = operator.plan_restores(request).await;
-        let plan = plan.map_err(|error| super::without_plan(check, error))?;
-        show(&plan, json);
-        return Ok(super::exit_of_dry_run(check, has_passed(&plan)));
+        let answer = operator.call(Request::plan_call(), &request).await;
+        let answer = answer.map_err(|error| super::without_plan(check, error))?;
+        let has_passed = has_passed(&answer.plan);
+
+        if json {
+            output::result(has_passed, &answer);
+        } else {
+            show(&answer.plan);
+        }
+        return Ok(super::exit_of_dry_run(check, has_passed));
     }
 
-    if !request.test {
-        warn_before(operator, request.clone()).await?;
+    let Course { is_test, is_instant, is_in_place, will_confirm } = request.course();
+    if !is_test {
+        warn_before(operator, &request).await?;
     }
-    let is_instant = request.options.as_ref().is_some_and(|options| options.instant);
-    let will_confirm = request.will_confirm;
-    let is_in_place =
-        request.options.as_ref().is_some_and(|options| options.overwrite || options.rollback);
-    let started = operator.start_restores(request).await?;
-    let taken = started.restores.iter().filter(|restore| restore.state == "started");
+
+    let started = operator.call(Request::start_call(), &request).await?;
+    let restores = &started.plan.restores;
+    let taken = restores.iter().filter(|restore| restore.state == PlannedState::Started);
     for point in taken.filter_map(|restore| restore.point.as_ref()) {
         eprintln!("{}", using(point));
     }
@@ -87,16 +140,16 @@ pub(crate) async fn run_request(
         );
     }
 
-    let job_ids = job_ids(&started);
+    let job_ids = job_ids(&started.plan);
     if !wait {
         // No job is left whose success could finish the command.
-        if is_in_place && started.restores.iter().all(is_settled) {
+        if is_in_place && restores.iter().all(is_settled) {
             confirm(operator, job_ids).await;
         }
         return Ok(begun(&started, json));
     }
 
-    let exit = follow(operator, started, timeout, json).await?;
+    let exit = follow(operator, started.plan, timeout, json).await?;
     if will_confirm && exit == ExitCode::SUCCESS {
         confirm(operator, job_ids).await;
     }
@@ -105,9 +158,9 @@ pub(crate) async fn run_request(
 
 /// Without this, a repetition leaves the VMs alone, which does no harm.
 async fn confirm(operator: &Operator, job_ids: Vec<String>) {
-    let request = ConfirmedRestores { job_ids };
+    let request = api::ConfirmedRestores { job_ids };
 
-    if let Err(error) = operator.call(restore_calls::confirm_bulk(), &request).await {
+    if let Err(error) = operator.call(api::restore_calls::confirm_bulk(), &request).await {
         output::note(format!(
             "the coordinators have not recorded that this command has succeeded, so repeating it \
              may restore nothing: {error}"
@@ -115,19 +168,18 @@ async fn confirm(operator: &Operator, job_ids: Vec<String>) {
     }
 }
 
-fn job_ids(plan: &rpc::RestoresPlan) -> Vec<String> {
+fn job_ids(plan: &api::BulkRestorePlan) -> Vec<String> {
     let jobs = plan.restores.iter().filter_map(|restore| restore.job.as_ref());
 
     jobs.map(|job| job.job_id.clone()).collect()
 }
 
 /// Prints the warnings of the plan before any job exists.
-async fn warn_before(
+async fn warn_before<Request: BulkRequest>(
     operator: &Operator,
-    mut request: rpc::RestoresRequest,
+    request: &Request,
 ) -> Result<(), CommandError> {
-    request.options.get_or_insert_default().skip_preview = true;
-    let plan = operator.plan_restores(request).await?;
+    let plan = operator.call(Request::plan_call().with(api::SKIP_PREVIEW), request).await?.plan;
 
     for (text, vms) in by_text(&plan, |restore| &restore.warnings) {
         output::note(format!("{}: {text}", listed(&vms)));
@@ -135,35 +187,30 @@ async fn warn_before(
     Ok(())
 }
 
-fn is_settled(restore: &rpc::PlannedRestore) -> bool {
-    ["there", "left out"].contains(&restore.state.as_str())
+fn is_settled(restore: &api::PlannedRestore) -> bool {
+    matches!(restore.state, PlannedState::There | PlannedState::LeftOut)
 }
 
-fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
-    restore.state == "blocked"
+fn is_blocked(restore: &api::PlannedRestore) -> bool {
+    restore.state == PlannedState::Blocked
 }
 
-fn is_unchecked(restore: &rpc::PlannedRestore) -> bool {
+fn is_unchecked(restore: &api::PlannedRestore) -> bool {
     !restore.unchecked.is_empty()
 }
 
-fn has_passed(plan: &rpc::RestoresPlan) -> bool {
+fn has_passed(plan: &api::BulkRestorePlan) -> bool {
     !plan.restores.iter().any(|restore| is_blocked(restore) || is_unchecked(restore))
 }
 
-fn show(plan: &rpc::RestoresPlan, json: bool) {
-    if json {
-        output::result(has_passed(plan), &BulkRestorePlanAnswer::from(plan));
-        return;
-    }
-
+fn show(plan: &api::BulkRestorePlan) {
     let rows = plan.restores.iter().map(|restore| {
         let place = match (restore.folder.as_str(), restore.volume.as_str()) {
             ("", volume) => output::or_dash(volume),
             (folder, _) => folder.to_owned(),
         };
         let taken = restore.point.as_ref().map_or(0, |point| point.taken_unix_ms);
-        let mut state = restore.state.clone();
+        let mut state = restore.state.as_str().to_owned();
         if is_unchecked(restore) {
             state.push_str(", unchecked");
         }
@@ -197,7 +244,7 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
     }
 
     for restore in &plan.restores {
-        let vm = restore.point.as_ref().and_then(|point| point.vm.as_ref());
+        let vm = restore.point.as_ref().map_or("", |point| &point.vm);
         let outline_lines = |outline| job::outline_lines(outline, vm, &restore.vm_name);
         for (label, text) in restore.outline.iter().flat_map(outline_lines) {
             if REPEATED_LINES.contains(&label) {
@@ -207,7 +254,7 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
         }
 
         if let Some(effects) = &restore.effects {
-            super::show_effects(effects, &format!("{}: ", restore.vm_name));
+            one::show_effects(effects, &format!("{}: ", restore.vm_name));
         }
     }
     for (text, vms) in by_text(plan, |restore| &restore.warnings) {
@@ -217,7 +264,7 @@ fn show(plan: &rpc::RestoresPlan, json: bool) {
 }
 
 /// Prints remarks and obstacles, each once for all VMs that have it.
-fn remarks(plan: &rpc::RestoresPlan) {
+fn remarks(plan: &api::BulkRestorePlan) {
     let warnings = by_text(plan, |restore| &restore.warnings);
     for (text, vms) in by_text(plan, |restore| &restore.remarks) {
         if plan.restores.iter().any(|restore| restore.unchecked == text) {
@@ -242,8 +289,8 @@ fn remarks(plan: &rpc::RestoresPlan) {
 
 /// The names of the VMs that have each text.
 fn by_text(
-    plan: &rpc::RestoresPlan,
-    texts: fn(&rpc::PlannedRestore) -> &Vec<String>,
+    plan: &api::BulkRestorePlan,
+    texts: fn(&api::PlannedRestore) -> &Vec<String>,
 ) -> BTreeMap<&str, Vec<&str>> {
     let mut vms: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
 
@@ -265,10 +312,11 @@ fn listed(vms: &[&str]) -> String {
 }
 
 /// Shows the jobs that were started. Fails if a VM needs a decision.
-fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
+fn begun(started: &api::StartedRestores, json: bool) -> ExitCode {
+    let plan = &started.plan;
     let ok = !plan.restores.iter().any(is_blocked);
     if json {
-        output::result(ok, &StartedRestores::from(plan));
+        output::result(ok, started);
     } else {
         let rows = plan.restores.iter().map(|restore| {
             let job = restore.job.as_ref().map(|job| job.job_id.clone());
@@ -276,7 +324,7 @@ fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
                 restore.vm_name.clone(),
                 restore.name.clone(),
                 output::or_dash(&restore.host),
-                restore.state.clone(),
+                restore.state.as_str().to_owned(),
                 output::or_dash(&job.unwrap_or_default()),
             ]
         });
@@ -290,7 +338,7 @@ fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
 /// Waits for all jobs, and prints how each VM ended.
 async fn follow(
     operator: &Operator,
-    mut plan: rpc::RestoresPlan,
+    mut plan: api::BulkRestorePlan,
     timeout: Option<Duration>,
     json: bool,
 ) -> CommandResult {
@@ -312,16 +360,13 @@ async fn follow(
         }
     }
 
-    let is_done = |restore: &rpc::PlannedRestore| match &restore.job {
-        Some(job) => has_succeeded(job),
+    let is_done = |restore: &api::PlannedRestore| match &restore.job {
+        Some(job) => job.has_succeeded(),
         None => !is_blocked(restore),
     };
     let ok = watched.stopped.is_none() && plan.restores.iter().all(is_done);
     if json {
-        output::result(
-            ok,
-            &StartedRestores { jobs: outrider_api::list(&watched.seen), plan: (&plan).into() },
-        );
+        output::result(ok, &api::StartedRestores { jobs: watched.seen, plan });
     } else {
         println!(
             "{}",
@@ -341,17 +386,17 @@ async fn follow(
     })
 }
 
-fn results(plan: &rpc::RestoresPlan) -> Vec<[String; 6]> {
+fn results(plan: &api::BulkRestorePlan) -> Vec<[String; 6]> {
     plan.restores.iter().map(result_row).collect()
 }
 
-fn result_row(restore: &rpc::PlannedRestore) -> [String; 6] {
+fn result_row(restore: &api::PlannedRestore) -> [String; 6] {
     let row = |host: &str, result: &str, took: &str, why: &str| {
         [restore.vm_name.as_str(), restore.name.as_str(), host, result, took, why]
             .map(output::or_dash)
     };
     let Some(job) = &restore.job else {
-        return row(&restore.host, &restore.state, "", &restore.obstacles.join("; "));
+        return row(&restore.host, restore.state.as_str(), "", &restore.obstacles.join("; "));
     };
 
     // The job may have followed its VM to another host than the planned one.
@@ -360,7 +405,7 @@ fn result_row(restore: &rpc::PlannedRestore) -> [String; 6] {
         job.attempts.first().map_or(job.ended_unix_ms, |attempt| attempt.started_unix_ms);
     let took = output::millis(job.ended_unix_ms.saturating_sub(started_ms));
 
-    let why = if !job.warnings.is_empty() && (job.reason.is_empty() || has_succeeded(job)) {
+    let why = if !job.warnings.is_empty() && (job.reason.is_empty() || job.has_succeeded()) {
         format!("{} warnings: `outrider job show {}`", job.warnings.len(), job.job_id)
     } else {
         job.reason.clone()
@@ -370,25 +415,26 @@ fn result_row(restore: &rpc::PlannedRestore) -> [String; 6] {
 
 /// Refuses options that mean one VM, or nothing for a test.
 pub(super) fn check(args: &Args) -> Result<(), CommandError> {
+    let options = &args.options.0;
     if args.offline.is_requested() {
         return Err(CommandError::usage("without coordinators, one VM is restored at a time")
             .hint("Use --point or one --vm with --offline."));
     }
-    if args.replace.is_some() && (args.which.is_several() || args.map.is_some()) {
+    if !options.replace.is_empty() && (args.which.is_several() || args.map.is_some()) {
         return Err(CommandError::usage(
             "--replace names one VM, so only one can be restored with it",
         ));
     }
 
-    let has_vm_options = args.name.is_some()
-        || args.overwrite
-        || args.replace.is_some()
-        || args.keep_guid
-        || args.connect
-        || args.power_on
-        || args.highly_available
-        || args.instant
-        || args.boot_check.is_some();
+    let has_vm_options = !options.name.is_empty()
+        || options.overwrite
+        || !options.replace.is_empty()
+        || options.keep_guid
+        || options.connect
+        || options.power_on
+        || options.highly_available
+        || options.instant
+        || options.boot_check_seconds > 0;
     if args.test.is_some() && has_vm_options {
         return Err(CommandError::usage("a test restore makes a VM of its own and removes it").hint(
             "Leave out all but --point, --vm, --group or --map, --before, --to-host, --to, --dry-run and --wait.",
@@ -409,27 +455,30 @@ mod tests {
 
     #[test]
     fn each_vm_has_a_line_with_its_result() {
-        let restore = |name: &str, state: &str, job| rpc::PlannedRestore {
+        let restore = |name: &str, state, job| api::PlannedRestore {
             vm_name: name.into(),
             name: name.into(),
-            state: state.into(),
+            state,
             obstacles: vec!["no recovery point".into()],
             job,
-            ..rpc::PlannedRestore::default()
+            ..api::PlannedRestore::default()
         };
-        let job = rpc::Job {
+        let job = api::Job {
             state: "failed".into(),
             reason: "the volume is full".into(),
-            attempts: vec![rpc::Attempt {
+            attempts: vec![api::JobAttempt {
                 host: "hv2".into(),
                 started_unix_ms: 1_000,
-                ..rpc::Attempt::default()
+                ..api::JobAttempt::default()
             }],
             ended_unix_ms: 3_500,
-            ..rpc::Job::default()
+            ..api::Job::default()
         };
-        let restores = vec![restore("web", "started", Some(job)), restore("db", "blocked", None)];
-        let rows = results(&rpc::RestoresPlan { restores, volumes: Vec::new() });
+        let restores = vec![
+            restore("web", PlannedState::Started, Some(job)),
+            restore("db", PlannedState::Blocked, None),
+        ];
+        let rows = results(&api::BulkRestorePlan { restores, volumes: Vec::new() });
         assert_eq!(rows[0], ["web", "web", "hv2", "failed", "2.5 s", "the volume is full"]);
         assert_eq!(rows[1], ["db", "db", "-", "blocked", "-", "no recovery point"]);
     }

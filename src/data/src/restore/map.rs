@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use outrider_api as api;
 use outrider_coordinator::MAX_RESTORES;
 use outrider_process::io::text;
-use outrider_proto::rpc;
 use outrider_settings::ranges::PlausibleRange;
 use outrider_terminal::CommandError;
 
@@ -26,7 +26,7 @@ const NO_HEADER: &str = "no row names the columns: `vm`, and what is wanted of `
 /// What a file says.
 #[derive(Debug, PartialEq)]
 pub struct Map {
-    pub vms: Vec<rpc::WantedVm>,
+    pub vms: Vec<api::BulkRestoreVm>,
     /// Columns that mean nothing to a restore.
     pub unused: Vec<String>,
 }
@@ -161,7 +161,8 @@ fn from_powershell_table(text: &str) -> Option<Result<Map, Reason>> {
                    with `Get-VM | Export-Csv FILE -Encoding UTF8`";
         return Some(Err(why.to_owned()));
     }
-    let vms = lines.map(|name| rpc::WantedVm { vm: name.to_owned(), ..rpc::WantedVm::default() });
+    let vms = lines
+        .map(|name| api::BulkRestoreVm { vm: name.to_owned(), ..api::BulkRestoreVm::default() });
     Some(Ok(Map { vms: vms.collect(), unused: Vec::new() }))
 }
 
@@ -261,7 +262,7 @@ fn from_toml(text: &str) -> Result<Map, Reason> {
     Ok(Map { vms, unused: unused.into_iter().collect() })
 }
 
-fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason> {
+fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<api::BulkRestoreVm, Reason> {
     let cell =
         |wanted: Column| cells.iter().find(|(column, _)| *column == wanted).map(|(_, text)| *text);
     let text = |column| cell(column).unwrap_or_default().to_owned();
@@ -286,7 +287,7 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
     }
     let switch = cell(Column::Switch);
     let switches = switch.filter(|switch| *switch != NO_SWITCH).unwrap_or_default();
-    Ok(rpc::WantedVm {
+    Ok(api::BulkRestoreVm {
         vm: vm.to_owned(),
         host: text(Column::Host),
         folder: text(Column::Folder),
@@ -295,37 +296,37 @@ fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason
         disconnect: switch == Some(NO_SWITCH),
         order: order.transpose()?,
         delay_ms: delay_ms.transpose()?.unwrap_or(0),
-        ..rpc::WantedVm::default()
+        ..api::BulkRestoreVm::default()
     })
 }
 
 /// `OLD=NEW`, or `NEW` for all adapters.
-fn choice(text: &str) -> Option<rpc::SwitchChoice> {
+fn choice(text: &str) -> Option<(String, String)> {
     let (from, to) = text.split_once('=').unwrap_or(("*", text));
     let from = from.trim().to_owned();
     let to = to.trim().to_owned();
-    (!to.is_empty()).then_some(rpc::SwitchChoice { from, to })
+    (!to.is_empty()).then_some((from, to))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn vm(name: &str) -> rpc::WantedVm {
-        rpc::WantedVm { vm: name.into(), ..rpc::WantedVm::default() }
+    fn vm(name: &str) -> api::BulkRestoreVm {
+        api::BulkRestoreVm { vm: name.into(), ..api::BulkRestoreVm::default() }
     }
 
-    fn expected() -> Vec<rpc::WantedVm> {
-        let switch = |from: &str, to: &str| rpc::SwitchChoice { from: from.into(), to: to.into() };
+    fn expected() -> Vec<api::BulkRestoreVm> {
+        let switch = |from: &str, to: &str| (from.to_owned(), to.to_owned());
         vec![
-            rpc::WantedVm {
+            api::BulkRestoreVm {
                 host: "hv2".into(),
                 folder: r"D:\vms\dc, new".into(),
                 switches: vec![switch("Büro", "LAN"), switch("*", "Rest")],
                 order: Some(1),
                 ..vm("dc \"1\"")
             },
-            rpc::WantedVm {
+            api::BulkRestoreVm {
                 name: "웹-copy".into(),
                 disconnect: true,
                 delay_ms: 90_000,
@@ -338,7 +339,7 @@ mod tests {
         \"dc \"\"1\"\"\",hv2,\"D:\\vms\\dc, new\",,Büro=LAN | Rest,1,\n\
         웹,,,웹-copy,-,,1m 30s\n";
 
-    fn parsed(text: &str) -> Result<Vec<rpc::WantedVm>, Reason> {
+    fn parsed(text: &str) -> Result<Vec<api::BulkRestoreVm>, Reason> {
         parse(text.as_bytes(), false).map(|map| map.vms)
     }
 
@@ -384,7 +385,7 @@ mod tests {
         }
 
         let edited = parse(b"Name,State,new name,hots\nweb,Off,copy,hv2", false).expect("readable");
-        assert_eq!(edited.vms, [rpc::WantedVm { name: "copy".into(), ..vm("web") }]);
+        assert_eq!(edited.vms, [api::BulkRestoreVm { name: "copy".into(), ..vm("web") }]);
         assert_eq!(edited.unused, ["hots"]);
         let refusal = parsed("VMName,Name\nweb,db").expect_err("two VMs");
         assert!(refusal.contains("line 2 names both"), "{refusal}");

@@ -18,7 +18,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::connect::Connection;
 use crate::export::local::{STORAGE_TIMEOUT, announce_outage};
-use crate::warnings::announce;
+use crate::warnings::announce_access;
 use crate::without_coordinators::{Fabric, OfflineAccess};
 
 #[derive(Debug, clap::Args)]
@@ -93,7 +93,7 @@ impl StreamSource {
                     return Err(CommandError::refused(why).hint("Upgrade them."));
                 }
                 access => {
-                    announce(access.point.as_ref());
+                    announce_access(&access);
                     (None, Some(OpenPoint::in_cluster(&access, operator.identity())?))
                 }
             },

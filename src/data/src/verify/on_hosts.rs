@@ -2,8 +2,8 @@
 //! results, also if the command is interrupted.
 
 use clap::{ArgGroup, Args};
-use outrider_client::{Operator, has_succeeded};
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_proto::workload::WorkloadAction;
 use outrider_terminal::CommandError;
 
@@ -40,13 +40,13 @@ pub(crate) struct Test {
 /// Runs consistency checks.
 pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, CommandError> {
     let operator = args.connection.open()?;
-    let request = rpc::RunBackupRequest {
+    let request = api::BackupRequest {
         vm: args.vm.unwrap_or_default(),
         group: args.group.unwrap_or_default(),
-        kind: rpc::BackupKind::ConsistencyCheck.into(),
-        ..rpc::RunBackupRequest::default()
+        kind: api::BackupKind::ConsistencyCheck,
+        ..api::BackupRequest::default()
     };
-    let began = operator.back_up(request).await?;
+    let began = operator.call(api::job_calls::back_up(), &request).await?;
     let mut findings = results(&operator, &began.jobs, "source", json).await?;
     findings.extend(began.skipped.into_iter().map(|vm| Finding::unchecked(vm.name, &vm.reason)));
     Ok(findings)
@@ -56,7 +56,7 @@ pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, Com
 pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Finding>, CommandError> {
     let action = if boot { WorkloadAction::RestoreVm } else { WorkloadAction::TestRestore };
     let (operator, which) = args.points.open(Some(action)).await?;
-    let as_test = |which: &PointArgs| rpc::RestoresRequest {
+    let as_test = |which: &PointArgs| api::BulkRestoreRequest {
         hosts: args.to_host.clone(),
         test: true,
         disks_only: !boot,
@@ -66,13 +66,13 @@ pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Findi
     if point.is_empty() {
         return Ok(findings);
     }
-    let target_folder = args.folder.unwrap_or_default();
-    let request = rpc::RestoresRequest {
-        options: Some(rpc::RestoreRequest { target_folder, ..rpc::RestoreRequest::default() }),
+    let folder = args.folder.unwrap_or_default();
+    let request = api::BulkRestoreRequest {
+        options: api::RestoreRequest { folder, ..api::RestoreRequest::default() },
         ..as_test(&PointArgs { point, vm: Vec::new(), group: None })
     };
     let mut jobs = Vec::new();
-    for planned in operator.start_restores(request).await?.restores {
+    for planned in operator.call(api::restore_calls::start_bulk(), &request).await?.plan.restores {
         let wanted = planned.point.unwrap_or_default().point_id;
         // A test restore that was running already may be of another point.
         match planned.job.filter(|job| job.point_id == wanted) {
@@ -91,7 +91,7 @@ pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Findi
 /// Waits for jobs, and returns what the coordinators have recorded for them at this level.
 async fn results(
     operator: &Operator,
-    jobs: &[rpc::Job],
+    jobs: &[api::Job],
     level: &str,
     json: bool,
 ) -> Result<Vec<Finding>, CommandError> {
@@ -107,17 +107,15 @@ async fn results(
             .hint("`outrider verify report` shows their results when they have ended."));
     }
     for job in watched.seen {
-        let vm = outrider_proto::model::vm_key("Job", job.vm.as_ref())?;
-        let mut checks =
-            operator.points(&vm.to_string()).await?.into_iter().flat_map(|p| p.verified);
+        let mut checks = operator.points(&job.vm).await?.into_iter().flat_map(|p| p.verified);
         let (took_ms, failure) =
             match checks.find(|v| v.level == level && v.by.ends_with(&job.job_id)) {
                 Some(check) => (check.took_ms, check.failure),
-                None if has_succeeded(&job) => {
+                None if job.has_succeeded() => {
                     let next = "try again if `outrider vm show` lists it among the actions";
                     (0, format!("not checked: job {} did not test this level; {next}", job.job_id))
                 }
-                None => (0, CommandError::of_job(&job).sentence()),
+                None => (0, job::failure(&job).sentence()),
             };
         findings.push(Finding { vm_name: job.vm_name, point_id: job.point_id, took_ms, failure });
     }

@@ -1,12 +1,13 @@
 //! Describes the plan of a restore in text lines, for a dry run and for its job.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_proto::ids::VmKey;
 use outrider_terminal::output::{bytes, millis};
 
-/// The lines of an outline, each with its label. `vm` is the VM whose point is restored.
+/// The lines of an outline, each with its label. `vm` is the id of the VM whose point is restored.
 pub fn outline_lines(
-    outline: &rpc::RestoreOutline,
-    vm: Option<&rpc::VmKey>,
+    outline: &api::RestoreOutline,
+    vm: &str,
     vm_name: &str,
 ) -> Vec<(&'static str, String)> {
     if outline.intent == "rollback" {
@@ -14,8 +15,9 @@ pub fn outline_lines(
     }
 
     // A VM is replaced only under its own name, so only ids tell another VM from this one.
-    let replaces_namesake =
-        !outline.replaces.is_empty() && vm.is_none_or(|vm| vm.guid != outline.replaces);
+    let replaces_itself =
+        vm.parse::<VmKey>().is_ok_and(|vm| vm.guid.to_string() == outline.replaces);
+    let replaces_namesake = !outline.replaces.is_empty() && !replaces_itself;
     let shown = |id: &str| if replaces_namesake { id.to_owned() } else { format!("{vm_name:?}") };
 
     let mut lines = vec![("intent", intent(outline).to_owned()), ("guid", guid(outline))];
@@ -45,7 +47,7 @@ pub fn outline_lines(
     lines
 }
 
-fn rollback_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> {
+fn rollback_lines(outline: &api::RestoreOutline) -> Vec<(&'static str, String)> {
     let compared = if outline.quick { "what change tracking names" } else { "all data" };
     let power = if outline.starts { "is started" } else { "stays off" };
 
@@ -62,7 +64,7 @@ fn rollback_lines(outline: &rpc::RestoreOutline) -> Vec<(&'static str, String)> 
 }
 
 /// What becomes of the present state of the VM that is overwritten.
-fn stored_state(outline: &rpc::RestoreOutline) -> String {
+fn stored_state(outline: &api::RestoreOutline) -> String {
     let Some(plan) = outline.way_back else {
         let fate = if outline.keeps_replaced_disks { "stays in its files" } else { "is discarded" };
         return format!("nothing; the VM's present state {fate}");
@@ -80,7 +82,7 @@ fn stored_state(outline: &rpc::RestoreOutline) -> String {
 }
 
 /// What a rollback reads and writes, and its downtime.
-fn rollback_work(estimate: rpc::RollbackEstimate) -> String {
+fn rollback_work(estimate: api::RollbackEstimate) -> String {
     format!(
         "reads about {}, writes about {} plus what has changed since the last backup; the VM is \
          off for about {}",
@@ -91,7 +93,7 @@ fn rollback_work(estimate: rpc::RollbackEstimate) -> String {
 }
 
 /// One disk, with its destination and its size.
-fn disk_place(disk: &rpc::DiskPlace) -> String {
+fn disk_place(disk: &api::DiskPlace) -> String {
     let destination = if !disk.path.is_empty() {
         disk.path.clone()
     } else if !disk.folder.is_empty() {
@@ -103,7 +105,7 @@ fn disk_place(disk: &rpc::DiskPlace) -> String {
     format!("{destination}: {}, takes up to {}", bytes(disk.size_bytes), bytes(disk.needed_bytes))
 }
 
-fn intent(outline: &rpc::RestoreOutline) -> &str {
+fn intent(outline: &api::RestoreOutline) -> &str {
     match outline.intent.as_str() {
         "replace" => "replace the VM",
         "recover" => "recover the lost VM",
@@ -113,21 +115,21 @@ fn intent(outline: &rpc::RestoreOutline) -> &str {
     }
 }
 
-fn guid(outline: &rpc::RestoreOutline) -> String {
+fn guid(outline: &api::RestoreOutline) -> String {
     if outline.guid.is_empty() { "a new one".to_owned() } else { outline.guid.clone() }
 }
 
-fn network(outline: &rpc::RestoreOutline) -> String {
+fn network(outline: &api::RestoreOutline) -> String {
     if outline.disconnect {
         return "disconnected".to_owned();
     }
 
-    let choices = outline.switches.iter().map(|choice| format!("{} to {}", choice.from, choice.to));
+    let choices = outline.switches.iter().map(|(from, to)| format!("{from} to {to}"));
     let choices = Vec::from_iter(choices).join(", ");
     if choices.is_empty() { "as in the recovery point".to_owned() } else { choices }
 }
 
-fn replaced_vm(outline: &rpc::RestoreOutline, vm: &str) -> String {
+fn replaced_vm(outline: &api::RestoreOutline, vm: &str) -> String {
     let disks = if outline.keeps_replaced_disks {
         "its disks are kept"
     } else {
@@ -143,19 +145,19 @@ mod tests {
 
     #[test]
     fn an_outline_names_the_place_of_each_disk_and_what_is_stopped() {
-        let disk = |volume: &str, path: &str| rpc::DiskPlace {
+        let disk = |volume: &str, path: &str| api::DiskPlace {
             volume: volume.into(),
             path: path.into(),
-            ..rpc::DiskPlace::default()
+            ..api::DiskPlace::default()
         };
-        let outline = rpc::RestoreOutline {
+        let outline = api::RestoreOutline {
             intent: "replace".into(),
             disks: vec![disk("V1", "V1/sql/os.vhdx"), disk("V2", "")],
             replaces: "old".into(),
-            ..rpc::RestoreOutline::default()
+            ..api::RestoreOutline::default()
         };
 
-        let lines = outline_lines(&outline, None, "sql");
+        let lines = outline_lines(&outline, "", "sql");
 
         let has_line = |label: &str, start: &str| {
             lines.iter().any(|(other, text)| *other == label && text.starts_with(start))
@@ -164,9 +166,10 @@ mod tests {
         assert!(has_line("disk", "a new folder on V2:"), "{lines:?}");
         assert!(has_line("stops", "VM old is turned off"), "{lines:?}");
 
-        let own_vm = rpc::VmKey { guid: "old".into(), ..rpc::VmKey::default() };
-        let outline = rpc::RestoreOutline { continues: "east/old".into(), ..outline };
-        let lines = outline_lines(&outline, Some(&own_vm), "sql");
+        let replaces = "5d3c1f0a-7b1e-4c55-9a41-0e6f2b8d9c17".to_owned();
+        let own_vm = format!("east/{replaces}");
+        let outline = api::RestoreOutline { replaces, continues: own_vm.clone(), ..outline };
+        let lines = outline_lines(&outline, &own_vm, "sql");
         assert_eq!(lines.iter().filter(|(_, text)| text.contains("VM \"sql\"")).count(), 2);
     }
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use outrider_client::{Operator, has_succeeded};
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_terminal::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -15,13 +15,13 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 /// Warns if a VM is not listed after `timeout`, [`MAX_WAIT`] or Ctrl-C.
 pub(super) async fn until_listed(
     operator: &Operator,
-    jobs: &[rpc::Job],
+    jobs: &[api::Job],
     timeout: Option<Duration>,
 ) {
     let mut unlisted: Vec<(&str, VmKey)> = jobs
         .iter()
-        .filter(|job| has_succeeded(job))
-        .filter_map(|job| Some((&*job.target_name, job.restored_vm.as_ref()?.try_into().ok()?)))
+        .filter(|job| job.has_succeeded())
+        .filter_map(|job| Some((&*job.target_name, job.restored_vm.parse().ok()?)))
         .collect();
     let all_listed = async {
         while let Some((_, vm)) = unlisted.last() {

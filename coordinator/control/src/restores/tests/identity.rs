@@ -20,7 +20,8 @@ fn a_replaced_or_recovered_vm_keeps_its_guid_and_its_network_unless_told_otherwi
             assert!(options.keep_guid && !options.disconnect, "{options:?}");
         }
 
-        let renewed = options_of(site.plan(point, &RestoreSpec { new_guid: true, ..spec }));
+        let request = api::RestoreRequest { new_guid: true, ..Default::default() };
+        let renewed = options_of(site.plan(point, &RestoreSpec { request, ..spec }));
         assert!(!renewed.keep_guid && !renewed.keep_addresses);
     }
 }
@@ -70,8 +71,8 @@ fn a_copy_is_disconnected_while_its_original_exists_whether_or_not_either_runs()
         let options = options_of(site.plan(point, &spec));
         assert!(options.disconnect && !options.keep_guid && !options.keep_addresses);
 
-        let accepts = AcceptedRisks { connect: true, ..AcceptedRisks::default() };
-        let connected = site.plan(point, &RestoreSpec { accepts, ..spec.clone() });
+        let request = api::RestoreRequest { connect: true, ..Default::default() };
+        let connected = site.plan(point, &RestoreSpec { request, ..spec.clone() });
         assert_eq!(connected.step, Step::Restore);
         assert!(!options_of(connected).disconnect);
 

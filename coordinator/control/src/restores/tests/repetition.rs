@@ -251,8 +251,8 @@ fn a_vm_that_has_run_since_its_restore_is_replaced_again_only_with_that_option()
         site.world.now += RESUME_WINDOW_MS;
         assert!(is_refused(&site, point) && !is_refused(&site, other_point));
 
-        let accepts = AcceptedRisks { again: true, ..AcceptedRisks::default() };
-        assert_eq!(site.plan(point, &RestoreSpec { accepts, ..spec }).step, Step::Restore);
+        let request = api::RestoreRequest { again: true, ..Default::default() };
+        assert_eq!(site.plan(point, &RestoreSpec { request, ..spec }).step, Step::Restore);
     }
 }
 
@@ -270,7 +270,7 @@ fn the_copy_of_another_request_counts_neither_as_done_nor_as_under_way() {
     site.start(&site.plan(point, &copy_named("vm3")), None);
     let elsewhere = RestoreSpec { hosts: vec!["hv2".into()], ..listed("vm3") };
     let mut connected = listed("vm3");
-    connected.accepts.connect = true;
+    connected.request.connect = true;
     for spec in [elsewhere, connected] {
         assert_eq!(site.plan(point, &spec).step, Step::Blocked);
     }

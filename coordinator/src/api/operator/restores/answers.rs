@@ -3,36 +3,28 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use outrider_api::{self as api, PlannedState};
 use outrider_control::restores::{PlannedVm, Step, disk_bytes, outline};
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{Job, JobEnd, JobStage, RestorePurpose, Work};
 
 use super::planning::Planned;
-use crate::api::operator::view;
-
-// The values of `PlannedRestore.state`.
-const RESTORE: &str = "restore";
-const STARTED: &str = "started";
-const UNDER_WAY: &str = "under way";
-pub(super) const THERE: &str = "there";
-const LEFT_OUT: &str = "left out";
-const BLOCKED: &str = "blocked";
+use crate::api::operator::points::view::recovery_point;
 
 /// Number of earlier restores that are used to estimate the duration.
 const RATE_SAMPLE_JOBS: usize = 20;
 
 /// One VM of a plan. `choice_remarks` say how its point was chosen.
-pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> rpc::PlannedRestore {
+pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> api::PlannedRestore {
     let PlannedVm { intent, findings, .. } = vm;
     let name_of = |key: &VmKey| state.vms.get(key).map(|vm| vm.name.clone());
 
     let step = match vm.step {
-        Step::Restore => RESTORE,
-        Step::UnderWay(_) => UNDER_WAY,
-        Step::There(_) => THERE,
-        Step::Blocked => BLOCKED,
+        Step::Restore => PlannedState::Restore,
+        Step::UnderWay(_) => PlannedState::UnderWay,
+        Step::There(_) => PlannedState::There,
+        Step::Blocked => PlannedState::Blocked,
     };
     let replaces = match &intent.purpose {
         RestorePurpose::Replace(key) if vm.restore.is_some() && !intent.spec.is_rollback() => {
@@ -43,7 +35,7 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
     let first_place = vm.restore.as_ref().and_then(|restore| restore.options.disk_places.first());
 
     let warnings = [&findings.warnings[..], choice_remarks].concat();
-    let flags = findings.risks.iter().map(|risk| risk.option.trim_start_matches('-').to_owned());
+    let flags = findings.risks.iter().map(|risk| api::option_key(risk.option));
     let risk_options = BTreeSet::from_iter(flags);
 
     let mut outline = vm.restore.as_ref().and_then(|restore| outline(state, restore));
@@ -51,11 +43,11 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
         way_back.expected_bytes = vm.way_back_bytes;
     }
 
-    rpc::PlannedRestore {
+    api::PlannedRestore {
         vm_name: name_of(&intent.instance).unwrap_or_else(|| intent.point.vm_name.clone()),
-        vm: Some((&intent.instance).into()),
-        state: step.to_owned(),
-        point: Some(view::point(state, &intent.point)),
+        vm: intent.instance.to_string(),
+        state: step,
+        point: Some(recovery_point(state, &intent.point)),
         host: vm.host.clone(),
         name: intent.name.clone(),
         folder: intent.spec.folder.clone(),
@@ -67,6 +59,7 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
         delay_ms: intent.spec.delay_ms,
         obstacles: findings.obstacles.clone(),
         risk_options: Vec::from_iter(risk_options),
+        remedies: findings.remedies.clone(),
         // Released clients show only the remarks.
         remarks: [&warnings[..], &findings.remarks[..]].concat(),
         warnings,
@@ -77,38 +70,38 @@ pub(super) fn row(state: &State, vm: &PlannedVm, choice_remarks: &[String]) -> r
     }
 }
 
-pub(super) fn left_out(row: rpc::PlannedRestore, reason: String) -> rpc::PlannedRestore {
-    rpc::PlannedRestore { state: LEFT_OUT.to_owned(), remarks: vec![reason], ..row }
+pub(super) fn left_out(row: api::PlannedRestore, reason: String) -> api::PlannedRestore {
+    api::PlannedRestore { state: PlannedState::LeftOut, remarks: vec![reason], ..row }
 }
 
-pub(super) fn mark_started(row: &mut rpc::PlannedRestore, job: rpc::Job) {
-    STARTED.clone_into(&mut row.state);
+pub(super) fn mark_started(row: &mut api::PlannedRestore, job: api::Job) {
+    row.state = PlannedState::Started;
     row.job = Some(job);
 }
 
 pub(super) fn mark_blocked(
-    row: &mut rpc::PlannedRestore,
+    row: &mut api::PlannedRestore,
     obstacles: impl IntoIterator<Item = String>,
 ) {
-    BLOCKED.clone_into(&mut row.state);
+    row.state = PlannedState::Blocked;
     row.obstacles.extend(obstacles);
 }
 
 /// The rows come in the order of the restores.
 pub(super) fn of_many_vms(
     planned: Planned,
-    mut rows: Vec<rpc::PlannedRestore>,
-) -> rpc::RestoresPlan {
+    mut rows: Vec<api::PlannedRestore>,
+) -> api::BulkRestorePlan {
     rows.extend(planned.request.unresolved);
     rows.extend(planned.request.left_out);
     rows.sort_by_cached_key(|row| (row.order.unwrap_or(u32::MAX), row.name.clone()));
 
-    rpc::RestoresPlan { restores: rows, volumes: planned.plan.volumes }
+    api::BulkRestorePlan { restores: rows, volumes: planned.plan.volumes }
 }
 
-pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::RestorePlan {
+pub(super) fn of_one_vm(state: &State, mut row: api::PlannedRestore) -> api::RestorePlan {
     // This shape has no state, so a job that restores the VM already counts as an obstacle.
-    if row.state == UNDER_WAY {
+    if row.state == PlannedState::UnderWay {
         row.obstacles.append(&mut row.remarks);
     }
 
@@ -120,7 +113,7 @@ pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::Res
         _ => rate.map_or(0, |rate| row.disk_bytes.saturating_mul(1000) / rate.max(1)),
     };
 
-    rpc::RestorePlan {
+    api::RestorePlan {
         expected_ms,
         point: row.point,
         host: row.host,
@@ -130,8 +123,9 @@ pub(super) fn of_one_vm(state: &State, mut row: rpc::PlannedRestore) -> rpc::Res
         disk_bytes: row.disk_bytes,
         obstacles: row.obstacles,
         risk_options: row.risk_options,
+        remedies: row.remedies,
         remarks: row.remarks,
-        copy_warnings: row.warnings,
+        warnings: row.warnings,
         outline: row.outline,
         effects: row.effects,
         unchecked: row.unchecked,

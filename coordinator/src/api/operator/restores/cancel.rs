@@ -1,16 +1,20 @@
 //! Decides whether an operator may cancel a restore.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use outrider_control::schedule;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{RestoreKind, Work};
+use tokio::time::Instant;
 use tonic::Status;
 
-use super::planning::halfway_to;
 use crate::api::operator::OperatorService;
+
+/// For the host's answer. It is well within the usual timeout of a client.
+const NAME_TIMEOUT: Duration = Duration::from_millis(2500);
 
 impl OperatorService {
     /// Refuses to discard a VM that was chosen by `name`, unless its host confirms that name. The
@@ -29,7 +33,7 @@ impl OperatorService {
 
         let question = rpc::RoomQuestion { vms: vec![guid.clone()], ..Default::default() };
         let questions = BTreeMap::from([(host.clone(), question)]);
-        let answers = self.leader.free_space(questions, halfway_to(self.preview_deadline())).await;
+        let answers = self.leader.free_space(questions, Instant::now() + NAME_TIMEOUT).await;
 
         let doubt = match answers.get(&host).and_then(|answer| answer.vm_names.get(&guid)) {
             Some(present_name) if present_name == name => return Ok(()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_control::protection::flaws;
 use outrider_control::restores::{
     DiskSpace, HostFacts, PlanInputs, PointFacts, PointQuestion, place_single_disk,
@@ -20,10 +21,11 @@ use tonic::Status;
 
 use super::files::own_folder;
 use super::planning::halfway_to;
+use super::preview::preview_deadline;
 use super::refused;
 use crate::access::actor;
 use crate::api::operator::refusals::{named, no_host};
-use crate::api::operator::{OperatorService, names};
+use crate::api::operator::{OperatorService, VisibleState, names};
 use crate::leader::new_job;
 
 /// A request whose names are resolved.
@@ -35,8 +37,12 @@ struct DiskRequest {
 }
 
 impl OperatorService {
-    pub async fn restore_disk(&self, request: rpc::RestoreDiskRequest) -> Result<rpc::Job, Status> {
-        let deadline = self.preview_deadline();
+    pub async fn restore_disk(
+        &self,
+        mut request: api::DiskRestoreRequest,
+    ) -> Result<api::JobAnswer, Status> {
+        let deadline = preview_deadline();
+        bind_names(&self.visible_state(), &mut request)?;
         let mut request = self.read(|state| resolve(state, &request))?;
 
         let folders = vec![request.restore.folder.clone()];
@@ -58,7 +64,8 @@ impl OperatorService {
         if let DiskSpace::Refused(refusal) = space {
             return Err(refused(&refusal));
         }
-        self.create(NewJob { work: Work::Restore(Box::new(request.restore)), ..request.job }).await
+        let job = NewJob { work: Work::Restore(Box::new(request.restore)), ..request.job };
+        Ok(api::JobAnswer { job: self.create(job).await? })
     }
 
     fn place_disk(
@@ -78,8 +85,21 @@ impl OperatorService {
     }
 }
 
-fn resolve(state: &State, request: &rpc::RestoreDiskRequest) -> Result<DiskRequest, Status> {
-    let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
+/// Replaces names by the ids of what the caller may see.
+fn bind_names(visible: &VisibleState, request: &mut api::DiskRestoreRequest) -> Result<(), Status> {
+    request.point = visible.point(&request.point, &request.vm)?.id.to_string();
+
+    if !request.attach_to.is_empty() {
+        let target = names::vm(&visible.state, &request.attach_to).map_err(named)?;
+        // This also refuses the name of a VM that may be lost, and restored under another id.
+        visible.vm(&request.attach_to)?;
+        request.attach_to = target.to_string();
+    }
+    Ok(())
+}
+
+fn resolve(state: &State, request: &api::DiskRestoreRequest) -> Result<DiskRequest, Status> {
+    let point = names::point(state, &request.point, "").map_err(named)?;
     let disk = disk_of(point, &request.disk)?;
 
     let attach_to = match request.attach_to.as_str() {
@@ -88,7 +108,7 @@ fn resolve(state: &State, request: &rpc::RestoreDiskRequest) -> Result<DiskReque
     };
     let target = attach_to.as_ref().and_then(|key| state.vms.get(key));
 
-    let host = host_of(state, point, target, &request.host)?;
+    let host = host_of(state, point, target, &request.to_host)?;
     require_hypervisor(state, &host).map_err(|refusal| refused(&refusal))?;
     if attach_to.is_some() {
         let action = "attach a disk to a VM; restore it into a folder, and attach it yourself";

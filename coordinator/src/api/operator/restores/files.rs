@@ -1,46 +1,77 @@
 //! Parses a request to restore files into a running VM or onto a host.
 
+use outrider_api as api;
 use outrider_control::restores::require_feature;
 use outrider_proto::ids::JobId;
 use outrider_proto::model::HostFeature;
-use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind, Work};
 use outrider_state::points::Point;
 use tonic::Status;
 
-use crate::api::operator::names;
 use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names};
 use crate::leader::new_job;
 
 /// Limit for all paths of a request together, bytes. They are stored with the job and in the audit log.
 const MAX_PATHS_BYTES: usize = 16 << 10;
 
-pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, Status> {
-    let rpc::WantedFiles { paths, disk, volume } = r.files.unwrap_or_default();
-    let size: usize = paths.iter().chain([&r.folder, &volume]).map(|text| text.len() + 1).sum();
+/// Where a host puts restored files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileDestination<'a> {
+    /// A new folder in their running VM or machine.
+    IntoVm,
+    /// The folder in which they were. They replace what is there.
+    InPlace,
+    /// A new folder on this host.
+    Host(&'a str),
+}
+
+impl OperatorService {
+    pub async fn restore_files(
+        &self,
+        destination: FileDestination<'_>,
+        request: api::FileRestoreRequest,
+    ) -> Result<api::JobAnswer, Status> {
+        let point = self.visible_state().point(&request.point, &request.vm)?.id.to_string();
+        let request = api::FileRestoreRequest { point, ..request };
+
+        let job = self.read(|state| job(state, destination, request))?;
+        Ok(api::JobAnswer { job: self.create(job).await? })
+    }
+}
+
+fn job(
+    state: &State,
+    destination: FileDestination<'_>,
+    request: api::FileRestoreRequest,
+) -> Result<NewJob, Status> {
+    let api::FileRestoreRequest { point, paths, disk, volume, folder, no_acls, .. } = request;
+    let size: usize = paths.iter().chain([&folder, &volume]).map(|text| text.len() + 1).sum();
     if paths.is_empty() || size > MAX_PATHS_BYTES {
         return Err(Status::invalid_argument(
             "a restore needs at least one path, and at most 16 KiB of them; for many files, name their folder",
         ));
     }
-    let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
-    let into_vm = r.host.is_empty();
+
+    let point = names::point(state, &point, "").map_err(named)?;
+    let in_place = destination == FileDestination::InPlace;
+    let into_vm = in_place || destination == FileDestination::IntoVm;
     let is_vm = point.workload_kind().profile().has_definition;
     let guest = state.restoring_guest(&point.vm).filter(|_| into_vm && is_vm);
-    let host = match guest {
-        Some(guest) => guest.to_owned(),
-        None if into_vm => host_of(state, point)?,
-        None => r.host,
+    let host = match (destination, guest) {
+        (FileDestination::Host(host), _) | (_, Some(host)) => host.to_owned(),
+        (_, None) => host_of(state, point)?,
     };
     let host = names::host(state, &host).map_err(named)?;
+
     let relayed = guest.is_some();
     let by_own_agent = relayed || into_vm && !is_vm;
     let cure = match state.guests_in(&point.vm).next() {
         Some(guest) => format!("start the agent of {guest}"),
         None => "install a guest agent in the VM, and link it (`outrider host link`)".into(),
     };
-    if r.in_place && !by_own_agent {
+    if in_place && !by_own_agent {
         return Err(Status::failed_precondition(format!(
             "only a machine or VM with its own agent replaces its files; {cure}, or leave out \
              --in-place"
@@ -53,16 +84,17 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
         require_feature(state, &host, HostFeature::GuestFileCopy, &lack)
             .map_err(|refusal| super::refused(&refusal))?;
     }
+
     // The path on a chosen volume does not show where that is mounted. On Linux the agent knows.
     let is_guest_path = disk == 0 && volume.is_empty();
-    if r.in_place && (is_guest_path || !r.folder.starts_with('/')) {
-        paths.iter().try_for_each(|path| check_place(path, &r.folder, is_guest_path))?;
+    if in_place && (is_guest_path || !folder.starts_with('/')) {
+        paths.iter().try_for_each(|path| check_place(path, &folder, is_guest_path))?;
     }
+
     let id = JobId::random();
-    let own = own_folder(&r.folder, id)?;
-    let in_place = r.in_place;
+    let own = own_folder(&folder, id)?;
     let restore = Restore {
-        folder: if in_place { r.folder } else { own },
+        folder: if in_place { folder } else { own },
         kind: RestoreKind::Files(FileSelection {
             paths,
             disk,
@@ -70,7 +102,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
             into_vm,
             in_place,
             relayed,
-            no_acls: r.no_acls,
+            no_acls,
         }),
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_api::restores::MAX_PLAN_TIME;
+use outrider_api as api;
 use outrider_control::restores::used_files::{FileChange, UsedFiles};
 use outrider_control::restores::{PlannedVm, Step, expected_downtime_ms};
 use outrider_proto::rpc;
@@ -18,14 +18,8 @@ use crate::api::operator::OperatorService;
 use crate::leader::RandomIds;
 use crate::leader::restore_previews::{PlanNumber, PreviewOptions};
 
-/// How long a plan waits for its hosts.
-const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
-/// For gRPC clients that announce no deadline.
-const SHORT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a dry run of many VMs gets in addition, for each VM of its busiest host.
 const TIME_PER_VM: Duration = Duration::from_millis(500);
-/// The part of a client's timeout that is left for planning, and for the reply.
-const REPLY_TIME: Duration = Duration::from_secs(10);
 /// A trial that is cut short leaves its host to clean up, so none begins this close to the deadline.
 const MIN_TRIAL_TIME: Duration = Duration::from_secs(2);
 
@@ -36,39 +30,33 @@ const ENDED_EARLY: &str = "its checks have ended before they reached the VM's fi
 /// A VM of a plan, and the latest answer of its host.
 struct VmPreview<'a> {
     vm: &'a PlannedVm,
-    row: &'a mut rpc::PlannedRestore,
+    row: &'a mut api::PlannedRestore,
     answer: rpc::RestorePreview,
     /// Those of its files that VMs of other hosts may use.
     used_files: UsedFiles,
 }
 
+/// Until when a call waits for its hosts.
+pub(super) fn preview_deadline() -> Instant {
+    Instant::now() + api::MAX_PREVIEW_TIME
+}
+
+/// The time that the checks of these VMs get beyond [`preview_deadline`].
+pub(super) fn time_for_many(vms: &[PlannedVm]) -> Duration {
+    let mut vm_counts: BTreeMap<&str, u32> = BTreeMap::new();
+    for vm in vms.iter().filter(|vm| vm.step == Step::Restore) {
+        *vm_counts.entry(&vm.host).or_default() += 1;
+    }
+
+    let wanted_time = TIME_PER_VM * vm_counts.into_values().max().unwrap_or(0);
+    wanted_time.min(api::MAX_PLAN_TIME.saturating_sub(api::MAX_PREVIEW_TIME))
+}
+
 impl OperatorService {
-    pub(super) fn preview_deadline(&self) -> Instant {
-        let is_short = self.caller.has_unknown_deadline;
-
-        Instant::now() + if is_short { SHORT_PREVIEW_TIMEOUT } else { PREVIEW_TIMEOUT }
-    }
-
-    /// The time that the checks of these VMs get beyond [`Self::preview_deadline`].
-    pub(super) fn time_for_many(&self, vms: &[PlannedVm]) -> Duration {
-        if self.caller.has_unknown_deadline {
-            return Duration::ZERO;
-        }
-
-        let mut vm_counts: BTreeMap<&str, u32> = BTreeMap::new();
-        for vm in vms.iter().filter(|vm| vm.step == Step::Restore) {
-            *vm_counts.entry(&vm.host).or_default() += 1;
-        }
-        let wanted_time = TIME_PER_VM * vm_counts.into_values().max().unwrap_or(0);
-
-        let client_time = self.caller.timeout.unwrap_or(Duration::MAX).saturating_sub(REPLY_TIME);
-        wanted_time.min(client_time.min(MAX_PLAN_TIME).saturating_sub(PREVIEW_TIMEOUT))
-    }
-
     /// All hosts are asked at once.
     pub(super) async fn add_previews(
         &self,
-        rows: Vec<(&PlannedVm, &mut rpc::PlannedRestore)>,
+        rows: Vec<(&PlannedVm, &mut api::PlannedRestore)>,
         plan: PlanNumber,
         deadline: Instant,
     ) {
@@ -213,7 +201,7 @@ fn old_files(preview: &rpc::RestorePreview) -> impl Iterator<Item = &String> {
 fn add_estimate(
     state: &State,
     vm: &PlannedVm,
-    row: &mut rpc::PlannedRestore,
+    row: &mut api::PlannedRestore,
     preview: &rpc::RestorePreview,
 ) {
     let Some((write_bytes, outline)) = preview.expected_write_bytes.zip(row.outline.as_mut())
@@ -223,7 +211,7 @@ fn add_estimate(
     let read_bytes = preview.expected_read_bytes;
     let downtime_ms = expected_downtime_ms(state, &vm.intent.instance, read_bytes, write_bytes);
 
-    outline.estimate = Some(rpc::RollbackEstimate { read_bytes, write_bytes, downtime_ms });
+    outline.estimate = Some(api::RollbackEstimate { read_bytes, write_bytes, downtime_ms });
     row.needed_bytes = write_bytes;
 }
 
@@ -242,7 +230,7 @@ fn unchecked_reason(preview: &rpc::RestorePreview) -> Option<&str> {
     }
 }
 
-fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
+fn add_preview(row: &mut api::PlannedRestore, preview: rpc::RestorePreview) {
     if let Some(reason) = unchecked_reason(&preview) {
         row.unchecked = format!(
             "Host {} has not checked this plan completely: {reason}. Repeat the dry run, if \
@@ -258,7 +246,7 @@ fn add_preview(row: &mut rpc::PlannedRestore, preview: rpc::RestorePreview) {
     row.remarks.extend_from_slice(&preview.warnings);
     row.warnings.extend(preview.warnings);
     row.remarks.extend(preview.remarks);
-    row.effects = preview.effects;
+    row.effects = preview.effects.as_ref().map(Into::into);
     row.risk_options.extend(preview.risk_options);
     row.risk_options.sort();
     row.risk_options.dedup();

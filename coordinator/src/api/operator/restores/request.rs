@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_control::instances::{Presence, was_last_seen_running};
-use outrider_control::restores::{
-    AcceptedRisks, LEFT_ALONE, RestoreIntent, RestoreSpec, Selection, present_name,
-};
+use outrider_control::restores::{LEFT_ALONE, RestoreIntent, RestoreSpec, Selection, present_name};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::test_restores::test_options;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::model::GuestPort;
-use outrider_proto::rpc;
 use outrider_proto::standby::is_standby_name;
 use outrider_proto::test_vms::is_ignored_in;
+use outrider_settings::with_job_options;
 use outrider_state::State;
-use outrider_state::jobs::{RestoreKind, RestoreOptions, RollbackScope, WayBackChoice};
+use outrider_state::jobs::{BootCheck, RestoreKind, RestoreOptions, RollbackScope, WayBackChoice};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestore;
 use tonic::Status;
@@ -23,24 +22,21 @@ use super::answers;
 use super::selection::{self, PointUse, SelectedVm};
 use super::unmeant;
 use crate::api::operator::names::{self, NameError};
+use crate::api::operator::points::view::recovery_point;
 use crate::api::operator::refusals::named;
-use crate::api::operator::view;
 
 /// In a name for several VMs, this stands for the own name of each.
 const OWN_NAME: char = '*';
 /// Characters that file names on Windows must not contain.
 const NOT_IN_FILE_NAMES: &str = "/\\:*?\"<>|";
 
-const ROLLBACK_KEEPS_VM: &str = "a rollback changes only the content of the VM's disks: leave out \
-                                 the options about its host, name, files and network";
-
-/// A request in one of its released shapes.
+/// A request in one of its shapes. With a scope, it is a rollback.
 #[derive(Debug)]
 pub(super) enum RestoreCall {
-    One(rpc::RestoreRequest),
-    Many(rpc::RestoresRequest),
+    One(api::RestoreRequest, Option<RollbackScope>),
+    Many(api::BulkRestoreRequest, Option<RollbackScope>),
     /// Like `Many`, from a caller that wants only the recovery points. No host is asked.
-    Lookup(rpc::RestoresRequest),
+    Lookup(api::BulkRestoreRequest),
 }
 
 /// What a request means in the present state.
@@ -48,9 +44,9 @@ pub(super) enum RestoreCall {
 pub(super) struct ResolvedRequest {
     pub(super) intents: Vec<RestoreIntent>,
     /// The VMs of a request for many that have no intent, each with the reason.
-    pub(super) unresolved: Vec<rpc::PlannedRestore>,
+    pub(super) unresolved: Vec<api::PlannedRestore>,
     /// The VMs that the request covers, but does not mean.
-    pub(super) left_out: Vec<rpc::PlannedRestore>,
+    pub(super) left_out: Vec<api::PlannedRestore>,
     /// How each point was chosen, where that is not obvious.
     remarks: BTreeMap<PointId, Vec<String>>,
 }
@@ -71,15 +67,17 @@ impl RestoreCall {
         now_ms: u64,
     ) -> Result<ResolvedRequest, Status> {
         match self {
-            Self::One(request) => resolve_one(state, live, request),
-            Self::Many(request) if request.test => {
-                resolve_many(state, live, request, PointUse::Inspection)
+            Self::One(request, rollback) => resolve_one(state, live, request, *rollback),
+            Self::Many(request, _) if request.test => {
+                resolve_many(state, live, request, None, PointUse::Inspection)
             }
-            Self::Many(request) => resolve_many(state, live, request, PointUse::Restore { now_ms }),
+            Self::Many(request, rollback) => {
+                resolve_many(state, live, request, *rollback, PointUse::Restore { now_ms })
+            }
             Self::Lookup(request) if request.before_unix_ms > 0 || request.before_change => {
-                resolve_many(state, live, request, PointUse::Reading)
+                resolve_many(state, live, request, None, PointUse::Reading)
             }
-            Self::Lookup(request) => resolve_many(state, live, request, PointUse::Inspection),
+            Self::Lookup(request) => resolve_many(state, live, request, None, PointUse::Inspection),
         }
     }
 }
@@ -87,16 +85,17 @@ impl RestoreCall {
 fn resolve_one(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::RestoreRequest,
+    request: &api::RestoreRequest,
+    rollback: Option<RollbackScope>,
 ) -> Result<ResolvedRequest, Status> {
-    let mut spec = common_spec(request)?;
+    let mut spec = common_spec(request, rollback)?;
     let point = names::point(state, &request.point_id, &request.vm).map_err(named)?;
     if spec.options.overwrite && request.replace.is_empty() {
         check_one_instance_runs(state, point, &request.vm)?;
     }
 
-    spec.name = checked_name(&point.vm.realm, request.new_name.clone())?;
-    spec.folder = names::host_folder(request.target_folder.clone())?;
+    spec.name = checked_name(&point.vm.realm, request.name.clone())?;
+    spec.folder = names::host_folder(request.folder.clone())?;
     if !request.to_host.is_empty() {
         spec.hosts = vec![names::host(state, &request.to_host).map_err(named)?];
     }
@@ -133,15 +132,13 @@ fn check_one_instance_runs(state: &State, point: &Point, name: &str) -> Result<(
 fn resolve_many(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
+    rollback: Option<RollbackScope>,
     point_use: PointUse,
 ) -> Result<ResolvedRequest, Status> {
-    if request.options.as_ref().is_some_and(|options| options.rollback) {
-        check_rollback_of_many(request)?;
-    }
     let selected_vms = selection::select(state, request, point_use)?;
 
-    let common_name = request.options.as_ref().map_or("", |options| options.new_name.as_str());
+    let common_name = &request.options.name;
     if selected_vms.len() > 1 && !common_name.is_empty() && !common_name.contains(OWN_NAME) {
         return Err(Status::invalid_argument(format!(
             "{} VMs cannot all be named {common_name:?}: write * for the own name of each, such \
@@ -160,7 +157,7 @@ fn resolve_many(
         }
 
         let intent = selected.point.clone().and_then(|point| {
-            let intent = intent_of(state, live, request, &selected, point);
+            let intent = intent_of(state, live, request, rollback, &selected, point);
             intent.map_err(|error| error.message().to_owned())
         });
 
@@ -189,13 +186,14 @@ fn resolve_many(
 fn intent_of(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
+    rollback: Option<RollbackScope>,
     selected: &SelectedVm<'_>,
     point: &Point,
 ) -> Result<RestoreIntent, Status> {
-    let common = request.options.clone().unwrap_or_default();
+    let common = &request.options;
     let own = &selected.wanted;
-    let mut spec = common_spec(&common)?;
+    let mut spec = common_spec(common, rollback)?;
     if spec.options.overwrite && common.replace.is_empty() {
         // The members of a group are listed by ids that the operator has not chosen.
         let is_member = selected.selection == Selection::GroupMember;
@@ -213,7 +211,7 @@ fn intent_of(
         known_hosts(state, std::slice::from_ref(&own.host))?
     };
 
-    let common_folder = names::host_folder(common.target_folder)?;
+    let common_folder = names::host_folder(common.folder.clone())?;
     if request.test {
         spec.kind = RestoreKind::Test(TestRestore::default());
         spec.options = test_options(!request.disks_only);
@@ -221,12 +219,12 @@ fn intent_of(
         return Ok(RestoreIntent::new(state, live, point, spec));
     }
 
-    let own_switches = own.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
+    let own_switches = own.switches.iter().cloned();
     spec.options.switches = own_switches.chain(spec.options.switches).collect();
     spec.options.disconnect |= own.disconnect;
 
     let name = if own.name.is_empty() {
-        common.new_name.replace(OWN_NAME, &present_name(state, &point.vm, point))
+        common.name.replace(OWN_NAME, &present_name(state, &point.vm, point))
     } else {
         own.name.clone()
     };
@@ -245,20 +243,20 @@ fn intent_of(
 fn unresolved(
     state: &State,
     live: &LeaderFacts,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
     selected: &SelectedVm<'_>,
     reason: String,
-) -> rpc::PlannedRestore {
+) -> api::PlannedRestore {
     let wanted_name = &selected.wanted.name;
     let mut row = row_of(state, selected);
 
-    let common = request.options.clone().unwrap_or_default();
+    let common = &request.options;
     let spec = RestoreSpec {
         selection: selected.selection,
-        name: [wanted_name, &common.new_name].into_iter().find(|name| !name.is_empty()).cloned(),
+        name: [wanted_name, &common.name].into_iter().find(|name| !name.is_empty()).cloned(),
         hosts: known_hosts(state, &request.hosts).unwrap_or_else(|_| request.hosts.clone()),
         options: RestoreOptions {
-            overwrite: common.overwrite || common.rollback,
+            overwrite: common.overwrite,
             disconnect: common.disconnect || selected.wanted.disconnect,
             ..RestoreOptions::default()
         },
@@ -267,38 +265,39 @@ fn unresolved(
 
     match selected.vm.as_ref().map(|vm| Presence::of(state, live, vm)) {
         Some(Presence::On(host)) if !request.test && spec.leaves_vm_alone(host) => {
-            answers::THERE.clone_into(&mut row.state);
+            row.state = api::PlannedState::There;
             host.clone_into(&mut row.host);
             row.remarks.push(LEFT_ALONE.to_owned());
         }
-        _ => answers::mark_blocked(&mut row, [reason]),
+        _ => {
+            answers::mark_blocked(&mut row, [reason]);
+            row.risk_options.extend(selected.option.map(str::to_owned));
+        }
     }
     row
 }
 
 /// The row of a VM that gets no intent.
-fn row_of(state: &State, selected: &SelectedVm<'_>) -> rpc::PlannedRestore {
+fn row_of(state: &State, selected: &SelectedVm<'_>) -> api::PlannedRestore {
     let wanted_name = &selected.wanted.name;
     let name = if wanted_name.is_empty() { &selected.vm_name } else { wanted_name };
 
-    rpc::PlannedRestore {
+    api::PlannedRestore {
         vm_name: selected.vm_name.clone(),
-        vm: selected.vm.as_ref().map(Into::into),
-        point: selected.point.as_ref().ok().map(|point| view::point(state, point)),
+        vm: selected.vm.as_ref().map(ToString::to_string).unwrap_or_default(),
+        point: selected.point.as_ref().ok().map(|point| recovery_point(state, point)),
         name: name.clone(),
         order: selected.wanted.order,
         delay_ms: selected.wanted.delay_ms,
-        ..rpc::PlannedRestore::default()
+        ..api::PlannedRestore::default()
     }
 }
 
 /// The options that do not depend on the VM.
-fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
-    if request.rollback {
-        check_rollback_options(request)?;
-    } else if request.quick {
-        return Err(Status::invalid_argument("only a rollback can be quick"));
-    }
+fn common_spec(
+    request: &api::RestoreRequest,
+    rollback: Option<RollbackScope>,
+) -> Result<RestoreSpec, Status> {
     if request.with_checkpoints && !request.checkpoint.is_empty() {
         return Err(Status::invalid_argument(
             "a VM is restored with its checkpoints, or as it was at one of them: choose one",
@@ -313,8 +312,8 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
     if request.keep_guid && request.new_guid {
         return Err(Status::invalid_argument("a VM keeps its GUID or gets a new one: choose one"));
     }
-    if let Some(check) = request.boot_check.as_ref().filter(|check| !check.port.is_empty()) {
-        check.port.parse::<GuestPort>().map_err(Status::invalid_argument)?;
+    if !request.boot_port.is_empty() {
+        request.boot_port.parse::<GuestPort>().map_err(Status::invalid_argument)?;
     }
 
     let way_back = match (request.discard, request.keep_replaced) {
@@ -328,74 +327,25 @@ fn common_spec(request: &rpc::RestoreRequest) -> Result<RestoreSpec, Status> {
         (false, false) => WayBackChoice::Store,
     };
 
-    let switches = request.switches.iter().map(|choice| (choice.from.clone(), choice.to.clone()));
-    let options = RestoreOptions {
-        keep_guid: request.keep_guid,
-        overwrite: request.overwrite || request.rollback,
-        power_on: request.power_on,
-        highly_available: request.highly_available,
-        switches: switches.collect(),
-        disconnect: request.disconnect,
-        discard_saved_state: request.discard_saved_state,
-        zero_lost: request.zero_lost,
-        decrypt: request.decrypt,
-        force: request.force,
-        with_checkpoints: request.with_checkpoints,
-        checkpoint: request.checkpoint.clone(),
-        keep_replaced: request.keep_replaced,
+    let boot_check = (request.boot_check_seconds > 0).then(|| BootCheck {
+        timeout_ms: request.boot_check_seconds.saturating_mul(1000),
+        text: request.boot_text.clone(),
+        screen: request.boot_screen,
+        port: request.boot_port.clone(),
+    });
+    let options = with_job_options!(request => RestoreOptions {
+        switches: request.switches.clone(),
         way_back,
-        boot_check: request.boot_check.clone().map(Into::into),
+        boot_check,
         ..RestoreOptions::default()
+    });
+
+    let kind = match rollback {
+        Some(scope) => RestoreKind::Rollback(scope),
+        None if request.instant => RestoreKind::Instant,
+        None => RestoreKind::Vm,
     };
-
-    let kind = if request.quick {
-        RestoreKind::Rollback(RollbackScope::TrackedChanges)
-    } else if request.rollback {
-        RestoreKind::Rollback(RollbackScope::Everything)
-    } else if request.instant {
-        RestoreKind::Instant
-    } else {
-        RestoreKind::Vm
-    };
-    let accepts =
-        AcceptedRisks { connect: request.connect, again: request.again, force: request.force };
-    Ok(RestoreSpec { kind, options, new_guid: request.new_guid, accepts, ..RestoreSpec::plain() })
-}
-
-/// An option that a rollback cannot meet must not be dropped silently.
-fn check_rollback_options(request: &rpc::RestoreRequest) -> Result<(), Status> {
-    let known_options = rpc::RestoreRequest {
-        point_id: request.point_id.clone(),
-        vm: request.vm.clone(),
-        rollback: true,
-        quick: request.quick,
-        again: request.again,
-        force: request.force,
-        keep_replaced: request.keep_replaced,
-        discard: request.discard,
-        power_on: request.power_on,
-        boot_check: request.boot_check.clone(),
-        skip_preview: request.skip_preview,
-        ..rpc::RestoreRequest::default()
-    };
-    let waits_for_port = request.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
-
-    if known_options != *request || waits_for_port {
-        return Err(Status::invalid_argument(ROLLBACK_KEEPS_VM));
-    }
-    Ok(())
-}
-
-fn check_rollback_of_many(request: &rpc::RestoresRequest) -> Result<(), Status> {
-    let changes_vm = |vm: &rpc::WantedVm| {
-        let has_place = [&vm.host, &vm.folder, &vm.name].iter().any(|text| !text.is_empty());
-        has_place || vm.disconnect || !vm.switches.is_empty()
-    };
-
-    if request.test || !request.hosts.is_empty() || request.vms.iter().any(changes_vm) {
-        return Err(Status::invalid_argument(ROLLBACK_KEEPS_VM));
-    }
-    Ok(())
+    Ok(RestoreSpec { kind, options, request: request.clone(), ..RestoreSpec::plain() })
 }
 
 /// `None` for the empty text, which stands for the VM's own name.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api as api;
 use outrider_control::restores::Selection;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
@@ -20,13 +20,15 @@ use crate::api::operator::refusals::named;
 /// A VM of the request.
 #[derive(Debug)]
 pub(super) struct SelectedVm<'s> {
-    pub(super) wanted: rpc::WantedVm,
+    pub(super) wanted: api::BulkRestoreVm,
     pub(super) selection: Selection,
     /// The VM's name, or what was typed if there is no such VM.
     pub(super) vm_name: String,
     pub(super) vm: Option<VmKey>,
     /// The recovery point, or why there is none.
     pub(super) point: Result<&'s Point, String>,
+    /// The key of the request that would give it a point.
+    pub(super) option: Option<&'static str>,
     pub(super) remarks: Vec<String>,
 }
 
@@ -42,13 +44,19 @@ pub(super) enum PointUse {
     Inspection,
 }
 
+impl PointUse {
+    fn is_restore(self) -> bool {
+        matches!(self, Self::Restore { .. })
+    }
+}
+
 /// The VMs of a request. One that cannot be found is among them, with the reason.
 ///
 /// # Errors
 /// What is wrong with the request as a whole.
 pub(super) fn select<'s>(
     state: &'s State,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
     point_use: PointUse,
 ) -> Result<Vec<SelectedVm<'s>>, Status> {
     if request.vms.len() > MAX_RESTORES {
@@ -72,7 +80,7 @@ pub(super) fn select<'s>(
     }
 
     if !request.group.is_empty() {
-        for wanted in members(state, request)? {
+        for wanted in members(state, request, point_use)? {
             selected_vms.push(select_point(
                 state,
                 request,
@@ -94,11 +102,15 @@ pub(super) fn select<'s>(
 }
 
 /// The time before which the points must have been taken, Unix milliseconds.
-fn requested_time(request: &rpc::RestoresRequest) -> u64 {
+fn requested_time(request: &api::BulkRestoreRequest) -> u64 {
     if request.before_unix_ms == 0 { u64::MAX } else { request.before_unix_ms }
 }
 
-fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::WantedVm>, Status> {
+fn members(
+    state: &State,
+    request: &api::BulkRestoreRequest,
+    point_use: PointUse,
+) -> Result<Vec<api::BulkRestoreVm>, Status> {
     let group = &request.group;
     let id = names::group(state, group).map_err(named)?;
     let mut members = state.members(id);
@@ -107,8 +119,8 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
         (false, true) => WorkloadAction::BootTest,
         (false, false) => WorkloadAction::RestoreVm,
     };
-    // Without options, the caller only looks for the recovery points.
-    let takes_all = !request.test && request.options.is_none();
+    // Such a caller only looks for the recovery points.
+    let takes_all = !request.test && !point_use.is_restore();
     members.retain(|key| {
         takes_all
             || !request.test && !key.is_log()
@@ -118,7 +130,7 @@ fn members(state: &State, request: &rpc::RestoresRequest) -> Result<Vec<rpc::Wan
     members.sort_by_key(|key| state.vms.get(key).map(|vm| &vm.name));
     let wanted = members
         .into_iter()
-        .map(|key| rpc::WantedVm { vm: key.to_string(), ..rpc::WantedVm::default() });
+        .map(|key| api::BulkRestoreVm { vm: key.to_string(), ..api::BulkRestoreVm::default() });
     let wanted: Vec<_> = wanted.collect();
     if wanted.is_empty() {
         return Err(Status::failed_precondition(format!("protection group {group:?} has no VMs")));
@@ -142,8 +154,8 @@ fn drop_successors(state: &State, chosen: &mut Vec<SelectedVm<'_>>) {
 
 fn select_point<'s>(
     state: &'s State,
-    request: &rpc::RestoresRequest,
-    wanted: rpc::WantedVm,
+    request: &api::BulkRestoreRequest,
+    wanted: api::BulkRestoreVm,
     selection: Selection,
     point_use: PointUse,
 ) -> SelectedVm<'s> {
@@ -151,6 +163,7 @@ fn select_point<'s>(
         vm_name: wanted.vm.clone(),
         vm: None,
         point: Err(String::new()),
+        option: None,
         remarks: Vec::new(),
         wanted,
         selection,
@@ -172,7 +185,11 @@ fn select_point<'s>(
                 match choose(state, &vm, limit_ms, point_use) {
                     Some(choice) => {
                         selected.remarks.extend(choice.note());
-                        selected.point = choice.beyond_doubt().map_err(|it| refusal(&it, request));
+                        selected.point = choice.beyond_doubt().map_err(|doubt| {
+                            let reason;
+                            (reason, selected.option) = refusal(&doubt, request, point_use);
+                            reason
+                        });
                     }
                     None => selected.point = Err(no_point(state, &vm, &selected.wanted.vm)),
                 }
@@ -209,15 +226,21 @@ fn choose<'s>(
     }
 }
 
-fn refusal(doubt: &PointDoubt, request: &rpc::RestoresRequest) -> String {
+/// The reason, and the key of the request that settles it.
+fn refusal(
+    doubt: &PointDoubt,
+    request: &api::BulkRestoreRequest,
+    point_use: PointUse,
+) -> (String, Option<&'static str>) {
     let could_go_back = doubt.reason == DoubtReason::UnusualChange
-        && request.options.is_some()
+        && point_use.is_restore()
         && !request.before_change;
 
     if could_go_back {
-        format!("{doubt}; --before-change takes the point before each VM's change")
+        let reason = format!("{doubt}; --before-change takes the point before each VM's change");
+        (reason, Some("before_change"))
     } else {
-        doubt.to_string()
+        (doubt.to_string(), None)
     }
 }
 
@@ -252,7 +275,8 @@ mod tests {
         let (vm, first) = backed_up(&mut w, 1, "hv1");
         let (job, epoch) = w.leased(&vm, "hv1");
         assert!(matches!(w.commit(job, epoch), Outcome::Committed(_)));
-        let wanted = rpc::WantedVm { point_id: first.to_string(), ..rpc::WantedVm::default() };
+        let wanted =
+            api::BulkRestoreVm { point_id: first.to_string(), ..api::BulkRestoreVm::default() };
         let chosen =
             select_point(&w.state, &Default::default(), wanted, Selection::Only, PointUse::Reading);
         assert_eq!(chosen.point.map(|point| point.id), Ok(first));
@@ -270,8 +294,8 @@ mod tests {
         let pending = ChangeAssessment { history, passed_limit_bytes: None, compare_with };
         w.state.changes.pending.insert(vm.clone(), (second, pending));
         let choose = |before_change, point_use| {
-            let vms = vec![rpc::WantedVm { vm: vm.to_string(), ..Default::default() }];
-            let request = rpc::RestoresRequest { vms, before_change, ..Default::default() };
+            let vms = vec![api::BulkRestoreVm { vm: vm.to_string(), ..Default::default() }];
+            let request = api::BulkRestoreRequest { vms, before_change, ..Default::default() };
             select(&w.state, &request, point_use).expect("valid").remove(0).point.map(|it| it.id)
         };
 

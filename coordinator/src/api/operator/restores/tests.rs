@@ -1,9 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api as api;
 use outrider_control::restores::{self, HostFacts, PlanInputs};
 use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
+use outrider_proto::rpc;
 use outrider_proto::time::WEEK_MS;
 use outrider_state::facts::DiskInfo;
 use outrider_state::groups::change::GroupChange;
@@ -22,14 +24,14 @@ type Rooms = BTreeMap<String, rpc::RoomAnswer>;
 #[derive(Debug)]
 struct Row {
     step: Step,
-    shown: rpc::PlannedRestore,
+    shown: api::PlannedRestore,
     planned: Option<PlannedVm>,
 }
 
 #[derive(Debug)]
 struct Plan {
     vms: Vec<Row>,
-    volumes: Vec<rpc::PlannedVolume>,
+    volumes: Vec<api::PlannedVolume>,
 }
 
 /// Takes a request through the same steps as a call does, with these answers of the hosts.
@@ -37,10 +39,10 @@ fn plan(
     state: &State,
     live: &LeaderFacts,
     rooms: &Rooms,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
     now_ms: u64,
 ) -> Result<Plan, Status> {
-    let request = RestoreCall::Many(request.clone()).resolve(state, live, now_ms)?;
+    let request = RestoreCall::Many(request.clone(), None).resolve(state, live, now_ms)?;
     let facts = HostFacts { rooms: rooms.clone(), ..HostFacts::default() };
     let inputs = PlanInputs { state, live, facts: &facts, scope: &BTreeSet::new(), now_ms };
     let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
@@ -105,8 +107,8 @@ fn rooms(hosts: &[&str], gib: u64, folders: &[rpc::Room]) -> Rooms {
     hosts.iter().map(|host| ((*host).to_owned(), answer.clone())).collect()
 }
 
-fn of_group() -> rpc::RestoresRequest {
-    rpc::RestoresRequest { group: "all".into(), ..rpc::RestoresRequest::default() }
+fn of_group() -> api::BulkRestoreRequest {
+    api::BulkRestoreRequest { group: "all".into(), ..api::BulkRestoreRequest::default() }
 }
 
 fn group(w: &mut World) {
@@ -185,12 +187,12 @@ fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
     let answering = ["hv1", "hv2"];
     let live = live(&answering);
     let rooms = rooms(&answering, 100, &[]);
-    let mut request = rpc::RestoresRequest {
-        vms: vec![rpc::WantedVm { vm: "vm1".into(), ..rpc::WantedVm::default() }],
-        options: Some(rpc::RestoreRequest { overwrite: true, ..rpc::RestoreRequest::default() }),
-        ..rpc::RestoresRequest::default()
+    let mut request = api::BulkRestoreRequest {
+        vms: vec![api::BulkRestoreVm { vm: "vm1".into(), ..api::BulkRestoreVm::default() }],
+        options: api::RestoreRequest { overwrite: true, ..api::RestoreRequest::default() },
+        ..api::BulkRestoreRequest::default()
     };
-    let planned = |w: &World, request: &rpc::RestoresRequest| {
+    let planned = |w: &World, request: &api::BulkRestoreRequest| {
         plan(&w.state, &live, &rooms, request, w.now).expect("a plan")
     };
     let point = |plan: &Plan| plan.vms[0].shown.point.as_ref().map(|p| p.point_id.clone());
@@ -219,7 +221,7 @@ fn in_place_the_newest_good_point_comes_back_on_the_vms_own_host() {
     };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
     assert!(obstacle(&planned(&w, &request), "vm1").contains("--again"), "it runs");
-    request.options.get_or_insert_default().again = true;
+    request.options.again = true;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
     request.before_unix_ms = before;
     assert_eq!(planned(&w, &request).vms[0].step, Step::Restore);
@@ -236,17 +238,17 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
     let occupied = rpc::Room { path: "/used".into(), occupied: true, ..rpc::Room::default() };
     let live = live(&answering);
     let rooms = rooms(&answering, 50, &[occupied]);
-    let wanted = |vm: &str| rpc::WantedVm { vm: vm.into(), ..rpc::WantedVm::default() };
+    let wanted = |vm: &str| api::BulkRestoreVm { vm: vm.into(), ..api::BulkRestoreVm::default() };
     let vms = vec![
-        rpc::WantedVm { order: Some(1), delay_ms: 5, ..wanted("vm1") },
+        api::BulkRestoreVm { order: Some(1), delay_ms: 5, ..wanted("vm1") },
         wanted("vm2"),
         wanted("vm3"),
-        rpc::WantedVm { folder: "/used".into(), ..wanted("vm4") },
-        rpc::WantedVm { name: "vm3".into(), order: Some(2), ..wanted("vm5") },
+        api::BulkRestoreVm { folder: "/used".into(), ..wanted("vm4") },
+        api::BulkRestoreVm { name: "vm3".into(), order: Some(2), ..wanted("vm5") },
         wanted("web"),
-        rpc::WantedVm { host: "nowhere".into(), name: "x".into(), ..wanted("vm1") },
+        api::BulkRestoreVm { host: "nowhere".into(), name: "x".into(), ..wanted("vm1") },
     ];
-    let mut request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
+    let mut request = api::BulkRestoreRequest { vms, ..api::BulkRestoreRequest::default() };
     let planned = plan(&w.state, &live, &rooms, &request, w.now).expect("a plan");
     let first = &planned.vms[0];
     assert_eq!((first.shown.vm_name.as_str(), first.step), ("vm1", Step::Restore));
@@ -260,9 +262,8 @@ fn each_thing_in_the_way_is_named_and_holds_up_no_other_vm() {
     assert!(elsewhere.shown.obstacles.join("").contains("\"nowhere\""), "{elsewhere:?}");
 
     // A name for all of them has to differ.
-    let options = |name: &str| {
-        Some(rpc::RestoreRequest { new_name: name.into(), ..rpc::RestoreRequest::default() })
-    };
+    let options =
+        |name: &str| api::RestoreRequest { name: name.into(), ..api::RestoreRequest::default() };
     request.options = options("copy");
     let refused = plan(&w.state, &live, &rooms, &request, w.now).expect_err("one name for all");
     assert!(refused.message().contains("*-copy"), "{refused}");
@@ -279,7 +280,7 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
     let answering = ["hv1", "hv2"];
     let live = live(&answering);
     let rooms = rooms(&answering, 100, &[]);
-    let request = rpc::RestoresRequest { test: true, ..of_group() };
+    let request = api::BulkRestoreRequest { test: true, ..of_group() };
     let planned = |w: &World| plan(&w.state, &live, &rooms, &request, w.now).expect("a plan");
     let first = planned(&w);
     assert_eq!(steps(&first), [("vm1", Step::Restore)], "{first:?}");
@@ -299,7 +300,7 @@ fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
 }
 
 /// The points that a request restores, and the number of VMs that are blocked.
-fn outcome(w: &World, request: &rpc::RestoresRequest) -> (Vec<String>, usize) {
+fn outcome(w: &World, request: &api::BulkRestoreRequest) -> (Vec<String>, usize) {
     let live = live(&["hv1"]);
     let rooms = rooms(&["hv1"], 100, &[]);
     let plan = plan(&w.state, &live, &rooms, request, w.now).expect("a plan");
@@ -346,9 +347,9 @@ fn a_member_that_a_vm_outside_the_group_has_replaced_is_blocked() {
 
 #[test]
 fn a_request_has_a_limit() {
-    let vms = vec![rpc::WantedVm::default(); crate::MAX_RESTORES + 1];
-    let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
-    let refused = RestoreCall::Many(request)
+    let vms = vec![api::BulkRestoreVm::default(); crate::MAX_RESTORES + 1];
+    let request = api::BulkRestoreRequest { vms, ..api::BulkRestoreRequest::default() };
+    let refused = RestoreCall::Many(request, None)
         .resolve(&World::new().state, &live(&[]), 0)
         .expect_err("too many");
     assert!(refused.message().contains("at most 5000"), "{refused}");
@@ -375,9 +376,9 @@ fn outside_its_realm_a_point_goes_to_its_own_hypervisor_before_one_that_converts
             Host { realm: name.into(), hypervisor, capabilities, ..w.state.hosts["hv1"].clone() };
         w.state.hosts.insert(name.into(), host);
     }
-    let request = rpc::RestoresRequest {
-        vms: vec![rpc::WantedVm { vm: "vm1".into(), ..rpc::WantedVm::default() }],
-        ..rpc::RestoresRequest::default()
+    let request = api::BulkRestoreRequest {
+        vms: vec![api::BulkRestoreVm { vm: "vm1".into(), ..api::BulkRestoreVm::default() }],
+        ..api::BulkRestoreRequest::default()
     };
     let chosen = |hosts: &[&str]| {
         let planned = plan(&w.state, &live(hosts), &rooms(hosts, 100, &[]), &request, w.now);
@@ -429,12 +430,12 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
     let (own_vm, point) = erp(&mut w, 1, 1);
     let (other_vm, _) = erp(&mut w, 2, 1);
     let resolve = |vm: &VmKey| {
-        let request = rpc::RestoreRequest {
+        let request = api::RestoreRequest {
             vm: vm.to_string(),
             point_id: point.to_string(),
-            ..rpc::RestoreRequest::default()
+            ..api::RestoreRequest::default()
         };
-        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default(), w.now)
+        RestoreCall::One(request, None).resolve(&w.state, &LeaderFacts::default(), w.now)
     };
 
     resolve(&own_vm).expect("they agree");
@@ -444,8 +445,8 @@ fn a_request_whose_vm_contradicts_its_point_is_refused() {
     let vm = other_vm.to_string();
     let point_id = point.to_string();
     names::point(&w.state, &point_id, &vm).expect_err("disks and files are refused, too");
-    let vms = vec![rpc::WantedVm { vm, point_id, ..rpc::WantedVm::default() }];
-    let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
+    let vms = vec![api::BulkRestoreVm { vm, point_id, ..api::BulkRestoreVm::default() }];
+    let request = api::BulkRestoreRequest { vms, ..api::BulkRestoreRequest::default() };
     let planned = plan(&w.state, &live(&["hv1"]), &Rooms::new(), &request, w.now).expect("a plan");
     assert!(planned.vms[0].shown.obstacles.concat().contains("is not a point of"), "{planned:?}");
 }
@@ -468,13 +469,13 @@ fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     outrider_state::testing::attempt(&mut w, job, report, None);
 
     let resolve = |w: &World, replace: String| {
-        let request = rpc::RestoreRequest {
+        let request = api::RestoreRequest {
             vm: "erp".into(),
             overwrite: true,
             replace,
             ..Default::default()
         };
-        RestoreCall::One(request).resolve(&w.state, &LeaderFacts::default(), w.now)
+        RestoreCall::One(request, None).resolve(&w.state, &LeaderFacts::default(), w.now)
     };
     resolve(&w, String::new()).expect("only one runs");
 
@@ -484,10 +485,10 @@ fn a_name_replaces_no_vm_while_a_former_instance_runs_under_it() {
     assert!(refusal.message().contains("--replace"), "{refusal}");
     resolve(&w, recovered.to_string()).expect("the operator has chosen");
 
-    let with_time = rpc::RestoresRequest {
-        vms: vec![rpc::WantedVm { vm: "erp".into(), ..Default::default() }],
+    let with_time = api::BulkRestoreRequest {
+        vms: vec![api::BulkRestoreVm { vm: "erp".into(), ..Default::default() }],
         before_unix_ms: u64::MAX,
-        options: Some(rpc::RestoreRequest { overwrite: true, ..Default::default() }),
+        options: api::RestoreRequest { overwrite: true, ..Default::default() },
         ..Default::default()
     };
     assert_eq!(outcome(&w, &with_time), (Vec::new(), 1));
@@ -517,9 +518,9 @@ fn a_group_leaves_out_the_vms_that_were_deleted_earlier_but_never_all_of_them() 
     w.apply(Change::VmGone { vm: lost });
 
     let states = |before_unix_ms, now_ms| {
-        let request = rpc::RestoresRequest { before_unix_ms, ..of_group() };
+        let request = api::BulkRestoreRequest { before_unix_ms, ..of_group() };
         let plan = plan(&w.state, &live(&["hv1"]), &rooms(&["hv1"], 100, &[]), &request, now_ms);
-        Vec::from_iter(plan.expect("planned").vms.into_iter().map(|row| row.shown.state))
+        Vec::from_iter(plan.expect("planned").vms.into_iter().map(|row| row.shown.state.as_str()))
     };
     assert_eq!(states(0, w.now), ["restore", "restore"]);
     assert_eq!(states(between_ms, w.now), ["left out", "restore"]);
@@ -536,13 +537,14 @@ fn going_back_before_a_change_replaces_no_vm_that_has_none_unless_a_time_is_give
     group(&mut w);
 
     let rows = |before_change, before_unix_ms| {
-        let options = Some(rpc::RestoreRequest { overwrite: true, ..Default::default() });
-        let request = rpc::RestoresRequest { before_change, before_unix_ms, options, ..of_group() };
+        let options = api::RestoreRequest { overwrite: true, ..Default::default() };
+        let request =
+            api::BulkRestoreRequest { before_change, before_unix_ms, options, ..of_group() };
         let plan = plan(&w.state, &live(&["hv1"]), &rooms(&["hv1"], 100, &[]), &request, w.now);
         Vec::from_iter(plan.expect("planned").vms.into_iter().map(|row| row.shown))
     };
     let states =
-        |rows: &[rpc::PlannedRestore]| Vec::from_iter(rows.iter().map(|it| it.state.clone()));
+        |rows: &[api::PlannedRestore]| Vec::from_iter(rows.iter().map(|it| it.state.as_str()));
 
     assert_eq!(states(&rows(false, 0)), ["blocked", "restore"]);
     assert_eq!(states(&rows(true, w.now + 1)), ["restore", "restore"]);

@@ -1,8 +1,8 @@
 //! Finds the VMs that a request covers, but that nobody has meant. Pure.
 
+use outrider_api as api;
 use outrider_control::restores::Selection;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::retention::moment;
@@ -15,7 +15,7 @@ const RECENT_LOSS_MS: u64 = 7 * 24 * 3_600_000;
 /// Why the VM is left out, and how to restore it all the same.
 pub(super) fn reason(
     state: &State,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
     selected: &SelectedVm<'_>,
     now_ms: u64,
 ) -> Option<String> {
@@ -47,11 +47,11 @@ pub(super) fn reason(
 /// Whether `--before-change` would replace a VM that has no such change, or no longer has it.
 fn is_unaffected(
     state: &State,
-    request: &rpc::RestoresRequest,
+    request: &api::BulkRestoreRequest,
     selected: &SelectedVm<'_>,
     vm: &VmKey,
 ) -> bool {
-    let replaces = request.options.as_ref().is_some_and(|it| it.overwrite || it.rollback);
+    let replaces = request.options.overwrite;
     let names_no_point = request.before_unix_ms == 0 && selected.wanted.point_id.is_empty();
     if !(request.before_change && replaces && names_no_point) {
         return false;

@@ -2,6 +2,7 @@
 //! fields, so that members of every release read it.
 
 use outrider_proto::ids::{ChunkId, PointId};
+use outrider_settings::with_job_options;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -89,21 +90,9 @@ impl From<StoredRestore> for Restore {
                 stored.rollback.map_or(RestoreKind::Vm, RestoreKind::Rollback)
             }
         };
-        let options = RestoreOptions {
-            keep_guid: stored.keep_guid,
-            overwrite: stored.overwrite,
-            power_on: stored.power_on,
-            highly_available: stored.highly_available,
+        let options = with_job_options!(stored => RestoreOptions {
             switches: stored.switches,
-            disconnect: stored.disconnect,
-            discard_saved_state: stored.discard_saved_state,
-            zero_lost: stored.zero_lost,
             keep_addresses: stored.keep_addresses,
-            decrypt: stored.decrypt,
-            force: stored.force,
-            with_checkpoints: stored.with_checkpoints,
-            checkpoint: stored.checkpoint,
-            keep_replaced: stored.keep_replaced,
             way_back: stored.way_back,
             replace: stored.replace,
             boot_check: stored.boot_check,
@@ -112,7 +101,7 @@ impl From<StoredRestore> for Restore {
             disk_places: stored.disk_places,
             continues: stored.continues,
             purpose: stored.purpose,
-        };
+        });
         Self {
             kind,
             options,
@@ -140,7 +129,7 @@ impl From<Restore> for StoredRestore {
             RestoreKind::Instant => (None, None, None, true),
             RestoreKind::Vm | RestoreKind::Rollback(_) => (None, None, None, false),
         };
-        Self {
+        with_job_options!(options => Self {
             point,
             manifest,
             host,
@@ -154,20 +143,8 @@ impl From<Restore> for StoredRestore {
             instant,
             undo,
             rollback,
-            keep_guid: options.keep_guid,
-            overwrite: options.overwrite,
-            power_on: options.power_on,
-            highly_available: options.highly_available,
             switches: options.switches,
-            disconnect: options.disconnect,
-            discard_saved_state: options.discard_saved_state,
-            zero_lost: options.zero_lost,
             keep_addresses: options.keep_addresses,
-            decrypt: options.decrypt,
-            force: options.force,
-            with_checkpoints: options.with_checkpoints,
-            checkpoint: options.checkpoint,
-            keep_replaced: options.keep_replaced,
             way_back: options.way_back,
             replace: options.replace,
             boot_check: options.boot_check,
@@ -176,7 +153,7 @@ impl From<Restore> for StoredRestore {
             disk_places: options.disk_places,
             continues: options.continues,
             purpose: options.purpose,
-        }
+        })
     }
 }
 

@@ -1,11 +1,11 @@
 //! The checks of backup jobs. Each recovery point is read back from storage, without Hyper-V.
 
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::rpc::BackupKind;
 use outrider_proto::windows_names::NodeName;
 
 use super::images::DiskImages;
-use super::{JobRun, VerifiedPoint};
+use super::{EndedJob, JobRun, VerifiedPoint};
 use crate::qualify::{Answer, Failure, blocking};
 
 impl JobRun<'_> {
@@ -36,7 +36,7 @@ impl JobRun<'_> {
         let job = self.succeeded(self.fabric.back_up(vm, BackupKind::Incremental).await)?;
         *point = self.verify(&job, images).await?;
 
-        if job.point_kind() != BackupKind::Incremental {
+        if !job.is_incremental {
             let reasons = job.reasons.join("; ");
             return Err(Failure::Differs(format!("the backup has read everything: {reasons}")));
         }
@@ -72,7 +72,7 @@ impl JobRun<'_> {
             self.verify(job, images).await?;
         }
         migrated?;
-        Ok(format!("the VM went to {peer} and back; attempts of the job: {}", job?.attempts.len()))
+        Ok(format!("the VM went to {peer} and back; attempts of the job: {}", job?.attempt_count))
     }
 
     async fn leave_and_return(&self, vm: VmGuid, peer: &NodeName) -> Answer<()> {
@@ -86,7 +86,7 @@ impl JobRun<'_> {
         Ok(())
     }
 
-    async fn verify(&self, job: &rpc::Job, images: DiskImages) -> Answer<VerifiedPoint> {
+    async fn verify(&self, job: &EndedJob, images: DiskImages) -> Answer<VerifiedPoint> {
         let folder = self.host.folder.join(&job.point_id);
         let files = self.fabric.export(&job.point_id, &folder).await.map_err(Failure::Error)?;
         let stored = blocking(move || DiskImages::of_files(files)).await?;

@@ -1,23 +1,18 @@
 //! The checks of jobs that restore a VM. Each VM is compared while it is off, and then booted.
 
 use outrider_hypervisor::HostInventory;
-use outrider_proto::ids::{VmGuid, VmKey};
-use outrider_proto::rpc::{self, RestoreRequest};
+use outrider_proto::ids::VmGuid;
 use outrider_proto::test_vms::QUALIFICATION_PREFIX;
 
 use super::images::DiskImages;
-use super::{JobRun, VerifiedPoint};
+use super::{EndedJob, JobRun, RestoreJob, VerifiedPoint};
 use crate::qualify::{Answer, Failure};
 
 impl JobRun<'_> {
     pub(super) async fn copy(&self, point: &VerifiedPoint) -> Answer {
-        let request = RestoreRequest {
-            point_id: point.id.clone(),
-            new_name: format!("{QUALIFICATION_PREFIX} 3"),
-            target_folder: self.folder("copy"),
-            ..RestoreRequest::default()
-        };
-        let copy = restored_vm(&self.succeeded(self.fabric.restore(request).await)?)?;
+        let name = format!("{QUALIFICATION_PREFIX} 3");
+        let job = RestoreJob::Copy { name, folder: self.folder("copy") };
+        let copy = restored_vm(&self.succeeded(self.fabric.restore(&point.id, job).await)?)?;
 
         self.compare_and_boot(copy, point).await?;
         self.host.remove_vm(copy).await?;
@@ -27,9 +22,7 @@ impl JobRun<'_> {
     pub(super) async fn rollback(&self, vm: VmGuid, point: &VerifiedPoint) -> Answer {
         self.boot_again(vm).await?;
 
-        let request =
-            RestoreRequest { point_id: point.id.clone(), rollback: true, ..Default::default() };
-        self.succeeded(self.fabric.restore(request).await)?;
+        self.succeeded(self.fabric.restore(&point.id, RestoreJob::Rollback).await)?;
 
         self.compare_and_boot(vm, point).await?;
         Ok(String::new())
@@ -40,15 +33,8 @@ impl JobRun<'_> {
         let role_before = self.host.hyperv.cluster.role_of(vm).await?;
 
         // Without a folder, the new definition would lie in the root of the volume.
-        let request = RestoreRequest {
-            point_id: point.id.clone(),
-            overwrite: true,
-            // The VM has been rolled back to this point, and has run since.
-            again: true,
-            target_folder: self.folder("in-place"),
-            ..RestoreRequest::default()
-        };
-        let successor = restored_vm(&self.succeeded(self.fabric.restore(request).await)?)?;
+        let job = RestoreJob::InPlace { folder: self.folder("in-place") };
+        let successor = restored_vm(&self.succeeded(self.fabric.restore(&point.id, job).await)?)?;
 
         self.compare_and_boot(successor, point).await?;
         if successor != vm && self.host.hyperv.system(vm).await?.is_some() {
@@ -77,7 +63,6 @@ impl JobRun<'_> {
     }
 }
 
-fn restored_vm(job: &rpc::Job) -> Answer<VmGuid> {
-    let key = job.restored_vm.as_ref().ok_or_else(|| Failure::error("the job names no VM"))?;
-    Ok(VmKey::try_from(key).map_err(Failure::error)?.guid)
+fn restored_vm(job: &EndedJob) -> Answer<VmGuid> {
+    job.restored_vm.ok_or_else(|| Failure::error("the job names no VM"))
 }
